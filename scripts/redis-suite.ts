@@ -1,7 +1,7 @@
 /**
  * `npm run redis-suite` runs the unmodified tests of Redis 7.0 against Quorate, except those listed
- * in test/resp/redis-suite-skips.txt. They run in cluster mode, and again in database 9 of the
- * plain port. It prints one line per unit, and finally `N passed, N failed`.
+ * in test/resp/redis-suite-skips.txt. They run in cluster mode, in database 9 of the plain port,
+ * and in its database 0 with keys on four shards. It prints one line per unit, and finally `N passed, N failed`.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -10,9 +10,9 @@ import { Command, InvalidArgumentError, Option } from 'commander';
 import { LocalCluster } from '../src/testing/local-cluster.js';
 import { printTable } from '../src/cli/output.js';
 import { parseAddress, type Address } from '../src/config/address.js';
-import { databaseSkipFile, readSkips, skipFile } from './redis-suite/skips.js';
+import { databaseSkipFile, readSkips, shardedSkipFile, skipFile } from './redis-suite/skips.js';
 import { ensureRedisSource } from './redis-suite/source.js';
-import { runUnit, type SuiteUnit, type SuiteUnitResult } from './redis-suite/unit.js';
+import { runUnit, type SuiteMode, type SuiteUnit, type SuiteUnitResult } from './redis-suite/unit.js';
 
 /**
  * The files ("units") of Redis' test suite to run. `protocol` must run first, because `list` leaves
@@ -73,12 +73,12 @@ const serverFlags = {
   'batch-length-max': '30000',
 };
 
-const modes = ['cluster', 'database'] as const;
-type Mode = (typeof modes)[number];
+const modes: readonly SuiteMode[] = ['cluster', 'database', 'sharded'];
+const skipFilesByMode = { cluster: [], database: [databaseSkipFile], sharded: [shardedSkipFile] };
 
 interface SuiteOptions {
-  /** By default, the units run in both modes. */
-  readonly mode?: Mode;
+  /** By default, the units run in all modes. */
+  readonly mode?: SuiteMode;
   /** The units (test files) to run. By default, all run. */
   readonly only?: readonly SuiteUnit[];
   /** If set, runs only the tests in the skip list, and reports those that pass. */
@@ -109,13 +109,14 @@ function parseAddressOption(text: string): Address {
  * time and changes no reply.
  */
 async function withCluster(
-  use: (findAddress: (mode: Mode) => Address) => Promise<void>,
+  mode: SuiteMode,
+  use: (address: Address) => Promise<void>,
 ): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-redis-suite-'));
   try {
     const cluster = await LocalCluster.start({
       nodes: 1,
-      shards: 1,
+      shards: mode === 'sharded' ? 4 : 1,
       basePort: 0,
       redis: true,
       directory,
@@ -123,9 +124,7 @@ async function withCluster(
     });
     try {
       const { redisAddress = '', redisPlainAddress = '' } = cluster.node(1);
-      await use((mode) =>
-        parseAddressOption(mode === 'cluster' ? redisAddress : redisPlainAddress),
-      );
+      await use(parseAddressOption(mode === 'cluster' ? redisAddress : redisPlainAddress));
       cluster.assertRunning();
     } finally {
       await cluster.stop();
@@ -185,7 +184,7 @@ const {
   .description("Runs Redis' own tests against a new Quorate cluster.")
   .option('--only <units>', suiteUnits.map(formatShortName).join(','), parseUnits)
   .addOption(
-    new Option('--mode <mode>', 'only the cluster port, or only database 9').choices(modes),
+    new Option('--mode <mode>', 'only the cluster port, database 9, or database 0 on four shards').choices(modes),
   )
   .option('--listed', 'run only the checks that are skipped otherwise, and name those that pass')
   .option('--against <host:port>', 'another server; all its data is deleted', parseAddressOption)
@@ -193,21 +192,22 @@ const {
   .parse()
   .opts<SuiteOptions>();
 
-async function runUnits(source: string, findAddress: (mode: Mode) => Address): Promise<void> {
-  const commonSkips = readSkips();
-  const allSkips = new Map([...commonSkips, ...readSkips(databaseSkipFile)]);
+async function runUnits(source: string): Promise<void> {
+  const allSkips = new Map<string, string>();
   const runs: SuiteUnitResult[] = [];
   for (const mode of onlyMode === undefined ? modes : [onlyMode]) {
-    const isClusterMode = mode === 'cluster';
-    const names = [...(isClusterMode ? commonSkips : allSkips).keys()];
-    const choice = names.flatMap((name) => [listed === true ? '--only' : '--skiptest', name]);
-    const options = { source, ...findAddress(mode), choice, isClusterMode };
-    for (const unit of only) {
-      const run = await runUnit(unit, { ...options, isVerbose: verbose === true });
-      if (listed !== true) for (const problem of run.problems) console.log(problem);
-      const name = isClusterMode ? unit.name : `${unit.name}, database 9`;
-      runs.push({ ...run, unit: { ...run.unit, name } });
-    }
+    const skips = [skipFile, ...skipFilesByMode[mode]].flatMap((file) => [...readSkips(file)]);
+    for (const [name, reason] of skips) allSkips.set(name, reason);
+    const choice = skips.flatMap(([name]) => [listed === true ? '--only' : '--skiptest', name]);
+    const runAt = async (address: Address): Promise<void> => {
+      for (const unit of only) {
+        const run = await runUnit(unit, { source, ...address, choice, mode, isVerbose: verbose === true });
+        if (listed !== true) for (const problem of run.problems) console.log(problem);
+        const name = mode === 'cluster' ? unit.name : `${unit.name}, ${mode}`;
+        runs.push({ ...run, unit: { ...run.unit, name } });
+      }
+    };
+    await (against === undefined ? withCluster(mode, runAt) : runAt(against));
   }
   (listed === true ? reportSkipListTests : printReport)(runs, allSkips);
 }
@@ -226,8 +226,7 @@ async function main(): Promise<void> {
       console.log(`skipped, because Redis' tests cannot run here: ${reason}\n0 passed, 0 failed`);
     return;
   }
-  const run = runUnits.bind(undefined, source);
-  await (against === undefined ? withCluster(run) : run(() => against));
+  await runUnits(source);
 }
 
 await main();

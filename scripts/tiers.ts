@@ -22,7 +22,7 @@ const defineScriptPart = (name: string, file: string, ...args: readonly string[]
   command: ['node', `dist/${file}.js`, ...args],
 });
 
-/** Runs some units of Redis' own tests. `npm run redis-suite` runs all units in both modes. */
+/** Runs some units of Redis' own tests. `npm run redis-suite` runs all units in all modes. */
 const defineRedisSuite = (name: string, mode: string, units: string): TierPart =>
   defineScriptPart(name, 'scripts/redis-suite', '--mode', mode, '--only', units);
 
@@ -117,6 +117,7 @@ export const tiers = {
       [
         defineRedisSuite('redis-suite', 'cluster', 'protocol,incr,keyspace,quit'),
         defineRedisSuite('redis-suite-database', 'database', 'stream,stream-cgroups,scripting'),
+        defineRedisSuite('redis-suite-sharded', 'sharded', 'keyspace,multi,sort,scripting'),
       ],
     ],
     [[defineScriptPart('node-versions', 'scripts/node-versions')]],

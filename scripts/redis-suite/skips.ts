@@ -9,6 +9,9 @@ export const skipFile = join(projectRoot, 'test/resp/redis-suite-skips.txt');
 /** The tests that are also skipped in a numbered database. */
 export const databaseSkipFile = join(projectRoot, 'test/resp/redis-suite-database-skips.txt');
 
+/** The tests that are also skipped in database 0 of the plain port. */
+export const shardedSkipFile = join(projectRoot, 'test/resp/redis-suite-sharded-skips.txt');
+
 /**
  * Returns the reason for each skipped test, by name. A line that begins with # gives the reason for
  * the names below it.

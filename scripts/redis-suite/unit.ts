@@ -36,9 +36,15 @@ export interface SuiteRunOptions {
   /** Test runner arguments that select which tests run (`--only` or `--skipfile`). */
   readonly choice: readonly string[];
   readonly isVerbose: boolean;
-  /** Without cluster mode, the tests select database 9 and use keys of any slots together. */
-  readonly isClusterMode: boolean;
+  readonly mode: SuiteMode;
 }
+
+/**
+ * The runner's arguments in each mode. `database` selects database 9 of the plain port. `sharded`
+ * stays in its database 0, and the keys lose their hash tag, so that they lie on different shards.
+ */
+export const argsByMode = { cluster: ['--cluster-mode'], database: [], sharded: ['--singledb'] };
+export type SuiteMode = keyof typeof argsByMode;
 
 /** The unit is aborted if a test produces no output for this long. */
 const inactivityTimeoutSeconds = 300;
@@ -61,19 +67,19 @@ const commonArgs = [
 ];
 
 export async function runUnit(unit: SuiteUnit, target: SuiteRunOptions): Promise<SuiteUnitResult> {
-  const { source, host, port, choice, isVerbose, isClusterMode } = target;
+  const { source, host, port, choice, isVerbose, mode } = target;
   const server = [
     '--host',
     host,
     '--port',
     String(port),
-    ...(isClusterMode ? ['--cluster-mode'] : []),
+    ...argsByMode[mode],
   ];
   // The suite's own server takes one of the 32 ports below this one. Its default would collide
   // with a concurrent run.
   const [freePort = 0] = await freePorts(1);
   server.push('--baseport', String(freePort + 32));
-  const name = await prepareUnitFile(unit, source);
+  const name = await prepareUnitFile(unit, target);
   const child = spawn(
     'tclsh',
     ['tests/test_helper.tcl', ...server, ...commonArgs, ...choice, '--single', `unit/${name}`],
@@ -89,14 +95,17 @@ export async function runUnit(unit: SuiteUnit, target: SuiteRunOptions): Promise
   return parseUnitOutput(unit, lines);
 }
 
-/** Applies the unit's edit, if any, and returns the name of the file to run. */
-async function prepareUnitFile({ name, edit }: SuiteUnit, source: string): Promise<string> {
-  if (edit === undefined) return name;
+/** Writes a copy of the unit with its edits, and returns the name of that file. */
+async function prepareUnitFile({ name, edit }: SuiteUnit, { source, mode }: SuiteRunOptions): Promise<string> {
   const pathOf = (file: string): string => join(source, 'tests/unit', `${file}.tcl`);
-  const text = await readFile(pathOf(name), 'latin1');
-  if (!text.includes(edit.find)) throw new Error(`${pathOf(name)} does not contain '${edit.find}'`);
-  await writeFile(pathOf(`${name}-edited`), text.replace(edit.find, edit.replace), 'latin1');
-  return `${name}-edited`;
+  let text = await readFile(pathOf(name), 'latin1');
+  if (edit !== undefined) {
+    if (!text.includes(edit.find)) throw new Error(`${pathOf(name)} does not contain '${edit.find}'`);
+    text = text.replace(edit.find, edit.replace);
+  }
+  if (mode === 'sharded') text = text.replaceAll('{t}', '_t');
+  await writeFile(pathOf(`${name}-${mode}`), text, 'latin1');
+  return `${name}-${mode}`;
 }
 
 /** Parses the suite's output into a result. */

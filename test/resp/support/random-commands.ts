@@ -40,11 +40,13 @@ export async function expectSameReplies(
 ): Promise<void> {
   if (real === undefined) throw new Error('redis-server does not run');
   const { version = 2 } = commands;
-  const follower = await connectToFollower(version);
-  if (follower !== undefined) {
+  for (const isSpread of [false, true]) {
+    const follower = await connectToFollower(version, isSpread);
+    if (follower === undefined) break;
     // Redis promises no order for ZSCAN, and within a pipeline ours is the order of insertion.
     const unordered = [...(commands.unordered ?? []), 'ZSCAN'];
-    return compare(real, (all) => sendPipelined(follower, all), { ...commands, unordered }, false);
+    await compare(real, (all) => sendPipelined(follower, all), { ...commands, unordered }, false);
+    if (isSpread) return;
   }
   for (const hasRecords of [false, true]) {
     const memory = new MemoryRedis(hasRecords);

@@ -21,7 +21,7 @@ let tags = 0;
 export const mochaHooks: RootHookObject = {
   async beforeAll(this: Context): Promise<void> {
     this.timeout(60_000);
-    fixture = await startCluster({ redis: true });
+    fixture = await startCluster({ redis: true, shards: 4 });
   },
   async afterAll(): Promise<void> {
     connection?.close();
@@ -30,17 +30,18 @@ export const mochaHooks: RootHookObject = {
 };
 
 /**
- * Connects to a follower, or returns undefined when these hooks are not in use. A fresh hash tag is
- * added to all keys and stripped from replies, so each test starts with no keys and uses one slot.
+ * Connects to a follower, or returns undefined when these hooks are not in use. A fresh prefix is
+ * added to all keys and stripped from replies, so each test starts with no keys. The prefix is a hash
+ * tag, unless the keys are to be spread over the shards.
  */
-export async function connectToFollower(version: RespVersion): Promise<CommandTarget | undefined> {
+export async function connectToFollower(version: RespVersion, isSpread = false): Promise<CommandTarget | undefined> {
   if (fixture === undefined) return undefined;
   const { redisPlainAddress = '' } = fixture.cluster.node(await followerOf(fixture.cluster));
   connection?.close();
   const opened = RawConnection.toPort(Number(redisPlainAddress.split(':').at(-1)));
   connection = opened;
   await opened.send([Buffer.from('HELLO'), Buffer.from(String(version))]);
-  const tag = `{tag${tags++}}`;
+  const tag = isSpread ? `:tag${tags++}:` : `{tag${tags++}}`;
   const taggedKey = new RegExp(`\\$(\\d+)\r\n\\${tag}`, 'g');
   return {
     send: async (argv) => {
