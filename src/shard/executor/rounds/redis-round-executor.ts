@@ -7,6 +7,7 @@
  */
 import { KeyKind } from '../../../../storage/index.js';
 import { noKey } from '../../../slots/slot.js';
+import { isExpired } from '../../apply/stored-values.js';
 import { diskFullError } from '../../shard-errors.js';
 import {
   RoundInterrupted,
@@ -64,6 +65,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
       const batch = new Batch(keyspace, receipts);
       // A failure may depend on all jobs before it, so those must not stop early.
       const failed = await batch.run(jobs.slice(0, count), failure === undefined);
+      requireCurrentTime(keyspace, entries.values(), reader);
       if (failed !== undefined) {
         [count, failure] = [batch.results.size, failed];
         continue;
@@ -142,6 +144,19 @@ class Batch {
         failure.job.reject(failure.error);
       });
     return deliveries;
+  }
+}
+
+/** Interrupts a read that depends on the time of a follower, which trails the leader's (rule D72). */
+function requireCurrentTime(
+  keyspace: RoundKeyspace,
+  entries: Iterable<RoundEntry>,
+  { time }: RoundReader,
+): void {
+  for (const { slot, stored } of entries) {
+    if (slot.isTimeCurrent) continue;
+    if (keyspace.hasUsedTime || (stored !== undefined && isExpired(stored, time.wallMs)))
+      throw new RoundInterrupted('only the leader of a shard knows its time');
   }
 }
 

@@ -81,7 +81,8 @@ export class RoundSource implements KeySource, ReadBudget {
     const decodeStored = (value: StoredValue): FoundKey[1] => {
       const openElements = (collectionId: Buffer): RoundElements => {
         const elementBytes = readAverageElementBytes(value.bytes);
-        return new RoundElements(collectionId, { slot, budget, elementBytes });
+        const readsAhead = value.type === 'stream';
+        return new RoundElements(collectionId, { slot, budget, elementBytes, readsAhead });
       };
       return toKeyEntry(value, { openElements }, slot.time.scale);
     };

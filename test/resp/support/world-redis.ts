@@ -1,0 +1,72 @@
+/** Redis jobs of the plain port on the three shards of the transaction tests' world. */
+import { allPermissions, type UserPermissions } from '../../../src/auth/access.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { attachSession } from '../../../src/resp/execution/job-sessions.js';
+import { buildJobRequest, type SlotJob } from '../../../src/resp/execution/slot-job.js';
+import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import { KeyspaceNotifier } from '../../../src/resp/pubsub/keyspace-notifier.js';
+import {
+  RedisRoundExecutor,
+  type RedisRoundJob,
+} from '../../../src/shard/executor/rounds/redis-round-executor.js';
+import { noKey } from '../../../src/slots/slot.js';
+import type { World } from '../../shard/transactions/world.js';
+import { parse, type RedisValue } from '../../support/redis-client.js';
+
+/** A command as its words, or as a line that is split at spaces. */
+export type CommandText = string | readonly (string | number)[];
+
+export class WorldRedis {
+  /** The messages that jobs have sent, as `channel payload`. */
+  readonly messages: string[] = [];
+  permissions: UserPermissions = allPermissions;
+  readonly notifier: KeyspaceNotifier;
+  private readonly world: World;
+  private readonly executor: RedisRoundExecutor;
+  private readonly broker = new PubSubBroker(({ channel, payload }) =>
+    this.messages.push(`${String(channel)} ${String(payload)}`),
+  );
+
+  constructor(world: World) {
+    const atEndOfTick = world.clock.atEndOfTick.bind(world.clock);
+    this.world = world;
+    this.executor = new RedisRoundExecutor({ random: Math.random, atEndOfTick });
+    const storeFlags = (): Promise<void> => Promise.resolve();
+    this.notifier = new KeyspaceNotifier({ broker: this.broker, atEndOfTick, storeFlags });
+  }
+
+  /** Submits one job to the coordinator of its first key. */
+  submit(lines: readonly CommandText[], fields: Partial<SlotJob> = {}): Promise<RedisValue[]> {
+    const { world, broker, notifier } = this;
+    const commands = lines.map((line) =>
+      (typeof line === 'string' ? line.split(' ') : line).map((word) => Buffer.from(String(word))),
+    );
+    const plainPort = { allowsAnyKeys: true, defaultDatabase: 0 };
+    const built = buildJobRequest({ commands, version: 2, plainPort, ...fields }, defaultLimits, {
+      host: { broker, notifier, info: () => ({}) },
+      getPermissions: () => this.permissions,
+    });
+    const { job, isRead, growsData } = fields.session ? attachSession(built, fields.session, 2) : built;
+    const { shard } = world.leader(world.link.locate(job.keys[0] ?? noKey)?.shard ?? 0);
+    const decode = (reply: Reply): RedisValue =>
+      parse(encodeReply(reply, 2).toString('latin1'), 0)?.value ?? null;
+    return new Promise((resolve, reject) => {
+      const roundJob: RedisRoundJob = {
+        job,
+        growsData,
+        keys: job.keys,
+        isReadOnly: isRead,
+        call: { mayHaveApplied: false },
+        resolve: (replies) => resolve((replies as Reply[]).map(decode)),
+        reject,
+      };
+      shard.transactions.submit(roundJob, this.executor);
+    });
+  }
+
+  /** Runs the commands as one job, and returns their replies. */
+  run(...lines: readonly CommandText[]): Promise<RedisValue[]> {
+    return this.world.resolve(this.submit(lines));
+  }
+}
