@@ -20,6 +20,7 @@ import { rangeMutants } from './range-mutants.js';
 import { roundLogMutants } from './round-log-mutants.js';
 import { scriptMutants } from './script-mutants.js';
 import { redisMutants } from './redis-mutants.js';
+import { redisRoundMutants } from './redis-round-mutants.js';
 import { serviceMutants } from './service-mutants.js';
 import { speedMutants } from './speed-mutants.js';
 import { storageMutants } from './storage-mutants.js';
@@ -44,6 +45,7 @@ export const allMutants: readonly Mutant[] = [
   ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...redisRoundMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...notificationMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -156,7 +156,7 @@ describe('Redis users who are each restricted to a key prefix, connected to a fo
     await hr.set('hr{a}', 'salary');
     for (const node of [await followerOf(cluster), await leaderOf(cluster)]) {
       const redis = await connect('shop', node);
-      for (const keys of [[], ['shop{a}']]) {
+      for (const keys of [[], ['shop{a}'], ['shop{b}'], ['shop{b}', 'shop{c}']]) {
         const ask = (...argv: string[]): Promise<string> =>
           messageOf(redis.eval(call, keys.length, ...keys, ...argv));
         expect(await ask('get', 'public{a}')).to.equal('price');
