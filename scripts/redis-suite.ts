@@ -12,7 +12,12 @@ import { printTable } from '../src/cli/output.js';
 import { parseAddress, type Address } from '../src/config/address.js';
 import { databaseSkipFile, readSkips, shardedSkipFile, skipFile } from './redis-suite/skips.js';
 import { ensureRedisSource } from './redis-suite/source.js';
-import { runUnit, type SuiteMode, type SuiteUnit, type SuiteUnitResult } from './redis-suite/unit.js';
+import {
+  runUnit,
+  type SuiteMode,
+  type SuiteUnit,
+  type SuiteUnitResult,
+} from './redis-suite/unit.js';
 
 /**
  * The files ("units") of Redis' test suite to run. `protocol` must run first, because `list` leaves
@@ -184,7 +189,10 @@ const {
   .description("Runs Redis' own tests against a new Quorate cluster.")
   .option('--only <units>', suiteUnits.map(formatShortName).join(','), parseUnits)
   .addOption(
-    new Option('--mode <mode>', 'only the cluster port, database 9, or database 0 on four shards').choices(modes),
+    new Option(
+      '--mode <mode>',
+      'only the cluster port, database 9, or database 0 on four shards',
+    ).choices(modes),
   )
   .option('--listed', 'run only the checks that are skipped otherwise, and name those that pass')
   .option('--against <host:port>', 'another server; all its data is deleted', parseAddressOption)
@@ -201,7 +209,13 @@ async function runUnits(source: string): Promise<void> {
     const choice = skips.flatMap(([name]) => [listed === true ? '--only' : '--skiptest', name]);
     const runAt = async (address: Address): Promise<void> => {
       for (const unit of only) {
-        const run = await runUnit(unit, { source, ...address, choice, mode, isVerbose: verbose === true });
+        const run = await runUnit(unit, {
+          source,
+          ...address,
+          choice,
+          mode,
+          isVerbose: verbose === true,
+        });
         if (listed !== true) for (const problem of run.problems) console.log(problem);
         const name = mode === 'cluster' ? unit.name : `${unit.name}, ${mode}`;
         runs.push({ ...run, unit: { ...run.unit, name } });

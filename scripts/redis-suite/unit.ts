@@ -68,13 +68,7 @@ const commonArgs = [
 
 export async function runUnit(unit: SuiteUnit, target: SuiteRunOptions): Promise<SuiteUnitResult> {
   const { source, host, port, choice, isVerbose, mode } = target;
-  const server = [
-    '--host',
-    host,
-    '--port',
-    String(port),
-    ...argsByMode[mode],
-  ];
+  const server = ['--host', host, '--port', String(port), ...argsByMode[mode]];
   // The suite's own server takes one of the 32 ports below this one. Its default would collide
   // with a concurrent run.
   const [freePort = 0] = await freePorts(1);
@@ -96,11 +90,15 @@ export async function runUnit(unit: SuiteUnit, target: SuiteRunOptions): Promise
 }
 
 /** Writes a copy of the unit with its edits, and returns the name of that file. */
-async function prepareUnitFile({ name, edit }: SuiteUnit, { source, mode }: SuiteRunOptions): Promise<string> {
+async function prepareUnitFile(
+  { name, edit }: SuiteUnit,
+  { source, mode }: SuiteRunOptions,
+): Promise<string> {
   const pathOf = (file: string): string => join(source, 'tests/unit', `${file}.tcl`);
   let text = await readFile(pathOf(name), 'latin1');
   if (edit !== undefined) {
-    if (!text.includes(edit.find)) throw new Error(`${pathOf(name)} does not contain '${edit.find}'`);
+    if (!text.includes(edit.find))
+      throw new Error(`${pathOf(name)} does not contain '${edit.find}'`);
     text = text.replace(edit.find, edit.replace);
   }
   if (mode === 'sharded') text = text.replaceAll('{t}', '_t');

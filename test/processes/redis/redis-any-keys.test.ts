@@ -79,11 +79,14 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
 
   it("D72: answers a read over several shards with the leaders' time, on every node", async () => {
     const keys = createKeys('ttl');
-    const script = 'local t = {} for i, k in ipairs(KEYS) do t[i] = redis.call("pttl", k) end return t';
+    const script =
+      'local t = {} for i, k in ipairs(KEYS) do t[i] = redis.call("pttl", k) end return t';
     const writer = connect(1);
     for (const key of keys) await writer.set(key, 'v', 'PX', 600_000);
     const writtenMs = Date.now();
-    await fixture.cluster.waitFor('time to pass', 5000, () => Promise.resolve(Date.now() > writtenMs + 50));
+    await fixture.cluster.waitFor('time to pass', 5000, () =>
+      Promise.resolve(Date.now() > writtenMs + 50),
+    );
     for (const node of fixture.cluster.ids)
       for (const ttl of (await connect(node).eval_ro(script, 4, ...keys)) as number[])
         expect(ttl).to.be.within(500_000, 599_955);
@@ -100,7 +103,7 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
     expect(await inFive.zrange(d, -1, -1, 'WITHSCORES')).to.deep.equal(['m2999', '5998']);
     const pinned = `{${b}}hot`;
     const quorate = new QuorateCommand(fixture.cluster.endpoints);
-    await quorate.succeed(`key pin ${pinned} --to 3`);
+    await quorate.expect(`slot pin ${pinned} --shard 3 --wait`, 0, /pin/);
     await redis.rename(b, pinned);
     expect(await redis.zrank(pinned, 'm2999')).to.equal(2999);
   });

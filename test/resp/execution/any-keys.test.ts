@@ -51,7 +51,9 @@ describe('Redis jobs over the keys of three shards', () => {
       const before = await readAt(b);
       expect(await redis.run(`COPY ${b} ${a}`, `RENAME ${b} ${c}`)).to.deep.equal([1, 'OK']);
       expect([await readAt(a), await readAt(c)]).to.deep.equal([before, before]);
-      expect(await redis.run(`MOVE ${c} 1`, `COPY ${a} ${b} DB 2`, `DEL ${a}`)).to.deep.equal([1, 1, 1]);
+      expect(await redis.run(`MOVE ${c} 1`, `COPY ${a} ${b} DB 2`, `DEL ${a}`)).to.deep.equal([
+        1, 1, 1,
+      ]);
       await world.pass(2000);
       expect([await readAt(c, 1), await readAt(b, 2)]).to.deep.equal([before, before]);
       expect(await redis.run(`EXISTS ${a} ${b} ${c}`)).to.deep.equal([0]);
@@ -101,13 +103,18 @@ describe('Redis jobs over the keys of three shards', () => {
     const start = world.link.history.length;
     const [sorted] = await redis.run(`SORT ${a} BY h*->w LIMIT 0 2 GET # GET h*->w`);
     expect(sorted).to.deep.equal(['49', '-49', '48', '-48']);
-    expect(world.link.history.slice(start).filter((call) => call === 'reserve 2')).to.have.length(1);
+    expect(world.link.history.slice(start).filter((call) => call === 'reserve 2')).to.have.length(
+      1,
+    );
   });
 
   it('D111: check the permission for each key that a script or MOVE reaches', async () => {
     await redis.run(`MSET ${a} 1 ${b} 2 ${c} 3`);
     const allowed = [bytes(a), bytes(b)];
-    redis.permissions = UserPermissions.fromGrant({ user: 'u', read: allowed, write: allowed }, () => undefined);
+    redis.permissions = UserPermissions.fromGrant(
+      { user: 'u', read: allowed, write: allowed },
+      () => undefined,
+    );
     const script = 'return {redis.call("get", ARGV[1]), redis.pcall("get", ARGV[2])}';
     const [read, moved, copied] = await redis.run(
       ['EVAL', script, 1, a, b, c],

@@ -12,7 +12,8 @@ export async function expectReplies(
   const needsFixedClock = table.some(
     ([command, reply]) => /^P?TTL /.test(command) && Number(reply) > 0,
   );
-  const target = (needsFixedClock ? undefined : await connectToFollower(2, true)) ?? new MemoryRedis();
+  const target =
+    (needsFixedClock ? undefined : await connectToFollower(2, true)) ?? new MemoryRedis();
   for (const [command, reply] of table) {
     const bytes = await target.send(command.split(' ').map((word) => Buffer.from(word, 'latin1')));
     deepStrictEqual(parse(bytes.toString('latin1'), 0)?.value ?? null, reply, command);

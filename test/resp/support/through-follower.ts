@@ -34,7 +34,10 @@ export const mochaHooks: RootHookObject = {
  * added to all keys and stripped from replies, so each test starts with no keys. The prefix is a hash
  * tag, unless the keys are to be spread over the shards.
  */
-export async function connectToFollower(version: RespVersion, isSpread = false): Promise<CommandTarget | undefined> {
+export async function connectToFollower(
+  version: RespVersion,
+  isSpread = false,
+): Promise<CommandTarget | undefined> {
   if (fixture === undefined) return undefined;
   const { redisPlainAddress = '' } = fixture.cluster.node(await followerOf(fixture.cluster));
   connection?.close();

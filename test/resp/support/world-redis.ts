@@ -47,7 +47,9 @@ export class WorldRedis {
       host: { broker, notifier, info: () => ({}) },
       getPermissions: () => this.permissions,
     });
-    const { job, isRead, growsData } = fields.session ? attachSession(built, fields.session, 2) : built;
+    const { job, isRead, growsData } = fields.session
+      ? attachSession(built, fields.session, 2)
+      : built;
     const { shard } = world.leader(world.link.locate(job.keys[0] ?? noKey)?.shard ?? 0);
     const decode = (reply: Reply): RedisValue =>
       parse(encodeReply(reply, 2).toString('latin1'), 0)?.value ?? null;

@@ -114,7 +114,10 @@ describe('the executor of Redis jobs in rounds', () => {
 
   it("D72: does not answer from a follower's time", async () => {
     const onFollower = { value: 'x', time: at(500), isTimeCurrent: false };
-    const setups = { a: { ...onFollower, expiresAtMs: 2000 }, due: { ...onFollower, expiresAtMs: 900 } };
+    const setups = {
+      a: { ...onFollower, expiresAtMs: 2000 },
+      due: { ...onFollower, expiresAtMs: 900 },
+    };
     expect((await execute(setups, 'MGET a b')).outcomes).to.deep.equal([[['x', null]]]);
     for (const line of ['PTTL a, GET b', 'MGET due b'])
       expect(await execute(setups, line).catch(String)).to.match(/^RoundInterrupted/);

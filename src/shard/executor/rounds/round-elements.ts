@@ -4,7 +4,7 @@
  * For example, HMGET of 1,000 fields needs one call.
  */
 import { KeyKind, prefixUpperBound } from '../../../../storage/index.js';
-import { KiB, MiB } from '../../../bytes.js';
+import { MiB } from '../../../bytes.js';
 import type { SlotSnapshot } from '../../transactions/job.js';
 import { collectionIdBytes, decodeElementContent } from '../../values/element-codec.js';
 import { toMapKey } from '../../values/packed.js';
@@ -20,9 +20,6 @@ import {
 
 /** Limits the elements that are fetched together, by number and by their average size. */
 const [fetchedElementsMax, fetchedBytesMax] = [2000, MiB];
-/** Limits the records that are read ahead. Only a page of more than `wholePageBytes` may end early. */
-const [readAheadElementsMax, readAheadBytesMax, wholePageBytes] = [128, 32 * KiB, 256 * KiB];
-const fetchedRangesMax = 16;
 const noBytes = Buffer.alloc(0);
 
 export interface RoundElementsOptions {
@@ -30,27 +27,23 @@ export interface RoundElementsOptions {
   readonly budget: ElementBudget;
   /** The average size of the collection's elements. */
   readonly elementBytes: number;
-  /** True for a stream, whose commands look up neighbouring records, such as the ids of XACK. */
-  readonly readsAhead: boolean;
 }
 
 export class RoundElements implements StoredElements {
   readonly collectionId: Buffer;
   readonly slot: SlotSnapshot;
-  private readonly budget: ElementBudget;
-  private readonly options: RoundElementsOptions;
+  protected readonly budget: ElementBudget;
+  private readonly elementBytes: number;
   /** The contents of the fetched elements, by id. An element that does not exist has none. */
   private readonly fetched = new Map<string, Buffer | undefined>();
-  /** The ranges whose elements have all been fetched. Both ends are inclusive. */
-  private readonly fetchedRanges: { from: ElementId; last: ElementId | undefined }[] = [];
   private expectedIds: Iterator<ElementId> | undefined;
   private scorePage: { range: ElementRange; elements: readonly StoredElement[] } | undefined;
 
-  constructor(collectionId: Buffer, options: RoundElementsOptions) {
+  constructor(collectionId: Buffer, { slot, budget, elementBytes }: RoundElementsOptions) {
     this.collectionId = collectionId;
-    this.slot = options.slot;
-    this.budget = options.budget;
-    this.options = options;
+    this.slot = slot;
+    this.budget = budget;
+    this.elementBytes = Math.max(1, elementBytes);
   }
 
   get cleanup(): CleanupBudget {
@@ -63,28 +56,12 @@ export class RoundElements implements StoredElements {
 
   prepareGet(getId: () => ElementId): Promise<void> | undefined {
     const id = getId();
-    if (this.isFetched(id)) return this.budget.yieldIfDue();
-    return this.options.readsAhead ? this.fetchWithFollowing(id) : this.fetchWithExpected(id);
+    return this.fetched.has(toMapKey(id)) ? this.budget.yieldIfDue() : this.fetchWithExpected(id);
   }
 
-  private isFetched(id: ElementId): boolean {
-    return (
-      this.fetched.has(toMapKey(id)) ||
-      this.fetchedRanges.some(({ from, last }) => from.compare(id) <= 0 && id.compare(last ?? id) <= 0)
-    );
-  }
-
-  private countFitting(lengthMax: number, bytesMax: number): number {
-    return Math.min(lengthMax, Math.ceil(bytesMax / Math.max(1, this.options.elementBytes)));
-  }
-
-  private async fetchWithFollowing(from: ElementId): Promise<void> {
-    const lengthMax = this.countFitting(readAheadElementsMax, readAheadBytesMax);
-    const page = await this.skimPage({ from, lengthMax });
-    for (const { id, content } of page) this.fetched.set(toMapKey(id), content);
-    const reachesEnd = page.length < lengthMax && measurePage(page) < wholePageBytes / 2;
-    this.fetchedRanges.unshift({ from, last: reachesEnd ? undefined : page.at(-1)?.id });
-    this.fetchedRanges.splice(fetchedRangesMax);
+  /** Returns how many elements of average size are within both limits, but at least 1. */
+  protected countFitting(lengthMax: number, bytesMax: number): number {
+    return Math.min(lengthMax, Math.ceil(bytesMax / this.elementBytes));
   }
 
   private async fetchWithExpected(id: ElementId): Promise<void> {
@@ -103,16 +80,17 @@ export class RoundElements implements StoredElements {
         recordKind: KeyKind.element,
         key,
       });
+      this.budget.chargeRead(1, record?.length ?? 0);
       this.fetched.set(name, record && toBuffer(decodeElementContent(record)));
     };
     await Promise.all([...ids].map(fetchOne));
   }
 
   get(id: ElementId): Buffer | undefined {
-    if (!this.isFetched(id)) throw new Error('an element was read before it was fetched');
-    const content = this.fetched.get(toMapKey(id));
-    this.budget.chargeRead(1, content?.length ?? 0);
-    return content;
+    const name = toMapKey(id);
+    if (!this.fetched.has(name)) throw new Error('an element was read before it was fetched');
+    this.budget.countSkipped(1);
+    return this.fetched.get(name);
   }
 
   async page(range: ElementRange): Promise<readonly StoredElement[]> {
@@ -158,6 +136,6 @@ export class RoundElements implements StoredElements {
   }
 }
 
-function measurePage(elements: readonly StoredElement[]): number {
+export function measurePage(elements: readonly StoredElement[]): number {
   return elements.reduce((sum, { id, content }) => sum + id.length + content.length, 0);
 }

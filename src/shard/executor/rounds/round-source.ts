@@ -18,6 +18,7 @@ import { ElementBudget } from '../../values/stored-elements.js';
 import { toKeyEntry, type SnapshotEntry } from '../key-snapshot.js';
 import { loadedKeysMax, readTooMuchError, scannedKeysMax } from '../snapshot-loader.js';
 import { RoundElements } from './round-elements.js';
+import { RoundStreamRecords } from './round-stream-records.js';
 
 export interface RoundEntry extends SnapshotEntry {
   readonly slot: SlotSnapshot;
@@ -81,8 +82,8 @@ export class RoundSource implements KeySource, ReadBudget {
     const decodeStored = (value: StoredValue): FoundKey[1] => {
       const openElements = (collectionId: Buffer): RoundElements => {
         const elementBytes = readAverageElementBytes(value.bytes);
-        const readsAhead = value.type === 'stream';
-        return new RoundElements(collectionId, { slot, budget, elementBytes, readsAhead });
+        const Elements = value.type === 'stream' ? RoundStreamRecords : RoundElements;
+        return new Elements(collectionId, { slot, budget, elementBytes });
       };
       return toKeyEntry(value, { openElements }, slot.time.scale);
     };

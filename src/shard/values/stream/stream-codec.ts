@@ -167,6 +167,16 @@ export function decodeIndexKey(
   };
 }
 
+/** Returns the bytes before the id in a key that ends with one, and otherwise undefined. */
+export function findIdPrefix(key: Buffer): Buffer | undefined {
+  const kindInGroup = key[0] === three[0] ? key[1 + numberBytes] : undefined;
+  let length = Infinity;
+  if (key[0] === one[0]) length = 1 + numberBytes;
+  else if (kindInGroup === two[0]) length = 2 + numberBytes;
+  else if (kindInGroup === three[0]) length = 2 + 2 * numberBytes;
+  return key.length >= length ? key.subarray(0, length) : undefined;
+}
+
 export function isGarbage({ garbage }: StreamHead, key: Buffer): boolean {
   return garbage.some(({ from, to }) => key.compare(from) >= 0 && key.compare(to) < 0);
 }

@@ -1,0 +1,79 @@
+/**
+ * Reads ahead in a stream that a round has reserved. Stream commands visit records in the order of
+ * their ids, so one call fetches a window of them. For example, XACK of 100 ids needs four calls
+ * instead of 300.
+ */
+import { prefixUpperBound } from '../../../../storage/index.js';
+import { KiB } from '../../../bytes.js';
+import { keySuccessor } from '../../../slots/pins.js';
+import { toMapKey } from '../../values/packed.js';
+import {
+  toBuffer,
+  type ElementId,
+  type ElementRange,
+  type StoredElement,
+} from '../../values/stored-elements.js';
+import { findIdPrefix } from '../../values/stream/stream-codec.js';
+import { measurePage, RoundElements } from './round-elements.js';
+
+const [windowLengthMax, windowBytesMax] = [128, 32 * KiB];
+/** A page with fewer bytes has not ended early, even if the size of its engine keys is added. */
+const wholePageBytes = 128 * KiB;
+
+/** All records from `from` up to, but not including, `to`. */
+interface Window {
+  readonly from: ElementId;
+  readonly to: ElementId;
+  readonly records: readonly StoredElement[];
+}
+
+export class RoundStreamRecords extends RoundElements {
+  /** The latest window of the entries, and of each list of pending entries, by their prefix. */
+  private readonly windows = new Map<string, Window>();
+
+  override prepareGet(getId: () => ElementId): Promise<void> | undefined {
+    const id = getId();
+    const prefix = findIdPrefix(id);
+    if (prefix === undefined) return super.prepareGet(getId);
+    return this.findWindow(id) ? this.budget.yieldIfDue() : this.fetchWindow(prefix, id);
+  }
+
+  override get(id: ElementId): Buffer | undefined {
+    const window = this.findWindow(id);
+    if (window === undefined) return super.get(id);
+    const content = window.records.find((record) => record.id.equals(id))?.content;
+    this.chargeRetained(content?.length ?? 0, 1);
+    return content;
+  }
+
+  override async skimPage(range: ElementRange): Promise<readonly StoredElement[]> {
+    const { from, to, reverse, lengthMax } = range;
+    const isShort = reverse !== true && lengthMax < windowLengthMax;
+    if (!isShort || from === undefined || to === undefined || findIdPrefix(from) === undefined)
+      return super.skimPage(range);
+    await this.prepareGet(() => from);
+    const { records = [], to: end = from } = this.findWindow(from) ?? {};
+    const found = records.filter(({ id }) => id.compare(from) >= 0 && id.compare(to) < 0);
+    this.budget.countSkipped(1);
+    // An empty page says that no record remains, which only a window that reaches `to` can tell.
+    if (found.length === 0 && end.compare(to) < 0) return super.skimPage(range);
+    return found.slice(0, lengthMax);
+  }
+
+  private findWindow(id: ElementId): Window | undefined {
+    const prefix = findIdPrefix(id);
+    const window = prefix && this.windows.get(toMapKey(prefix));
+    return window && id.compare(window.from) >= 0 && id.compare(window.to) < 0 ? window : undefined;
+  }
+
+  /** A window stays within its prefix, because the next prefix may begin with many tombstones. */
+  private async fetchWindow(prefix: Buffer, from: ElementId): Promise<void> {
+    const end = toBuffer(prefixUpperBound(prefix));
+    const lengthMax = this.countFitting(windowLengthMax, windowBytesMax);
+    const records = await super.skimPage({ from, to: end, lengthMax });
+    const isWhole = records.length < lengthMax && measurePage(records) < wholePageBytes;
+    const last = isWhole ? undefined : records.at(-1);
+    const to = last === undefined ? end : toBuffer(keySuccessor(last.id));
+    this.windows.set(toMapKey(prefix), { from, to, records });
+  }
+}
