@@ -31,12 +31,12 @@ export function listLockGauges(
     ),
     {
       name: 'shard_oldest_lock_seconds',
-      help: 'Age of the oldest lock, with the shard whose decision it waits for; absent without a lock',
+      help: 'Age of the oldest lock, with the shard whose decision it waits for, or 0 without a lock; only the leader reports it',
       labels: ['shard', 'coordinator'],
       read: (add) => {
         for (const [shard, { lockedSlots, oldestLockMs, oldestLockCoordinator }] of readSamples()) {
-          const labels = { shard: String(shard), coordinator: String(oldestLockCoordinator) };
-          if (lockedSlots > 0) add(labels, oldestLockMs / 1000);
+          const coordinator = lockedSlots === 0 ? '' : String(oldestLockCoordinator);
+          add({ shard: String(shard), coordinator }, oldestLockMs / 1000);
         }
       },
     },

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import type { Overview } from '../../src/dashboard/protocol.js';
 import { bytes, startCluster, type RunningCluster } from '../processes/support/fixture.js';
 import { fill, Writing } from '../processes/support/migrating.js';
 import { useBrowser, type Tab } from './tab.js';
@@ -122,6 +123,22 @@ describe("the dashboard's pages", function () {
         await tab.see(text);
         await tab.expectAccessible();
       }
+    }));
+
+  it("shows a shard's oldest lock, with a link to the shard that it waits for", () =>
+    withTab(urlOf(1), async (tab) => {
+      await tab.page.route('**/api/overview', async (route) => {
+        const overview = (await (await route.fetch()).json()) as Overview;
+        const locks = { slots: 2, oldestMs: 9000, coordinator: 3 };
+        const groups = overview.groups.map((each) => (each.id === 1 ? { ...each, locks } : each));
+        await route.fulfill({ json: { ...overview, groups } });
+      });
+      await tab.visit('shards/1');
+      const fact = tab.page.getByRole('definition').filter({ hasText: 'waits for' });
+      expect(await fact.innerText()).to.match(/^9(\.0)? s, waits for Shard 3$/);
+      await fact.getByRole('link').click();
+      await tab.page.getByRole('heading', { name: 'Shard 3' }).waitFor();
+      await tab.page.unrouteAll({ behavior: 'wait' });
     }));
 
   it('charts the requests of the cluster and of one node', () =>

@@ -112,6 +112,7 @@ describe('the Prometheus metrics of a node', () => {
       const name = 'quorate_shard_oldest_lock_seconds';
       expect(families.get(name)?.samples).to.deep.equal([
         { name, labels: { shard: '0', coordinator: '4' }, value: 1.5 },
+        { name, labels: { shard: '4', coordinator: '' }, value: 0 },
       ]);
     }));
 

@@ -396,6 +396,12 @@ describe('a finish', () => {
     expect(listEvents(0)).to.deep.equal(['put a@1 incrby, delete a@1 del, put b@1 job']);
   });
 
+  it('D67: lets WATCH notice a key that it creates and removes', async () => {
+    const part = await readPart(replica, 'a', change(store('a', ''), drop('a')));
+    await vote(replica, prepare(1, [part]), finish(1, 'committed'));
+    expect(replica.machine.removals.findRevision(home, bytes('a'))).to.equal(1);
+  });
+
   it('tells the lease timers of a stored and of a removed lease, whose members become garbage', async () => {
     await grantWithKeys(replica, 'a', ['{a}member']);
     const seen: string[] = [];
