@@ -428,6 +428,7 @@ export interface StatusReply {
   identityConflict?: string;
   mayBootstrap?: boolean;
   redisPlainDatabase?: string;
+  redisPlainOrder?: string;
 }
 
 export interface TransferLeaderRequest {

@@ -15,6 +15,7 @@ import { membershipMutants } from './membership-mutants.js';
 import type { Mutant } from './mutant.js';
 import { notificationMutants } from './notification-mutants.js';
 import { participantMutants } from './participant-mutants.js';
+import { plainPortMutants } from './plain-port-mutants.js';
 import { raftMutants } from './raft-mutants.js';
 import { rangeMutants } from './range-mutants.js';
 import { roundLogMutants } from './round-log-mutants.js';
@@ -46,6 +47,7 @@ export const allMutants: readonly Mutant[] = [
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisRoundMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...plainPortMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...notificationMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -76,7 +76,7 @@ export function renderRedisCommandsPage(): string {
     `Quorate supports these ${commands.size} commands with the syntax of Redis 7.0. [Redis compatibility](../redis.md) lists the\n` +
       'differences and limits. XRESTORE exists only in Quorate, for `kv load` and `redis import`. Other commands return `ERR unknown command`.',
     'The permission applies to each key of the command, and only while [access control](../security.md#users-and-permissions) is\n' +
-      'enabled. On the plain port, the keys of a *multi-slot* command may be in different slots.',
+      'enabled. With `--redis-plain-order slot`, a *multi-slot* command is atomic only per slot.',
     ...Object.entries(groupTitles).flatMap(([group, title]) => [
       `## ${title}`,
       renderTable(

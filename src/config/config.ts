@@ -100,6 +100,11 @@ const configSchema = z
     redisPlainDatabase: integerOption(0, 15)
       .default(0)
       .describe('the database that database 0 means on the plain port; use the same on all nodes'),
+    redisPlainOrder: enumOption(['connection', 'slot'])
+      .default('connection')
+      .describe(
+        'connection, or slot for faster pipelines in database 0 of the plain port: commands then take effect in order only within a slot, and MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are atomic only per slot; use the same on all nodes',
+      ),
     redisPlainAnnounce: announcedAddressOption(defaultPorts.redisPlain)
       .optional()
       .describe(

@@ -224,6 +224,7 @@ export class NodeStatus {
       identityConflict: infrastructure.clusterIdentity.conflict,
       redisPlainDatabase:
         config.redisPlainAddress === undefined ? '' : String(config.redisPlainDatabase),
+      redisPlainOrder: config.redisPlainAddress === undefined ? '' : config.redisPlainOrder,
       mayBootstrap: resolveBootstrapOptions(config) !== undefined,
       ...tls,
       warnings: [

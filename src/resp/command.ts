@@ -109,6 +109,8 @@ export interface CommandContext {
   readonly cluster?: ClusterTopology | undefined;
   /** The database that database 0 means on this port (`--redis-plain-database`). */
   readonly defaultDatabase?: number;
+  /** The value of `--redis-plain-order`. Without it, commands are ordered by slot. */
+  readonly plainOrder?: 'connection' | 'slot';
   /** Returns the cluster level, as far as this node knows. */
   readonly clusterLevel?: () => number;
   /** The node as Redis Sentinel clients see it. This field is set only on the plain port. */
@@ -342,7 +344,7 @@ export interface SlotCommand extends CommandDefinition {
   readonly toWriteOperation: ((argv: Argv) => WriteOperation | undefined) | undefined;
   /**
    * Combines the replies of a multi-key command, such as MGET, that was split by slot. Only
-   * commands with this function are split, and only for clients that do not use cluster mode.
+   * commands with this function are split, and only on a plain port that orders commands by slot.
    */
   readonly mergeReplies: ReplyMerger | undefined;
   /**

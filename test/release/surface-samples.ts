@@ -45,6 +45,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     redisAnnounce: 'db2.example.com:6380',
     redisPlainAddress: '10.0.0.2:6379',
     redisPlainDatabase: 1,
+    redisPlainOrder: 'slot',
     redisPlainAnnounce: 'db2.example.com:6379',
     redisSentinelName: 'jobs',
     redisFlush: true,

@@ -63,7 +63,7 @@ export async function runClusterCheck(
   const warnings = [
     ...overview.groups.flatMap(listLockProblems).map(({ text }) => text),
     ...findRedisPortWarnings(overview),
-    ...findPlainDatabaseWarnings(overview),
+    ...findPlainPortWarnings(overview),
   ];
   if (problems.length > 0) process.exitCode = ExitCode.unhealthy;
   if (flags.output === 'json') {
@@ -103,16 +103,24 @@ function listRunningReplacements({ topology }: ClusterOverview): readonly string
     .map(({ operationId, what }) => `${what}: is still running (operation ${operationId})`);
 }
 
-/** Reports plain ports that disagree on database 0, because a client's keys then depend on its node. */
-function findPlainDatabaseWarnings({ nodes }: ClusterOverview): readonly string[] {
-  const ports = nodes.flatMap(({ node, reply }) =>
-    reply?.redisPlainDatabase ? [{ id: node.nodeId, database: reply.redisPlainDatabase }] : [],
-  );
-  if (new Set(ports.map(({ database }) => database)).size < 2) return [];
-  const values = ports.map(({ id, database }) => `${database} on node ${id}`).join(', ');
-  return [
-    `--redis-plain-database is ${values}: Redis clients see other keys on each, so set the same value on all nodes`,
-  ];
+/** The options that all plain ports should share, each with the consequence of a difference. */
+const plainPortOptions = [
+  ['redisPlainDatabase', '--redis-plain-database', 'see other keys on each'],
+  ['redisPlainOrder', '--redis-plain-order', 'get ordered pipelines only on some'],
+] as const;
+
+/** Reports plain ports that differ, because what a client gets then depends on its node. */
+function findPlainPortWarnings({ nodes }: ClusterOverview): readonly string[] {
+  return plainPortOptions.flatMap(([field, option, consequence]) => {
+    const ports = nodes.flatMap(({ node, reply }) =>
+      reply?.[field] ? [{ id: node.nodeId, value: reply[field] }] : [],
+    );
+    if (new Set(ports.map(({ value }) => value)).size < 2) return [];
+    const values = ports.map(({ id, value }) => `${value} on node ${id}`).join(', ');
+    return [
+      `${option} is ${values}: Redis clients ${consequence}, so set the same value on all nodes`,
+    ];
+  });
 }
 
 /** Returns a warning for each node without a Redis port, if other nodes have one. */

@@ -1,15 +1,21 @@
 /**
- * Batches the pipelined commands of one connection that address the same slot.
+ * Batches consecutive commands of one connection into one job.
  *
- * While one command is in flight, the following commands collect in a batch, which then goes to the
- * slot's leader as one job. For example, ten pipelined HSETs on one key need two Raft round trips
- * instead of ten. In a numbered database the first command joins the batch too, so the commands
- * that arrive together are not interleaved with those of other clients.
+ * While one command is in flight, the following commands collect in a batch. For example, ten
+ * pipelined HSETs need two Raft round trips instead of ten. If the connection's commands are ordered
+ * across slots, the first command joins the batch too, and the batch may use any keys. That includes
+ * a batch of reads: sent concurrently, `GET done` and `GET result` could see `done` without `result`.
+ *
+ * A batch is only an optimization, so a command never fails because of another one (rule D179).
  */
 import { KiB } from '../../bytes.js';
+import { KvError } from '../../errors.js';
+import { toStoredKey } from '../../slots/databases.js';
+import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
 import { extractKeys, type Argv, type CommandContext, type SlotCommand } from '../command.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
+import { keepsConnectionOrder } from '../execution/plain-port.js';
 import { connectionClosedReply, kvErrorToReply } from '../protocol/errors.js';
 import { findRedirect } from '../cluster/redirects.js';
 import { error, type Reply } from '../protocol/reply.js';
@@ -33,6 +39,8 @@ const singleCommandErrorCodes: ReadonlySet<string> = new Set([
   'KV_DISK_FULL',
   'KV_UNIMPLEMENTED',
 ]);
+/** WATCH reads a key of any type, and counts as neither a hit nor a miss. */
+const probeCommand = Buffer.from('watch');
 
 export class CommandBatch {
   private readonly entries: BatchedCommand[] = [];
@@ -52,12 +60,15 @@ export class CommandBatch {
     void earlier.then(async () => {
       const isConnected = await waitForDrain();
       this.hasStarted = true;
-      if (isConnected && (await executeBatch(this.entries, context))) return;
-      for (const { command, argv, resolve } of this.entries)
-        resolve(
-          (await waitForDrain())
-            ? await dispatchCommandAsync(command, argv, context)
-            : connectionClosedReply,
+      const { entries } = this;
+      const known = isConnected ? await executeBatch(entries, context) : undefined;
+      // The replies are given in order, because the next batch waits only for the last one.
+      for (const entry of entries)
+        entry.resolve(
+          known?.get(entry) ??
+            ((await waitForDrain())
+              ? await dispatchCommandAsync(entry.command, entry.argv, context)
+              : connectionClosedReply),
         );
     });
   }
@@ -75,39 +86,101 @@ export class CommandBatch {
   }
 }
 
+type Replies = ReadonlyMap<BatchedCommand, Reply>;
+
 /**
- * Executes the commands as one job. Returns false if they must execute one by one instead. Never
- * rejects.
+ * Executes the commands as one job, and returns their replies. Those without a reply must execute
+ * one by one. Never rejects.
  */
 async function executeBatch(
   entries: readonly BatchedCommand[],
   context: CommandContext,
-): Promise<boolean> {
-  const { store, client } = context;
+): Promise<Replies | undefined> {
   // The redirect check uses a write command if the batch has one, because the whole batch must then
   // go to the leader.
   const routingEntry = entries.find(({ command }) => command.flags.includes('write')) ?? entries[0];
-  if (routingEntry === undefined || entries.length === 1) return false;
+  if (routingEntry === undefined || entries.length === 1) return undefined;
+  const isOrdered = context.client.database !== 0 || keepsConnectionOrder(context);
   // A pinned key is stored in a dedicated slot, so keys with the same hash slot may still be in
-  // different slots. Such a batch cannot execute as one job.
-  const keys = entries.flatMap(({ command, argv }) => extractKeys(command, argv));
-  const { version, database } = client;
-  if (database === 0 && new Set(keys.map((key) => store.slotOf(key))).size > 1) return false;
+  // different slots. A batch by slot then cannot execute as one job.
+  if (!isOrdered && findKeyPerSlot(entries, context).size > 1) return undefined;
   const redirectReply = await findRedirect(routingEntry.command, routingEntry.argv, context);
-  if (redirectReply !== undefined) {
-    for (const { resolve } of entries) resolve(redirectReply);
-    return true;
-  }
+  if (redirectReply !== undefined) return new Map(entries.map((entry) => [entry, redirectReply]));
+  const result = await tryJob(entries, context);
+  if (!(result instanceof KvError)) return result;
+  if (singleCommandErrorCodes.has(result.code)) return undefined;
+  const mayNeedOtherSlots =
+    findKeyPerSlot(entries, context).size > 1 ||
+    (context.client.database === 0 && entries.some(({ command }) => command.loadsKeys));
+  return isOrdered && mayNeedOtherSlots
+    ? executeAroundUnavailableSlots(entries, context)
+    : failAll(entries, result);
+}
+
+/** Executes the commands as one job. Returns the error if it failed without any effect. */
+async function tryJob(
+  entries: readonly BatchedCommand[],
+  context: CommandContext,
+): Promise<Replies | KvError> {
+  const { version, database } = context.client;
   const commands = entries.map(({ argv }) => argv);
   try {
     const replies = await executeSlotJob({ commands, version, database }, context);
-    for (const [index, { resolve }] of entries.entries())
-      resolve(replies[index] ?? error('ERR internal error: no reply'));
+    return new Map(
+      entries.map((entry, n) => [entry, replies[n] ?? error('ERR internal error: no reply')]),
+    );
   } catch (cause) {
     const failure = toKvError(cause);
-    if (failure.outcome === 'notApplied' && singleCommandErrorCodes.has(failure.code)) return false;
-    for (const { command, resolve } of entries)
-      resolve(kvErrorToReply(failure, command.flags.includes('readonly')));
+    const hadNoEffect = failure.outcome === 'notApplied' || entries.every(isRead);
+    return hadNoEffect ? failure : failAll(entries, failure);
   }
-  return true;
+}
+
+/**
+ * Probes all slots of a failed batch at once, fails the commands whose slots do not answer, and
+ * executes the others. One by one, each of those commands would wait for its slot in turn.
+ */
+async function executeAroundUnavailableSlots(
+  entries: readonly BatchedCommand[],
+  context: CommandContext,
+): Promise<Replies> {
+  const { version, database } = context.client;
+  const failures = new Map<Slot, KvError>();
+  await Promise.all(
+    [...findKeyPerSlot(entries, context)].map(async ([slot, key]) => {
+      try {
+        await executeSlotJob({ commands: [[probeCommand, key]], version, database }, context);
+      } catch (cause) {
+        failures.set(slot, toKvError(cause));
+      }
+    }),
+  );
+  const failed = new Map<BatchedCommand, Reply>();
+  for (const entry of entries) {
+    const slots = [...findKeyPerSlot([entry], context).keys()];
+    const failure = slots.map((slot) => failures.get(slot)).find(Boolean);
+    // Only the probe was sent, so even a write is known to have had no effect.
+    if (failure !== undefined) failed.set(entry, kvErrorToReply(failure, true));
+  }
+  const others = entries.filter((entry) => !failed.has(entry));
+  if (others.length < 2 || context.client.socket.destroyed) return failed;
+  const result = await tryJob(others, context);
+  return result instanceof KvError ? failed : new Map([...failed, ...result]);
+}
+
+/** Returns the slots of the commands' keys, each with one of its keys. */
+function findKeyPerSlot(
+  entries: readonly BatchedCommand[],
+  { store, client }: CommandContext,
+): ReadonlyMap<Slot, Buffer> {
+  const keys = entries.flatMap(({ command, argv }) => extractKeys(command, argv));
+  return new Map(keys.map((key) => [store.slotOf(toStoredKey(client.database, key)), key]));
+}
+
+function isRead({ command }: BatchedCommand): boolean {
+  return command.flags.includes('readonly');
+}
+
+function failAll(entries: readonly BatchedCommand[], failure: KvError): Replies {
+  return new Map(entries.map((entry) => [entry, kvErrorToReply(failure, isRead(entry))]));
 }

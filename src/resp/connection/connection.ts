@@ -1,13 +1,14 @@
 /**
  * The connection of one Redis client, with pipelining.
  *
- * Commands start as they arrive, and their replies are sent in the order of the commands. A command
- * waits only for earlier commands that share a hash slot with it. For example, in `SET a 1`, `SET b
- * 2`, `GET a`, both SETs run concurrently and the GET waits for the first. A pipeline over many
- * keys is therefore as fast as many separate clients.
+ * Commands start as they arrive, and their replies are sent in the order of the commands. On the
+ * plain port, they also take effect in that order, and consecutive ones execute as one job.
+ *
+ * On the cluster port, below cluster level 5 and with `--redis-plain-order slot`, a command waits
+ * only for earlier commands that share a hash slot with it. For example, in `SET a 1`, `SET b 2`,
+ * `GET a`, both SETs run concurrently and the GET waits for the first.
  */
 import type { Socket } from 'node:net';
-import type { Slot } from '../../slots/slot.js';
 import { AdmissionControl } from './admission.js';
 import { CommandReader, type ParsedCommand } from '../protocol/command-reader.js';
 import { findPermissionDenial } from '../execution/permissions.js';
@@ -29,11 +30,11 @@ import {
   parseCommandName,
   formatUnknownCommandError,
 } from '../command-table.js';
-import { dispatchCommand, dispatchCommandAsync } from '../execution/dispatch.js';
+import { dispatchCommand } from '../execution/dispatch.js';
 import { findDatabaseLevelError } from '../execution/database-level.js';
-import { connectionClosedReply } from '../protocol/errors.js';
+import { keepsConnectionOrder } from '../execution/plain-port.js';
 import { createClientDetails, type ClientBuffers, type ClientDetails } from './client-registry.js';
-import { CommandBatch } from './command-batch.js';
+import { WaitingCommands } from './waiting-commands.js';
 import {
   blockedInputBytesMax,
   preAuthParseChunkBytes,
@@ -114,11 +115,9 @@ export class RespConnection implements ConnectedClient {
   /** Resolves the promise of `stop()`. This field is set only during shutdown. */
   private resolveStop: (() => void) | undefined;
   private readonly commandOrder = new PerSlotCommandOrder();
-  /** For each slot, the latest batch of pipelined commands, which later commands may join. */
-  private readonly openBatches = new Map<Slot, CommandBatch>();
-  private readonly closeBatch = (slot: Slot): void => {
-    if (this.openBatches.size > 0) this.openBatches.delete(slot);
-  };
+  private readonly waitingCommands: WaitingCommands;
+  /** True once the commands in database 0 take effect in order across slots. */
+  private isOrdered = false;
 
   constructor(
     socket: Socket,
@@ -144,6 +143,7 @@ export class RespConnection implements ConnectedClient {
     // its own V8 hidden class.
     this.context = { client: this, ...context };
     this.limits = limits;
+    this.waitingCommands = new WaitingCommands(this.context, limits.unreadBytesMax);
     this.details = createClientDetails(context.store.monotonicMs());
     this.reader = new CommandReader(limits);
     this.transaction = new Transaction(limits.commandBytesMax);
@@ -439,7 +439,11 @@ export class RespConnection implements ConnectedClient {
     this.replyQueue.add(pending);
     trackCommand(this.tracking, command, argv, readKeys);
     const { publishes } = command;
-    const slots = listOrderedSlots(keys, this.database, publishes);
+    // After an upgrade, the first ordered command waits for those that started by slot (D178).
+    const startsOrder = !this.isOrdered && keys.length > 0 && keepsConnectionOrder(this.context);
+    this.isOrdered ||= startsOrder;
+    const isOrdered = this.isOrdered || this.database !== 0;
+    const slots = listOrderedSlots(keys, isOrdered, publishes);
     // A command that reads or deletes all keys, such as SCAN or FLUSHALL, waits for all earlier
     // commands and runs alone.
     const isScan = keys.length === 0 && !command.flags.includes('fast');
@@ -450,7 +454,8 @@ export class RespConnection implements ConnectedClient {
     const isAloneSubcommand = subcommand?.hasLargeReply === true || subcommand?.runsAlone === true;
     const runsAlone = isScan || isBlocked || isAloneSubcommand || command.changesDatabase;
     if (isBlocked) this.markBlocked(command, argv, pending);
-    const earlier = this.commandOrder.findPredecessors(runsAlone || publishes ? undefined : slots);
+    const followsAll = runsAlone || publishes || startsOrder;
+    const earlier = this.commandOrder.findPredecessors(followsAll ? undefined : slots);
     const weight = runsAlone ? this.limits.keysInFlightMax : Math.max(1, keys.length);
     this.keysInFlight += weight;
     const inFlight = this.commandOrder.beginCommand(slots);
@@ -467,17 +472,17 @@ export class RespConnection implements ConnectedClient {
       this.replyQueue.finish(pending, encodeReply(sent, version));
       this.keysInFlight -= weight;
       if (isBlocked) this.markUnblocked(answer);
-      this.commandOrder.endCommand(inFlight, this.closeBatch);
+      this.commandOrder.endCommand(inFlight, this.waitingCommands.closeBatch);
       // Queued commands start synchronously, so that they can still join the batch of pipelined
       // commands that was waiting for this reply.
       if (this.commandQueue.length > 0) this.startQueuedCommands();
       this.scheduleFlush();
     };
     const startsPipeline =
-      this.database !== 0 && this.commandQueue.length > 0 && command.kind === 'slot' && !runsAlone;
+      isOrdered && this.commandQueue.length > 0 && command.kind === 'slot' && !runsAlone;
     if (earlier.length === 0 && !startsPipeline && !this.socket.destroyed)
       dispatchCommand(command, argv, this.context, done);
-    else void this.executeAfter(earlier, slots, command, argv).then(done);
+    else void this.waitingCommands.executeAfter(earlier, slots, command, argv).then(done);
     // These are read after the dispatch, because HELLO and CLIENT REPLY affect their own replies.
     const { version } = this;
     const { isMuted } = this.replyMode;
@@ -505,60 +510,6 @@ export class RespConnection implements ConnectedClient {
     // As in Redis, if the client disconnected while it was blocked, its remaining pipelined
     // commands are dropped.
     if (reply === noReply) this.isClosing = true;
-  }
-
-  /**
-   * Executes a command after the earlier commands that it depends on, in a batch with others on the
-   * same slot if possible. Never rejects.
-   */
-  private executeAfter(
-    earlier: readonly Promise<void>[],
-    slots: readonly Slot[],
-    command: Command,
-    argv: readonly Buffer[],
-  ): Promise<Reply> {
-    const [slot] = slots;
-    const [before = Promise.resolve()] = earlier;
-    const isBatchable = command.kind === 'slot' && findBlocking(command, argv) === undefined;
-    if (isBatchable && slots.length === 1 && slot !== undefined) {
-      const reply =
-        this.openBatches.get(slot)?.add(command, argv) ??
-        this.openBatch(slot, before).add(command, argv);
-      if (reply !== undefined) return reply;
-    }
-    // The pending batches of these slots stop accepting commands. Otherwise a later command could
-    // join a batch and overtake this command.
-    slots.forEach(this.closeBatch);
-    return Promise.all(earlier).then(() =>
-      this.socket.destroyed
-        ? connectionClosedReply
-        : dispatchCommandAsync(command, argv, this.context),
-    );
-  }
-
-  private openBatch(slot: Slot, earlier: Promise<void>): CommandBatch {
-    const batch = new CommandBatch(earlier, this.context, () => this.waitForDrain());
-    this.openBatches.set(slot, batch);
-    return batch;
-  }
-
-  /**
-   * Resolves to true when the client has read most of its replies, or to false when the client has
-   * disconnected.
-   */
-  private async waitForDrain(): Promise<boolean> {
-    const { socket } = this;
-    while (!socket.destroyed && socket.writableLength > this.limits.unreadBytesMax)
-      await new Promise<void>((resolve) => {
-        const resume = (): void => {
-          socket.off('drain', resume);
-          socket.off('close', resume);
-          resolve();
-        };
-        socket.on('drain', resume);
-        socket.on('close', resume);
-      });
-    return !socket.destroyed;
   }
 
   private queueReply(reply: Reply): void {

@@ -3,7 +3,6 @@
  * command on each of its slots. The order ignores pins (dedicated slots for single keys or
  * prefixes), because a pin can be created or removed while a command waits (rule D69).
  */
-import { getDatabaseSlot } from '../../slots/databases.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 
 /**
@@ -11,19 +10,21 @@ import { slotOf, type Slot } from '../../slots/slot.js';
  * wait for them.
  */
 const publishSlot = -1 as Slot;
+/** The pseudo-slot of all commands that must take effect in the connection's order. */
+const connectionSlot = -2 as Slot;
 
 /**
- * Returns the slots that a command occupies. In a numbered database, a command that publishes also
- * occupies the database's slot, so that no later write overtakes its message.
+ * Returns the slots that a command occupies. If the connection's commands are ordered across slots,
+ * that includes those that publish, so that no later write overtakes a message.
  */
 export function listOrderedSlots(
   keys: readonly Buffer[],
-  database: number,
+  isOrdered: boolean,
   publishes: boolean,
 ): readonly Slot[] {
-  if (database !== 0) {
-    if (publishes) return [getDatabaseSlot(database), publishSlot];
-    return keys.length > 0 ? [getDatabaseSlot(database)] : [];
+  if (isOrdered) {
+    if (publishes) return [connectionSlot, publishSlot];
+    return keys.length > 0 ? [connectionSlot] : [];
   }
   const slots = keys.map((key) => slotOf(key));
   if (publishes) slots.push(publishSlot);

@@ -1,15 +1,16 @@
 /**
  * Redis transactions with optimistic locking: the MULTI, EXEC and WATCH state of one connection.
- * Commands are queued until EXEC, which executes them as one atomic job on the leader of their
- * slot.
+ * Commands are queued until EXEC, which executes them as one atomic job.
  *
  * Internally, WATCH returns the revision of each key. EXEC's job starts by repeating the same
  * WATCH. If the reply differs, a key has changed and nothing is executed. A missing key has no
  * revision, so WATCH also records the slot's position in its change history, and EXEC checks
- * whether the key has existed since that position (rule D67).
+ * whether the key has existed since that position (rule D67). Each slot has its own history, so
+ * a WATCH of several slots is split.
  */
 import { toMapKey } from '../../shard/values/packed.js';
 import { toStoredKey } from '../../slots/databases.js';
+import type { Slot } from '../../slots/slot.js';
 import { selectsAnotherDatabase } from '../commands/databases.js';
 import { findPermissionDenial } from '../execution/permissions.js';
 import {
@@ -22,6 +23,7 @@ import {
 } from '../command.js';
 import { createCommandBuilder } from '../commands/support/command-builder.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
+import { allowsAnyKeys } from '../execution/plain-port.js';
 import { findRedirect } from '../cluster/redirects.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import {
@@ -47,13 +49,20 @@ interface QueuedCommand {
 interface WatchRecord {
   readonly argv: Argv;
   readonly database: number;
-  /** The encoded revisions of the watched keys, or undefined while the WATCH is in flight. */
-  reply: Buffer | undefined;
+  /** What was read from each slot, or undefined while the WATCH is in flight. */
+  slots: readonly WatchedSlot[] | undefined;
+}
+
+interface WatchedSlot {
+  /** A WATCH of the keys in this slot. */
+  readonly argv: Argv;
+  /** The encoded revisions of these keys. */
+  readonly reply: Buffer;
   /**
    * The position in the slot's change history at the time of the WATCH. The value is '' if all
    * watched keys existed, or if a node of release 0.2.0 answered.
    */
-  position: string;
+  readonly position: string;
 }
 
 interface PreparedTransaction {
@@ -221,16 +230,15 @@ export class Transaction implements TransactionState {
           `ERR a connection can watch ${watchedKeysMax} keys: end some with UNWATCH or EXEC`,
         ),
       };
-    const entry: WatchRecord = { argv, database, reply: undefined, position: '' };
+    const entry: WatchRecord = { argv, database, slots: undefined };
     this.watches = [...this.watches, entry];
     const run = async (_: Argv, context: CommandContext): Promise<Reply> => {
-      const [reply, position] = await readWatchedRevisions({ command, argv }, context);
+      const [reply, slots] = await readWatchedRevisions({ command, argv }, context);
       if (reply.kind === 'error') {
         this.watches = this.watches.filter((each) => each !== entry);
         return reply;
       }
-      entry.reply = encodeReply(reply, context.client.version);
-      entry.position = position;
+      entry.slots = slots;
       if (this.watches.includes(entry))
         for (const key of argv.slice(1)) this.watchedKeys.add(toWatchedKey(key));
       return ok;
@@ -292,27 +300,15 @@ export class Transaction implements TransactionState {
 const execAbortReply = (message: string): Reply =>
   error(`EXECABORT Transaction discarded because of: ${message.replace('ERR ', '')}`);
 
-/**
- * Executes WATCH. Returns the keys' revisions (or an error reply), and the current position in the
- * slot's change history. Never rejects.
- */
+/** Executes WATCH. Returns its reply and, unless that is an error, what it has read. Never rejects. */
 async function readWatchedRevisions(
   { command, argv }: QueuedCommand,
   context: CommandContext,
-): Promise<readonly [Reply, string]> {
-  const { client } = context;
-  let position = '';
+): Promise<readonly [Reply, readonly WatchedSlot[]]> {
+  let slots: readonly WatchedSlot[] = [];
   const run = async (): Promise<Reply> => {
-    const job = {
-      commands: [argv],
-      version: client.version,
-      database: client.database,
-      wantPosition: true,
-    };
-    const [reply, second = nil] = await executeSlotJob(job, context);
-    const positionReply = decodeReply(second);
-    if (positionReply.kind === 'bulk') position = Buffer.from(positionReply.value).toString();
-    return reply ?? error('ERR internal error: no reply');
+    slots = await Promise.all(splitWatch(argv, context).map((part) => watchSlot(part, context)));
+    return ok;
   };
   const { name, arity, flags, keys } = command;
   const reply = await dispatchCommandAsync(
@@ -320,7 +316,33 @@ async function readWatchedRevisions(
     argv,
     context,
   );
-  return [reply, position];
+  return [reply, slots];
+}
+
+/** Returns one WATCH command for each slot, if EXEC will be able to compare them all. */
+function splitWatch(argv: Argv, context: CommandContext): readonly Argv[] {
+  if (!allowsAnyKeys(context)) return [argv];
+  const parts = new Map<Slot, Buffer[]>();
+  for (const key of argv.slice(1)) {
+    const slot = context.store.slotOf(toStoredKey(context.client.database, key));
+    const part = parts.get(slot) ?? argv.slice(0, 1);
+    part.push(key);
+    parts.set(slot, part);
+  }
+  return [...parts.values()];
+}
+
+/** Reads the revisions of keys that share a slot. Rejects with KvError. */
+async function watchSlot(argv: Argv, context: CommandContext): Promise<WatchedSlot> {
+  const { version, database } = context.client;
+  const job = { commands: [argv], version, database, wantPosition: true };
+  const [revisions = nil, second = nil] = await executeSlotJob(job, context);
+  const position = decodeReply(second);
+  return {
+    argv,
+    reply: encodeReply(revisions, version),
+    position: position.kind === 'bulk' ? Buffer.from(position.value).toString() : '',
+  };
 }
 
 /** From this cluster level on, every leader can publish for a transaction. */
@@ -348,18 +370,19 @@ async function executeTransaction(
   context: CommandContext,
 ): Promise<Reply> {
   const { client } = context;
-  const expected = watches.flatMap(({ reply }) => reply ?? []);
   // A WATCH has failed, and the client pipelined EXEC without waiting for that error. The
   // transaction must abort.
-  if (expected.length < watches.length) return nilArray;
-  const watchedAt = watches.map(({ position }) => position);
+  if (watches.some(({ slots }) => slots === undefined)) return nilArray;
+  const watched = watches.flatMap(({ slots }) => slots ?? []);
+  const expected = watched.map(({ reply }) => reply);
+  const watchedAt = watched.map(({ position }) => position);
   const slotCommands = selectJobCommands(queued, context);
-  const commands = [...watches, ...slotCommands].map(({ argv }) => argv);
+  const commands = [...watched, ...slotCommands].map(({ argv }) => argv);
   const job = { commands, expected, watchedAt, database, version: client.version };
   const replies = commands.length === 0 ? [] : await executeSlotJob(job, context);
   if (replies.length < commands.length) return nilArray;
   const repliesByCommand = new Map(
-    slotCommands.map((entry, index) => [entry, replies[watches.length + index]]),
+    slotCommands.map((entry, index) => [entry, replies[watched.length + index]]),
   );
   const results: Reply[] = [];
   // The job has limited its own replies. Those of node commands such as INFO get the same limit.

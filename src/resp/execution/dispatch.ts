@@ -5,7 +5,7 @@
  * - A node command, such as PING, executes on this node.
  * - GET, unconditional SET and the counters take a fast path: one read or one log operation, batched with those of other clients.
  * - Any other slot command, such as HSET, becomes a job for the leader of its slot.
- * - On the plain port, a multi-key command such as MGET is split by slot, and the replies are merged.
+ * - Below cluster level 5 and with `--redis-plain-order slot`, the plain port splits a command such as MGET by slot.
  *
  * The dispatcher uses callbacks, so that the fast paths allocate no promise per command.
  */
@@ -34,6 +34,7 @@ import { decodeReply } from '../protocol/reply-reader.js';
 import { bulk, error, integer, nil, ok, type Reply } from '../protocol/reply.js';
 import type { WriteOutcome } from '../../router/outcomes.js';
 import type { OwnChange } from '../tracking/own-writes.js';
+import { keepsConnectionOrder } from './plain-port.js';
 import { executeSlotJob } from './slot-job.js';
 import { executeBlockingCommand } from './blocking.js';
 
@@ -45,9 +46,7 @@ type ResultCallback = (result: Reply | Error) => void;
  */
 const counterErrorCodes: ReadonlySet<string> = new Set(['KV_NOT_INTEGER', 'KV_OUT_OF_RANGE']);
 
-const crossSlotRemedy =
-  'or use a numbered database, whose keys share a slot: SELECT 1, a URL that ends in /1, or the ' +
-  'server option --redis-plain-database 1';
+const crossSlotRemedy = 'or run `quorate cluster upgrade`: cluster level 5 allows any keys';
 
 /** Executes or redirects a command. Calls `done` exactly once and never synchronously. Failures become error replies. */
 export function dispatchCommand(
@@ -96,7 +95,8 @@ function executeCommand(
     else if (
       command.mergeReplies !== undefined &&
       context.cluster === undefined &&
-      context.client.database === 0
+      context.client.database === 0 &&
+      !keepsConnectionOrder(context)
     )
       forwardResult(executeAcrossSlots(command, argv, context, command.mergeReplies), done);
     else executeInSlot(command, argv, context, done);

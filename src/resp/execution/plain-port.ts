@@ -2,9 +2,17 @@
 import { transactionLevel } from '../../config/level.js';
 import type { CommandContext } from '../command.js';
 
-type Port = Pick<CommandContext, 'cluster' | 'clusterLevel'>;
+type Port = Pick<CommandContext, 'cluster' | 'clusterLevel' | 'plainOrder'>;
 
 /** Returns whether a job of this port may use keys of several slots. */
 export function allowsAnyKeys({ cluster, clusterLevel }: Port): boolean {
   return cluster === undefined && (clusterLevel?.() ?? 0) >= transactionLevel;
+}
+
+/**
+ * Returns whether a connection's commands take effect in order across slots, and commands such as
+ * MSET are atomic (rule D178). Otherwise both hold only within each slot.
+ */
+export function keepsConnectionOrder(port: Port): boolean {
+  return port.plainOrder === 'connection' && allowsAnyKeys(port);
 }

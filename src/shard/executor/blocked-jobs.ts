@@ -187,6 +187,6 @@ export function waitCancelledError(): KvError {
   });
 }
 
-function getBlockedSinceMs({ startedAtMs, blocking }: BlockableJob): number {
+export function getBlockedSinceMs({ startedAtMs, blocking }: BlockableJob): number {
   return startedAtMs - (blocking?.waitedMs ?? 0);
 }

@@ -104,7 +104,7 @@ describe('Redis clients of a cluster', function () {
         expect(last).to.deep.equal(['OK', 'QUEUED', null]);
         expect(await client.ask(`LRANGE ${list} 0 -1`)).to.deep.equal(['a', 'b']);
         const apart = await client.askAll(['MULTI', 'SET a 1', 'SET b 1', 'EXEC']);
-        expect(apart.at(-1)).to.match(/^-ERR the keys lie in more than one slot/);
+        expect(apart.at(-1)).to.deep.equal(['OK', 'OK']);
       }
       for (const [n, client] of clients.entries()) {
         const waiting = clientsOf(fixture)[n];

@@ -41,7 +41,9 @@ describe('numbered Redis databases', () => {
   });
 
   it('accept any keys in one command, and name the remedy in database 0', async () => {
-    expect(await last('SET a 1, RENAME a b')).to.match(/^-ERR the keys lie in more.*SELECT 1/);
+    redis.served.level = 4;
+    expect(await last('SET a 1, RENAME a b')).to.match(/^-ERR the keys lie in .*cluster upgrade/);
+    redis.served.level = 5;
     expect(await last('SELECT 1, MSET a 1 {x}b 2, RENAME a c, MGET a {x}b c')).to.deep.equal([
       null,
       '2',

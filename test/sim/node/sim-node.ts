@@ -343,6 +343,7 @@ export class SimNode {
       httpAllowedHosts: [],
       httpAddress: at(7402),
       redisPlainDatabase: 0,
+      redisPlainOrder: 'connection',
       redisTrackingMib: 64,
       redisFlush: false,
       redisSentinelName: 'mymaster',

@@ -1,0 +1,65 @@
+/** Mutants of ordered pipelines, and of blocking commands over several slots. */
+import { tests, type Mutant } from './mutant.js';
+
+const pipelineTests = tests('resp/connection/ordered-pipelines');
+const blockingTests = tests('resp/execution/blocking-any-keys');
+const blockedRoundJobs = 'src/shard/executor/rounds/blocked-round-jobs.ts';
+
+export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'pipeline-ordered-by-slot',
+    breaks: 'A pipelined command overtakes one on another slot (D178)',
+    file: 'src/resp/connection/connection.ts',
+    find: 'this.isOrdered || this.database !== 0',
+    replace: 'this.database !== 0',
+    checks: [pipelineTests],
+  },
+  {
+    name: 'pipeline-overtakes-upgrade',
+    breaks: 'A command overtakes one that started before `cluster upgrade` (D178)',
+    file: 'src/resp/connection/connection.ts',
+    find: 'publishes || startsOrder',
+    replace: 'publishes',
+    checks: [pipelineTests],
+  },
+  {
+    name: 'pipeline-fails-with-dead-shard',
+    breaks: 'A dead shard fails the pipelined commands that do not need it (D179)',
+    file: 'src/resp/connection/command-batch.ts',
+    find: 'isOrdered && mayNeedOtherSlots',
+    replace: '!isOrdered && mayNeedOtherSlots',
+    checks: [pipelineTests],
+  },
+  {
+    name: 'pipeline-repeated-after-unknown',
+    breaks: 'A pipeline with an unknown outcome is executed again (D04)',
+    file: 'src/resp/connection/command-batch.ts',
+    find: "failure.outcome === 'notApplied' || entries.every(isRead)",
+    replace: "failure.outcome === 'notApplied' || entries.some(isRead)",
+    checks: [pipelineTests],
+  },
+  {
+    name: 'round-pops-for-disconnected-client',
+    breaks: 'A round pops an element for a client that has disconnected (D66)',
+    file: blockedRoundJobs,
+    find: 'call.ended === true || signal?.aborted === true',
+    replace: 'call.ended === true || signal === null',
+    checks: [blockingTests],
+  },
+  {
+    name: 'failed-waiter-keeps-wakeup',
+    breaks: 'Clients stay blocked beside an element if the woken one fails',
+    file: blockedRoundJobs,
+    find: 'for (const key of blocking.keys) this.wakeFirst(key);',
+    replace: 'this.running.delete(waiter);',
+    checks: [blockingTests],
+  },
+  {
+    name: 'push-wakes-all-waiters',
+    breaks: 'A few elements make all blocked clients run',
+    file: blockedRoundJobs,
+    find: 'isPopped ? value.size : Infinity',
+    replace: 'isPopped ? 100 * value.size : Infinity',
+    checks: [blockingTests],
+  },
+];
