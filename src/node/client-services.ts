@@ -109,6 +109,8 @@ export class ClientServices {
     this.limits = limits;
     this.dispatch = dispatch;
     this.jobs = new JobRouter(dispatch, {
+      clock,
+      link: components.transactionLink,
       random: Math.random,
       atEndOfTick: (run) => clock.atEndOfTick(run),
     });

@@ -4,13 +4,17 @@
  * slot (rule D177). For example, a script that names a key of another slot is stopped without any
  * effect, and starts again as a transaction.
  */
+import type { Clock } from '../../observe/clock.js';
 import type { Dispatch, Done, JobRequest } from '../../router/dispatch.js';
+import type { Job, JobCall } from '../../shard/executor/job.js';
+import { awaitChangeAtOwner, BlockedRoundJobs, type RunInRound } from '../../shard/executor/rounds/blocked-round-jobs.js';
 import {
   RedisRoundExecutor,
   type RedisRoundExecutorOptions,
   type RedisRoundJob,
 } from '../../shard/executor/rounds/redis-round-executor.js';
 import { isCrossSlotError } from '../../shard/shard-errors.js';
+import type { TransactionLink } from '../../shard/transactions/calls.js';
 import type { RoundRunner } from '../../shard/transactions/job.js';
 import { noKey } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
@@ -24,14 +28,23 @@ export interface RoutedJob extends JobRequest<Replies> {
   readonly reach: JobReach;
 }
 
+export interface JobRouterOptions extends RedisRoundExecutorOptions {
+  readonly clock: Clock;
+  readonly link: TransactionLink;
+}
+
 export class JobRouter {
   private readonly dispatch: Dispatch;
   /** All jobs of this node have the same executor, so that they can share rounds. */
   private readonly executor: RedisRoundExecutor;
+  private readonly blockedJobs: BlockedRoundJobs;
 
-  constructor(dispatch: Dispatch, options: RedisRoundExecutorOptions) {
+  constructor(dispatch: Dispatch, options: JobRouterOptions) {
     this.dispatch = dispatch;
     this.executor = new RedisRoundExecutor(options);
+    this.blockedJobs = new BlockedRoundJobs(options.clock, (request) =>
+      awaitChangeAtOwner(options.link, request),
+    );
   }
 
   execute(request: RoutedJob, done: Done<Replies>): void {
@@ -57,10 +70,12 @@ export class JobRouter {
   }
 
   private runInRound(request: RoutedJob, runner: RoundRunner): Promise<Replies> {
-    const { job, call, isRead: isReadOnly, growsData } = request;
-    return new Promise<unknown>((resolve, reject) => {
-      const roundJob = { keys: job.keys, job, call, isReadOnly, growsData, resolve, reject };
-      runner.submit<RedisRoundJob>(roundJob, this.executor);
-    }) as Promise<Replies>;
+    const { isRead: isReadOnly, growsData } = request;
+    const runOnce: RunInRound = <T>(job: Job<T>, call: JobCall) =>
+      new Promise<unknown>((resolve, reject) => {
+        const roundJob = { keys: job.keys, job, call, isReadOnly, growsData, resolve, reject };
+        runner.submit<RedisRoundJob>(roundJob, this.executor);
+      }) as Promise<T>;
+    return this.blockedJobs.execute(request.job, request.call, runOnce);
   }
 }

@@ -6,6 +6,8 @@
  */
 import { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
+import { listWrittenKeys } from '../apply/transactions/part.js';
+import type { RoundEvent } from '../apply/transactions/round-records.js';
 import { toMapKey } from '../values/packed.js';
 import { getValueType, type CollectionType, type Value } from '../values/value.js';
 
@@ -132,6 +134,15 @@ export class BlockedJobs<J extends BlockableJob> {
   /** Lists the jobs blocked on a key, in FIFO order. */
   listBlockedOn(key: Uint8Array): readonly J[] {
     return this.jobsByKey.size === 0 ? [] : (this.jobsByKey.get(toMapKey(key)) ?? []);
+  }
+
+  /** Returns the keys that a round has just changed, and on which jobs are blocked. */
+  findAwaitedKeys(event: RoundEvent): readonly Uint8Array[] {
+    if (this.jobsByKey.size === 0) return [];
+    const isFinished = event.kind === 'finished' && event.decision === 'committed';
+    const applied = event.kind === 'committed' ? event.commit : isFinished && event.prepared;
+    const keys = applied ? listWrittenKeys(applied.parts) : [];
+    return keys.filter((key) => this.listBlockedOn(key).length > 0);
   }
 
   /**

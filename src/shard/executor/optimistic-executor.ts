@@ -34,6 +34,8 @@ interface QueuedJob extends Job<unknown> {
   readonly routingVersion: number;
   /** The state of the request that submitted the job. */
   readonly call: JobCall;
+  /** True for a job that only wakes the jobs blocked on its key, which a round has changed. */
+  readonly isWakeup?: boolean;
   readonly resolve: (result: unknown) => void;
   readonly reject: (error: Error) => void;
 }
@@ -125,6 +127,9 @@ export class OptimisticExecutor {
     options.machine.onStreamsDropped = (keys) => {
       this.blockedJobs.expireStreamWaits(keys);
     };
+    options.machine.onRoundEvent((event) => {
+      for (const key of this.blockedJobs.findAwaitedKeys(event)) this.wake(key);
+    });
     this.receipts = new JobReceipts(createSessionReader(options.machine));
   }
 
@@ -146,14 +151,23 @@ export class OptimisticExecutor {
     }) as Promise<T>;
   }
 
+  /**
+   * Serves the jobs that are blocked on a key before the slot's queued jobs. If that fails, they find
+   * the new value when their nodes resend them.
+   */
+  private wake(key: Uint8Array): void {
+    const job = { keys: [key], execute: () => Promise.resolve(), isWakeup: true };
+    this.submit(job, { mayHaveApplied: false }).catch(() => undefined);
+  }
+
   private enqueue(job: QueuedJob): void {
     const slot = this.findSlot(job);
     const queue = this.queues.get(slot);
-    if (queue !== undefined) queue.push(job);
-    else {
+    if (queue === undefined) {
       this.queues.set(slot, [job]);
       void this.drainQueue(slot);
-    }
+    } else if (job.isWakeup === true) queue.unshift(job);
+    else queue.push(job);
   }
 
   /** Rejects all blocked jobs, so that they are retried at the new leader. */
@@ -429,6 +443,7 @@ export class OptimisticExecutor {
       const { changedKeys, elementChanges } = batch.keyspace.summarizeJob();
       changes += elementChanges;
       const ready = batch.results.has(job) ? changedKeys : [];
+      if (job.isWakeup === true) ready.push(...job.keys);
       // Serve the jobs blocked on these keys before any later job in the batch.
       for (const key of ready)
         for (const next of this.blockedJobs.listBlockedOn(key)) {

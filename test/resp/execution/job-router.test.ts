@@ -5,7 +5,9 @@ import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import type { Dispatch, Done } from '../../../src/router/dispatch.js';
 import { crossSlotError } from '../../../src/shard/shard-errors.js';
+import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
 import { slotOf } from '../../../src/slots/slot.js';
+import { ManualClock } from '../../support/manual-clock.js';
 
 /** Lists the ways in which a command is tried, if the attempt in one slot fails with `error`. */
 function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): readonly string[] {
@@ -21,7 +23,7 @@ function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): re
   const commands = [line.split(' ').map((word) => Buffer.from(word))];
   const plainPort = { allowsAnyKeys, defaultDatabase: 0 };
   const request = buildJobRequest({ commands, version: 2, plainPort }, defaultLimits);
-  const options = { random: Math.random, atEndOfTick: setImmediate };
+  const options = { random: Math.random, atEndOfTick: setImmediate, clock: new ManualClock(), link: noLink };
   new JobRouter(dispatch as unknown as Dispatch, options).execute(
     request as never,
     () => undefined,

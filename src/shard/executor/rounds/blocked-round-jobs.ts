@@ -10,7 +10,7 @@
  * Only a round removes elements, so a lost or spurious wakeup costs time, but never an element.
  */
 import type { Clock } from '../../../observe/clock.js';
-import type { AwaitRequest, TransactionCalls } from '../../transactions/calls.js';
+import type { AwaitRequest, TransactionCalls, TransactionLink } from '../../transactions/calls.js';
 import type { TransactionKeyspace } from '../../values/keyspace.js';
 import { toMapKey } from '../../values/packed.js';
 import type { Value } from '../../values/value.js';
@@ -21,6 +21,7 @@ import {
   type BlockingOptions,
 } from '../blocked-jobs.js';
 import type { Job, JobCall } from '../job.js';
+import { asError } from '../optimistic-executor.js';
 
 /** Executes a job in a round, and settles once the round is validated. */
 export type RunInRound = <T>(job: Job<T>, call: JobCall) => Promise<T>;
@@ -97,7 +98,7 @@ export class BlockedRoundJobs {
       else waiter.resolve(result);
     } catch (error) {
       observations = undefined;
-      waiter.reject(error instanceof Error ? error : new Error(String(error)));
+      waiter.reject(asError(error));
     }
     this.running.delete(waiter);
     // A waiter that has seen nothing passes its wakeup on.
@@ -201,6 +202,15 @@ export class BlockedRoundJobs {
   }
 }
 
+/** Sends `Await` to the leader of the key's shard. Rejects with KvError. */
+export function awaitChangeAtOwner(
+  link: TransactionLink,
+  request: AwaitRequest,
+): ReturnType<TransactionCalls['awaitChange']> {
+  const owner = link.locate(request.key);
+  return owner ? link.leaderOf(owner.shard).awaitChange(request) : Promise.resolve('changed');
+}
+
 function findValue(keyspace: TransactionKeyspace, key: Uint8Array): Value | undefined {
   return keyspace.getType(key) === 'lease' ? undefined : keyspace.get(key);
 }
@@ -208,6 +218,7 @@ function findValue(keyspace: TransactionKeyspace, key: Uint8Array): Value | unde
 /** Makes a call end when its client stops waiting, so that its round does not commit it (D66). */
 function endWithWait(call: JobCall, signal: AbortSignal | undefined): JobCall {
   return {
+    deadlineMs: call.deadlineMs ?? Infinity,
     get ended(): boolean {
       return call.ended === true || signal?.aborted === true;
     },
