@@ -47,6 +47,14 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [blockingTests],
   },
   {
+    name: 'round-wakes-after-later-commands',
+    breaks: 'A later command takes the element that a transaction pushed for a blocked client',
+    file: 'src/shard/executor/optimistic-executor.ts',
+    find: 'queue.unshift(job);',
+    replace: 'queue.push(job);',
+    checks: [tests('shard/executor/round-wakeups')],
+  },
+  {
     name: 'failed-waiter-keeps-wakeup',
     breaks: 'Clients stay blocked beside an element if the woken one fails',
     file: blockedRoundJobs,

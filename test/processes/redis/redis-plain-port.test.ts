@@ -153,19 +153,6 @@ describe('database 0 of the plain port, on three nodes with four shards', functi
     expect(await client.ask(`BLPOP ${createKeys('none').join(' ')} 0.05`)).to.equal(null);
   });
 
-  it('wakes clients that wait in one slot when a transaction fills their keys, before later commands', async () => {
-    const keys = createKeys('woken');
-    const clients = keys.map(() => connectRaw());
-    const replies = keys.map(async (key, n) => clients[n]?.ask(`BLPOP ${key} 0`));
-    await waitForBlocked(4);
-    const other = connectRaw();
-    // Each of these writes follows the BLPOP on its way to the slot's leader.
-    for (const key of keys) await other.ask(`HSET {${key}}x f v`);
-    await other.askAll(['MULTI', ...keys.map((key) => `RPUSH ${key} x y`), 'EXEC']);
-    for (const key of keys) expect(await other.ask(`LPOP ${key}`)).to.equal('y');
-    expect(await Promise.all(replies)).to.deep.equal(keys.map((key) => [key, 'x']));
-  });
-
   it('D66: pops nothing for a client that has disconnected', async () => {
     const [a, b] = createKeys('left');
     const client = connectRaw();
