@@ -12,7 +12,6 @@ import { Store } from '../../../src/resp/execution/store.js';
 import { Deadlines } from '../../../src/router/deadlines.js';
 import { Dispatch, type DispatchOptions } from '../../../src/router/dispatch.js';
 import { findScanStart } from '../../../src/shard/scan-cursor.js';
-import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { RedisClient } from '../../support/redis-client.js';
@@ -54,7 +53,7 @@ export class ShardRedis {
     routing: Partial<DispatchOptions> = {},
   ): Promise<ShardRedis> {
     const served = ServedShard.leading();
-    const { clock, shard } = served;
+    const { clock, shard, link } = served;
     const dispatch = new Dispatch({
       clock,
       findSlot: slotOf,
@@ -74,7 +73,7 @@ export class ShardRedis {
       ...routing,
     });
     const atEndOfTick = clock.atEndOfTick.bind(clock);
-    const jobs = new JobRouter(dispatch, { random: Math.random, atEndOfTick, clock, link: noLink });
+    const jobs = new JobRouter(dispatch, { random: Math.random, atEndOfTick, clock, link });
     const deadlines = new Deadlines(clock);
     const listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },

@@ -9,6 +9,7 @@ import {
   type ScanPageRequest,
   type AppliedWrites,
 } from '../../../src/shard/shard.js';
+import type { TransactionLink } from '../../../src/shard/transactions/calls.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes, text } from './command-texts.js';
@@ -59,6 +60,12 @@ export class ServedShard {
   readonly replica: Replica;
   readonly group: FakeGroup;
   readonly shard: Shard;
+  /** Sends all calls of transactions to this shard itself. */
+  readonly link: TransactionLink = {
+    locate: (key) => ({ slot: this.replica.machine.findSlot(key), shard: this.group.id }),
+    leaderOf: () => this.shard.transactions,
+    nearestOf: () => this.shard.transactions,
+  };
   level = supportedClusterLevel;
   readonly fatal: Error[] = [];
   readonly logged: string[] = [];
@@ -75,6 +82,7 @@ export class ServedShard {
       onFatal: (error) => this.fatal.push(error),
       initialSlots: () => undefined,
       level: () => this.level,
+      link: this.link,
     });
   }
 
