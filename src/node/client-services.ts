@@ -108,12 +108,9 @@ export class ClientServices {
     this.notifications = new KeyspaceNotifications(components, messages, options.metadataCalls);
     this.limits = limits;
     this.dispatch = dispatch;
-    this.jobs = new JobRouter(dispatch, {
-      clock,
-      link: components.transactionLink,
-      random: Math.random,
-      atEndOfTick: (run) => clock.atEndOfTick(run),
-    });
+    const { transactionLink: link } = components;
+    const atEndOfTick = clock.atEndOfTick.bind(clock);
+    this.jobs = new JobRouter(dispatch, { clock, link, atEndOfTick, random: Math.random });
     this.deadlines = deadlines;
     this.unaryMethods = new Map([
       ...kv.unaryMethods,

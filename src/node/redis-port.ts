@@ -130,7 +130,8 @@ export class RedisPorts {
    * configured port is in use.
    */
   async open(): Promise<void> {
-    const { redisPlainAddress, redisPlainDatabase, redisPlainOrder } = this.options.components.config;
+    const { redisPlainAddress, redisPlainDatabase, redisPlainOrder } =
+      this.options.components.config;
     if (redisPlainAddress !== undefined)
       this.plainListener = await this.listen(redisPlainAddress, {
         store: this.createStore(() => allowsAnyKeys(this.commandContext)),

@@ -7,7 +7,11 @@
 import type { Clock } from '../../observe/clock.js';
 import type { Dispatch, Done, JobRequest } from '../../router/dispatch.js';
 import type { Job, JobCall } from '../../shard/executor/job.js';
-import { awaitChangeAtOwner, BlockedRoundJobs, type RunInRound } from '../../shard/executor/rounds/blocked-round-jobs.js';
+import {
+  awaitChangeAtOwner,
+  BlockedRoundJobs,
+  type RunInRound,
+} from '../../shard/executor/rounds/blocked-round-jobs.js';
 import {
   RedisRoundExecutor,
   type RedisRoundExecutorOptions,

@@ -23,7 +23,12 @@ function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): re
   const commands = [line.split(' ').map((word) => Buffer.from(word))];
   const plainPort = { allowsAnyKeys, defaultDatabase: 0 };
   const request = buildJobRequest({ commands, version: 2, plainPort }, defaultLimits);
-  const options = { random: Math.random, atEndOfTick: setImmediate, clock: new ManualClock(), link: noLink };
+  const options = {
+    random: Math.random,
+    atEndOfTick: setImmediate,
+    clock: new ManualClock(),
+    link: noLink,
+  };
   new JobRouter(dispatch as unknown as Dispatch, options).execute(
     request as never,
     () => undefined,

@@ -34,7 +34,12 @@ describe('blocked Redis clients on three shards', () => {
       coordinate: (request: JobRequest<Replies> & RoundRequest<Replies>, done: Done<Replies>) =>
         answer(request.run(findLeader(request).transactions), done),
     };
-    const options = { clock, link, random: Math.random, atEndOfTick: clock.atEndOfTick.bind(clock) };
+    const options = {
+      clock,
+      link,
+      random: Math.random,
+      atEndOfTick: clock.atEndOfTick.bind(clock),
+    };
     router = new JobRouter(dispatch as unknown as Dispatch, options);
   });
   afterEach(() => world.close());
