@@ -20,7 +20,15 @@ export const coordinatorMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'A coordinator aborts a round whose commit may still be applied (T3)',
     file: `${directory}/round.ts`,
     find: "if (outcome.kind === 'unknown')",
-    replace: "if (outcome.kind === 'unknown' && this.calls.interrupt({ kind: 'conflict' }))",
+    replace: "if (outcome.kind === 'unknown' && abort({ kind: 'conflict' }))",
+    checks: safety('T3'),
+  },
+  {
+    name: 'late-read-aborts-a-commit',
+    breaks: 'A read that fails after the commit is proposed aborts the participants (T3)',
+    file: `${directory}/round.ts`,
+    find: 'if (!this.isProposed) this.release(',
+    replace: 'this.release(',
     checks: safety('T3'),
   },
   {

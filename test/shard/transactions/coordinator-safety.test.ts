@@ -84,6 +84,23 @@ describe('the coordinator of transactions', () => {
     expect(await world.finalValues([a, b])).to.deep.equal(['1', '1']);
   });
 
+  it('T3: does not abort a proposed commit when a read that no job waits for fails', async () => {
+    const resume = world.leader(1).machine.pause();
+    const reads = world.link.hold('reserve', 3);
+    const job: TextJob = new TextJob([a, b], async (store) => {
+      store.reader.load([bytes(c)], job).catch(() => undefined);
+      for (const key of [a, b]) await store.set(key, '1');
+    });
+    world.submit(job);
+    await world.settle();
+    expect(job.call.mayHaveApplied).to.equal(true);
+    reads.first.drop();
+    await world.settle();
+    resume();
+    await world.outcome(job);
+    expect(await world.finalValues([a, b])).to.deep.equal(['1', '1']);
+  });
+
   it('T3: aborts a round whose coordinator steps down before the commit', async () => {
     const prepares = world.link.hold('prepare', 3);
     const job = world.submit(TextJob.setAll([a, b, c], '1'));

@@ -26,7 +26,7 @@ export interface ObstaclesOptions {
 
 const probeIntervalMs = 20;
 /** An obstacle outlasts its jobs by this time, because their callers usually send them again. */
-const unneededMsMax = 200;
+const unneededMsMax = 500;
 
 export class Obstacles {
   private readonly options: ObstaclesOptions;

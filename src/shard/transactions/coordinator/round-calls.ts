@@ -1,8 +1,8 @@
 /**
  * Tracks the calls of one round, and interrupts the round at the first one that fails.
  *
- * Invariant: an interrupted round never commits. Its calls in flight reject at once, and it makes no
- * further call except to release what it holds.
+ * Invariant: an interrupted round proposes no commit. Its calls in flight reject at once, and it makes
+ * no further call except to release what it holds.
  */
 import type { GroupId } from '../../../../raft/index.js';
 import type { KvError } from '../../../errors.js';

@@ -19,6 +19,7 @@ import type { Clock } from '../../../observe/clock.js';
 import { noKey } from '../../../slots/slot.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import type { Commit, Decision, Part, RoundId, Vote } from '../../apply/transactions/part.js';
+import { asError } from '../../executor/optimistic-executor.js';
 import { checkWriteSetSize } from '../../executor/write-set.js';
 import { writeError } from '../../shard-errors.js';
 import type { ShardTime } from '../../time-scale.js';
@@ -32,8 +33,10 @@ export interface RoundOptions {
   readonly clock: Clock;
   readonly link: Pick<TransactionLink, 'locate' | 'leaderOf'>;
   readonly now: () => ShardTime;
-  /** Proposes the commit, unless the round has lost a reservation here. A backup
-   * takes them all, which is how it aborts a round (T9). */
+  /**
+   * Proposes the commit, unless the round has lost a reservation here. That is also how a backup
+   * aborts a round (T9). Rejects only if the commit cannot be encoded.
+   */
   readonly commit: (commit: Commit) => Promise<ProposeOutcome<Vote>>;
 }
 
@@ -76,7 +79,8 @@ export class Round {
     this.options = options;
     this.batch = batch;
     this.calls = new RoundCalls((shard) => {
-      this.release(shard, 'aborted');
+      // A read that no job has waited for may fail after the proposal, and must not abort it (T3).
+      if (!this.isProposed) this.release(shard, 'aborted');
     });
     this.reader = new SlotReader({
       clock,
@@ -104,8 +108,7 @@ export class Round {
         return await this.check(parts, finished);
       return await this.commit(await this.prepare(parts), finished);
     } catch (thrown) {
-      const error = thrown instanceof Error ? thrown : new Error(String(thrown));
-      return this.calls.interrupt({ kind: 'failed', error });
+      return this.calls.interrupt({ kind: 'failed', error: asError(thrown) });
     } finally {
       stopTicks();
     }
@@ -113,13 +116,13 @@ export class Round {
 
   /** Aborts the round, unless its commit is proposed. */
   abort(error: KvError): void {
-    if (!this.isProposed) this.calls.interrupt({ kind: 'failed', error });
+    this.calls.interrupt({ kind: 'failed', error });
   }
 
   private async check(parts: readonly Part[], finished: FinishedJobs): Promise<RoundOutcome> {
     const partsByShard = this.reader.groupByShard(parts);
     await this.reader.check(partsByShard, this.id);
-    this.releaseExcept([...partsByShard.keys()]);
+    this.releaseExcept([...partsByShard.keys()], 'committed');
     return { kind: 'validated', finished, position: undefined };
   }
 
@@ -157,24 +160,27 @@ export class Round {
     if (writers.some(({ call }) => call.ended === true)) this.calls.fail({ kind: 'conflict' });
     for (const { call } of writers) call.mayHaveApplied = true;
     this.isProposed = true;
-    const outcome = await this.options.commit(commit);
+    const abort = (setback: Setback): Setback => {
+      for (const { call } of writers) call.mayHaveApplied = false;
+      this.releaseExcept([], 'aborted');
+      return setback;
+    };
+    const outcome = await this.options.commit(commit).catch(asError);
+    if (outcome instanceof Error) return abort({ kind: 'failed', error: outcome });
     // The entry may still be committed, so the participants must keep their locks (T3).
     if (outcome.kind === 'unknown')
       return { kind: 'unknown', finished, error: writeError(outcome) };
-    if (outcome.kind === 'applied' && outcome.result === 'valid') {
-      this.releaseExcept([this.id.shard, ...commit.participants]);
-      const position = { index: outcome.index, logTimeMs: this.options.machine.logTimeMs };
-      return { kind: 'validated', finished, position };
-    }
-    for (const { call } of writers) call.mayHaveApplied = false;
-    if (outcome.kind === 'applied') return this.calls.interrupt({ kind: 'conflict' });
-    return this.calls.interrupt({ kind: 'failed', error: writeError(outcome) });
+    if (outcome.kind === 'notApplied') return abort({ kind: 'failed', error: writeError(outcome) });
+    if (outcome.result !== 'valid') return abort({ kind: 'conflict' });
+    this.releaseExcept([this.id.shard, ...commit.participants], 'committed');
+    const position = { index: outcome.index, logTimeMs: this.options.machine.logTimeMs };
+    return { kind: 'validated', finished, position };
   }
 
-  /** Ends the reservations of a validated round at the shards that get no other word of its end. */
-  private releaseExcept(informed: readonly GroupId[]): void {
+  /** Ends the round at the shards that it has called, except those that get other word of its end. */
+  private releaseExcept(informed: readonly GroupId[], decision: Decision): void {
     for (const shard of this.calls.shards)
-      if (!informed.includes(shard)) this.release(shard, 'committed');
+      if (!informed.includes(shard)) this.release(shard, decision);
   }
 
   /**
