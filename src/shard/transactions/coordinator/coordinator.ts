@@ -144,8 +144,6 @@ export class Coordinator implements RoundRunner {
       isPatient: entries.some(({ isPatient }) => isPatient),
       findBlockage: (keys) => this.queue.findBlockage(keys),
     });
-    transactionCounts.rounds++;
-    transactionCounts.attempts += entries.length;
     this.running = { round, entries };
     const outcome = await round.run();
     this.running = undefined;
@@ -156,6 +154,9 @@ export class Coordinator implements RoundRunner {
   /** Answers the jobs that a round has ended. The others stay in the queue. */
   private settle(round: Round, entries: readonly QueuedJob[], outcome: RoundOutcome): void {
     const { queue } = this;
+    transactionCounts.rounds++;
+    // The jobs that a full round has left for the next one were not attempted.
+    transactionCounts.attempts += outcome.kind === 'validated' ? outcome.finished.size : entries.length;
     switch (outcome.kind) {
       case 'validated':
         for (const entry of entries) if (outcome.finished.has(entry.job)) queue.remove(entry);
