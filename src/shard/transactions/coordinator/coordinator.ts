@@ -156,7 +156,8 @@ export class Coordinator implements RoundRunner {
     const { queue } = this;
     transactionCounts.rounds++;
     // The jobs that a full round has left for the next one were not attempted.
-    transactionCounts.attempts += outcome.kind === 'validated' ? outcome.finished.size : entries.length;
+    transactionCounts.attempts +=
+      outcome.kind === 'validated' ? outcome.finished.size : entries.length;
     switch (outcome.kind) {
       case 'validated':
         for (const entry of entries) if (outcome.finished.has(entry.job)) queue.remove(entry);
