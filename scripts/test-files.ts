@@ -45,6 +45,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
     [
       'sim/node/node-sim',
       'sim/watch/',
+      'sim/txn/',
       'sim/node/step-kills',
       'sim/node/backups',
       'sim/node/wiped-disks',

@@ -145,6 +145,7 @@ const defineSimulation = (name: string, flags: string): TierPart => ({
 export const simulations: readonly TierPart[] = [
   defineSimulation('simulation', '--seeds 2000 --workers 2'),
   defineSimulation('nodes', '--kind node --seed-from 101 --seeds 160 --workers 2'),
+  defineSimulation('transactions', '--kind txn --seed-from 4 --seeds 18 --workers 2'),
   defineSimulation('watches', '--kind watch --seed-from 4 --seeds 18 --workers 2'),
   defineSimulation('determinism', '--kind node --seed-from 1 --seeds 20 --twice'),
 ];

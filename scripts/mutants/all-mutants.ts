@@ -29,6 +29,7 @@ import { timeMutants } from './time-mutants.js';
 import { tlsMutants } from './tls-mutants.js';
 import { topologyMutants } from './topology-mutants.js';
 import { txnExecutorMutants } from './txn-executor-mutants.js';
+import { linkMutants } from './link-mutants.js';
 import { watchServiceMutants } from './watch-service-mutants.js';
 import { wireMutants } from './wire-mutants.js';
 
@@ -61,6 +62,7 @@ export const allMutants: readonly Mutant[] = [
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...lockGateMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...linkMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,

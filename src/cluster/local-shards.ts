@@ -100,7 +100,8 @@ export interface LocalShard {
   readonly id: GroupId;
   readonly group: Group<CommandResult>;
   readonly shard: Shard;
-  readonly machine: Pick<ShardMachine, 'bytes' | 'locks' | 'decisions'> & CountedMachine;
+  readonly machine: Pick<ShardMachine, 'bytes' | 'locks' | 'decisions' | 'onRoundEvent'> &
+    CountedMachine;
 }
 
 /** The interval between attempts to transfer leadership to a shard's preferred leader. */

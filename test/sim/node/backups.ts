@@ -127,7 +127,9 @@ export class Backups implements Script {
     this.world.links.slow(place, far, this.random.pick([30, 100, 300]) ?? 1);
     let cut: Cut;
     try {
-      cut = await takeClusterSnapshot(this.clusterCalls());
+      cut = await takeClusterSnapshot(
+        createClusterAccess(this.world, this.operator, this.calls, this.random),
+      );
     } catch (error) {
       if (!(error instanceof Unhealthy)) throw error;
       this.tally.refused++;
@@ -138,7 +140,7 @@ export class Backups implements Script {
     }
     try {
       const fetched = await fetchSlots(cut);
-      const keys = await keysOf(fetched);
+      const keys = new Set((await readValueRecords(fetched)).keys());
       await this.storeIncrement(fetched);
       this.tally.taken++;
       this.tally.pins += cut.sources.filter(
@@ -164,34 +166,40 @@ export class Backups implements Script {
         throw new Error(`an incremental backup differs from slot ${source.metadata.slot}`);
     }
   }
+}
 
-  private clusterCalls(): ClusterAccess {
-    const { calls, random } = this;
-    return {
-      findLeaders: () => Promise.resolve(this.leaders()),
-      callNode: async (address, called, request, { timeoutMs }) => {
-        const bytes = called.request.encode(request);
-        const reply = await calls.attempt(address, called.path, bytes, timeoutMs);
-        return called.reply.decode(Buffer.from(reply));
-      },
-      sleep: (ms) => calls.pause(ms),
-      startInterval: (ms, run) => calls.life.every(ms, run),
-      wallMs: () => Math.floor(calls.life.wallMs()),
-      random: () => random.between(0, 1),
-    };
-  }
+/** Lets a backup reach the simulated nodes through a client's connections. */
+export function createClusterAccess(
+  world: NodeWorld,
+  operator: NodeOperator,
+  calls: ClientCalls,
+  random: SimRandom,
+): ClusterAccess {
+  return {
+    findLeaders: () => Promise.resolve(findLeaders(world, operator)),
+    callNode: async (address, called, request, { timeoutMs }) => {
+      const bytes = called.request.encode(request);
+      const reply = await calls.attempt(address, called.path, bytes, timeoutMs);
+      return called.reply.decode(Buffer.from(reply));
+    },
+    sleep: (ms) => calls.pause(ms),
+    startInterval: (ms, run) => calls.life.every(ms, run),
+    wallMs: () => Math.floor(calls.life.wallMs()),
+    random: () => random.between(0, 1),
+  };
+}
 
-  private leaders(): Awaited<ReturnType<ClusterAccess['findLeaders']>> {
-    const leaders = new Map<number, string>();
-    for (const { id } of this.operator.topology.shards) {
-      const node = this.world.nodes.find(
-        ({ port }) => port?.components.shards.get(id)?.group.isLeader,
-      );
-      if (node === undefined) throw new Unhealthy(`shard ${id} has no leader`);
-      leaders.set(id, addressOf(node.place));
-    }
-    return { clusterId: 'sim', clusterLevel: this.operator.topology.level, leaders };
+function findLeaders(
+  world: NodeWorld,
+  { topology }: NodeOperator,
+): Awaited<ReturnType<ClusterAccess['findLeaders']>> {
+  const leaders = new Map<number, string>();
+  for (const { id } of topology.shards) {
+    const node = world.nodes.find(({ port }) => port?.components.shards.get(id)?.group.isLeader);
+    if (node === undefined) throw new Unhealthy(`shard ${id} has no leader`);
+    leaders.set(id, addressOf(node.host));
   }
+  return { clusterId: 'sim', clusterLevel: topology.level, leaders };
 }
 
 async function joinChunks(chunks: AsyncIterable<Uint8Array>): Promise<Buffer> {
@@ -215,8 +223,9 @@ async function fetchSlots(cut: Cut): Promise<Cut> {
   return { ...cut, sources };
 }
 
-async function keysOf({ sources }: Cut): Promise<ReadonlySet<string>> {
-  const keys = new Set<string>();
+/** Returns the encoded value record of each key in a cut. */
+export async function readValueRecords({ sources }: Cut): Promise<ReadonlyMap<string, Buffer>> {
+  const keys = new Map<string, Buffer>();
   for (const source of sources)
     for await (const piece of source.readChunks()) {
       const reader = new ByteReader(piece);
@@ -224,10 +233,10 @@ async function keysOf({ sources }: Cut): Promise<ReadonlySet<string>> {
         const kind = reader.u8();
         reader.u64();
         const key = reader.lengthPrefixed().toString();
-        reader.lengthPrefixed();
+        const record = reader.lengthPrefixed();
         if (kind !== KeyKind.value) continue;
         if (keys.has(key)) throw new Error(`a backup has ${key} twice`);
-        keys.add(key);
+        keys.set(key, record);
       }
     }
   return keys;

@@ -24,7 +24,7 @@ const firstPlace = 960;
 const catchUpMsMax = 30_000;
 
 /** The events of the node simulator that matter here. */
-const clusterCovered: readonly NodeCovered[] = [
+export const clusterCovered: readonly NodeCovered[] = [
   'restart',
   'snapshot installed',
   'replica removed from its node',

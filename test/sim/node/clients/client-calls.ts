@@ -2,6 +2,7 @@
  * The RPC layer of a simulated client. It uses the real client's routing and retries over simulated
  * connections, and encodes every request to bytes.
  */
+import type { CommandRequest } from '../../../../proto/command-messages.js';
 import type {
   OperationMessage,
   OperationResultMessage,
@@ -104,10 +105,11 @@ export class ClientCalls {
     key: Uint8Array,
     withinMs: number,
     waitMs: number,
+    fields: Pick<CommandRequest, 'plainPort'> = {},
   ): Promise<readonly string[]> {
     const endpoint = this.routes.pickLeaderEndpoint(this.routes.findSlot(key));
     const commands = argvs.map((argv) => ({ words: argv.map((word) => Buffer.from(word)) }));
-    const bytes = rpc.command.request.encode({ commands, protocol: 2, waitMs });
+    const bytes = rpc.command.request.encode({ commands, protocol: 2, waitMs, ...fields });
     const reply = await this.attempt(endpoint, rpc.command.path, bytes, withinMs);
     const { replies = [] } = rpc.command.reply.decode(Buffer.from(reply));
     return replies.map((encoded) => Buffer.from(encoded).toString());

@@ -1,0 +1,41 @@
+import { expect } from 'chai';
+import { Coverage } from '../coverage.js';
+import { failureReport } from '../failure-report.js';
+import { runNodeScript } from '../node/node-sim.js';
+import { planOfKills } from '../node/step-kills.js';
+import { roundSteps } from './round-faults.js';
+import { RoundStepKills } from './step-kills.js';
+import { txnKind } from './txn-sim.js';
+import { createTxnWorld, txnCovered } from './txn-world.js';
+
+/** `npm run verify` runs more. */
+const seeds = [1, 2, 3];
+
+describe('the simulation of transactions over any keys', function () {
+  this.timeout(120_000);
+
+  it('T1, T2, T8: histories are strictly serializable, and no lock remains', async () => {
+    const { seconds, covered } = txnKind;
+    const coverage = new Coverage<string>(covered);
+    for (const seed of seeds) {
+      const result = await txnKind.run({ seed, seconds, traceLines: 0 });
+      if (result.failure !== undefined)
+        expect.fail((await failureReport(txnKind, result, seconds)).join('\n'));
+      coverage.add(result.coverage);
+    }
+    for (const what of ['Txn ok', 'MULTI ok', 'script ok', 'transfer ok', 'slot handed over'])
+      expect(coverage.counts[what], what).to.be.greaterThan(0);
+  });
+
+  for (const [n, role] of (['coordinator', 'participant'] as const).entries())
+    it(`T3, T4, T5, T7: a transfer counts once when its ${role} is killed after any step`, async () => {
+      let script: RoundStepKills | undefined;
+      const plan = { ...planOfKills(n + 1), tags: ['a', 'b'], clients: 1, thinkMaxMs: 500 };
+      const { failure, lines } = await runNodeScript(plan, (sim, operator) => {
+        script = new RoundStepKills(createTxnWorld(sim, new Coverage(txnCovered)), operator, role);
+        return script;
+      });
+      expect(failure, lines.join('\n')).to.equal(undefined);
+      expect(script?.killed).to.eql(roundSteps);
+    });
+});

@@ -1,0 +1,168 @@
+/**
+ * Simulates transactions over any keys on whole nodes. Their history must be strictly serializable,
+ * transfers must keep their total, and watchers must see exactly the committed writes. After healing,
+ * transactions commit again, and no lock or decision record remains.
+ */
+import type { GroupId } from '../../../raft/index.js';
+import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
+import { prefixInterval } from '../../../src/slots/key-interval.js';
+import { checkStrictSerializable } from '../../../src/testing/history/strict-serializability.js';
+import { Coverage } from '../coverage.js';
+import type { NodeOperator } from '../node/node-operator.js';
+import { runPlan, type NodeRunOptions, type Script } from '../node/node-sim.js';
+import type { SimNode } from '../node/sim-node.js';
+import { SimRandom } from '../random.js';
+import { RangeReader } from '../watch/range-reader.js';
+import { WatchClient } from '../watch/watch-client.js';
+import { clusterCovered } from '../watch/watch-sim.js';
+import { watchCovered, WatchWorld } from '../watch/watch-world.js';
+import { Teller } from './bank.js';
+import { ListClient } from './list-client.js';
+import { RoundFaults } from './round-faults.js';
+import { createTxnWorld, drawTxnPlan, txnCovered, type TxnWorld } from './txn-world.js';
+
+const firstPlace = 970;
+/** After healing, each of the last checks succeeds within this time. */
+const recoveryMsMax = 20_000;
+
+export const txnKind = {
+  name: 'txn',
+  seconds: 6,
+  coverageSeedsMin: 300,
+  covered: [...txnCovered, ...clusterCovered],
+  rare: [],
+  run: async (options: NodeRunOptions) => {
+    const coverage = new Coverage(txnCovered);
+    // Scripts yield after some real time, which would make a run depend on the machine's speed.
+    const { monotonicMs } = stopwatch;
+    Object.assign(stopwatch, { monotonicMs: () => 0 });
+    const result = await runPlan(
+      drawTxnPlan(options.seed),
+      options,
+      (sim, operator) => new TxnScript(createTxnWorld(sim, coverage), operator, options.seconds),
+    );
+    Object.assign(stopwatch, { monotonicMs });
+    return { ...result, coverage: { ...result.coverage, ...coverage.counts } };
+  },
+};
+
+class TxnScript implements Script {
+  private readonly world: TxnWorld;
+  private readonly watchWorld: WatchWorld;
+  private readonly operator: NodeOperator;
+  private readonly stormMs: number;
+  private readonly random: SimRandom;
+  private readonly faults: RoundFaults;
+  private readonly lists: readonly [ListClient, ...ListClient[]];
+  private readonly tellers: readonly [Teller, ...Teller[]];
+  private readonly watchers: readonly WatchClient[];
+  private readonly ranges: RangeReader;
+  /** The shard whose leader dies after the current event. */
+  private victim: GroupId | undefined;
+  private work: Promise<unknown> = Promise.resolve();
+
+  constructor(world: TxnWorld, operator: NodeOperator, seconds: number) {
+    const { plan } = world.sim;
+    const random = new SimRandom(plan.seed ^ 0x7a115);
+    const createList = (n: number): ListClient =>
+      new ListClient(world, firstPlace + n, random.split());
+    const createTeller = (n: number): Teller => new Teller(world, firstPlace + n, random.split());
+    this.world = world;
+    this.watchWorld = new WatchWorld(world.sim, new Coverage(watchCovered));
+    this.operator = operator;
+    this.stormMs = seconds * 1000;
+    this.random = random;
+    this.faults = new RoundFaults(world, random.split());
+    this.lists = [createList(0), createList(1), createList(2), createList(3)];
+    this.tellers = [createTeller(4), createTeller(5)];
+    this.ranges = new RangeReader(this.watchWorld, random.split());
+    this.watchers = ['', `{${plan.tags[0]}}`, `{${plan.tags[1]}}log`].map((key, n) => {
+      const keys = { key, prefix: n < 2, keysOnly: false };
+      return new WatchClient(this.watchWorld, n, keys, random.split());
+    });
+  }
+
+  onAssembled(node: SimNode): void {
+    this.watchWorld.log.follow(node);
+    this.faults.follow(node);
+  }
+
+  async play(): Promise<void> {
+    const { random, faults, lists, tellers, operator } = this;
+    const { sim } = this.world;
+    faults.faultChance = random.pick([0, 0, 0.002, 0.02]) ?? 0;
+    // A plan without crashes promises its watchers that they lose no event.
+    const mayKill = this.watchWorld.mayReset({ key: '', prefix: false, keysOnly: false });
+    const killChance = mayKill ? (random.pick([0, 0.001, 0.004]) ?? 0) : 0;
+    faults.onStep = (_step, shard) => {
+      if (random.chance(killChance)) this.victim = shard;
+    };
+    for (const watcher of this.watchers) watcher.connectAfter(random.between(0, this.stormMs / 2));
+    const thinkMs = random.pick([30, 150, 400]) ?? 0;
+    this.work = Promise.all([
+      ...lists.map((client) => this.repeat(thinkMs, () => client.operate())),
+      ...tellers.map((teller) =>
+        this.repeat(thinkMs, () => (random.chance(0.7) ? teller.transfer() : teller.readTotal())),
+      ),
+      this.repeat(300, () => lists[0].persist()),
+      this.repeat(1000, () => this.ranges.readRandomRange()),
+      random.chance(0.4) && this.repeat(2000, () => tellers[0].backUp(operator)),
+    ]).catch((error: unknown) => {
+      sim.fail(error);
+    });
+    await lists[0].calls.pause(this.stormMs);
+  }
+
+  afterEvent(): void {
+    const { victim, world } = this;
+    if (victim === undefined) return;
+    this.victim = undefined;
+    const node = world.sim.nodes.find(
+      ({ port }) => port?.components.shards.get(victim)?.group.isLeader,
+    );
+    if (node === undefined) return;
+    world.coverage.count('killed after a step');
+    node.crash(this.random.chance(0.5) ? 'kill' : 'power cut');
+  }
+
+  async conclude(): Promise<void> {
+    await this.work;
+    for (const teller of this.tellers) {
+      await this.insist('no transfer succeeds', () => {
+        teller.calls.restartSessions();
+        return teller.transfer();
+      });
+      await this.insist('the total cannot be read', () => teller.readTotal());
+    }
+    await this.insist('the lists cannot be read', () => this.lists[0].readAll());
+    await this.waitUntilNone(() => this.faults.findRemains());
+    const verdict = checkStrictSerializable(this.world.history);
+    if (verdict.valid !== true) throw new Error(JSON.stringify(verdict).slice(0, 4000));
+    await this.waitUntilNone(() => this.watchers.map((each) => each.findMissing()).find(Boolean));
+    // The range shows that the events, with which the watchers agree, describe the stored keys.
+    const range = prefixInterval(new Uint8Array());
+    await this.insist('the keys cannot be read', () => this.ranges.read({ range }));
+  }
+
+  private insist(problem: string, attempt: () => Promise<boolean>): Promise<void> {
+    return this.waitUntilNone(async () => ((await attempt()) ? undefined : problem));
+  }
+
+  private async waitUntilNone(
+    findProblem: () => string | undefined | Promise<string | undefined>,
+  ): Promise<void> {
+    const { timeline } = this.world.sim;
+    const untilMs = timeline.now + recoveryMsMax;
+    for (let problem = await findProblem(); problem; problem = await findProblem()) {
+      if (timeline.now > untilMs) throw new Error(`after ${recoveryMsMax} ms, ${problem}`);
+      await this.lists[0].calls.pause(200);
+    }
+  }
+
+  private async repeat(pauseMsMax: number, act: () => Promise<unknown>): Promise<void> {
+    while (this.world.sim.isStormy) {
+      await this.lists[0].calls.pause(this.random.tailed(1, pauseMsMax));
+      await act();
+    }
+  }
+}
