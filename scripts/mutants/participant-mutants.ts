@@ -21,7 +21,7 @@ export const participantMutants: readonly Mutant[] = [
     checks: [tests('shard/transactions/lock-resolver', 'was lost')],
   },
   {
-    name: 'txn-no-refuse',
+    name: 'txn-exclusion-keeps-reservations',
     section: 'service',
     breaks: 'A round prepares while its shard drains for a backup (T9)',
     file: 'src/shard/transactions/participant/reservations.ts',

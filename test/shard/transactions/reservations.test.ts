@@ -47,6 +47,16 @@ describe('reservations', () => {
     expect(served.replica.machine.locks.size).to.equal(0);
   });
 
+  it('lets a younger round go on if it loses a slot that it has not read yet', async () => {
+    const holder = await reserving(4, 'b');
+    const younger = track(round(6).reserve('a', 'b'));
+    await served.settle();
+    const older = await round(5).lock('a', 'new');
+    await Promise.all([holder.finish('aborted'), older.finish()]);
+    await served.settle();
+    expect(listValues(younger.value)).to.deep.equal(['new', 'old']);
+  });
+
   it('lets younger rounds wait, and serves the oldest of them first', async () => {
     const holder = await reserving(5, 'a');
     const [youngest, middle] = [track(round(7).reserve('a')), track(round(6).reserve('a'))];

@@ -29,6 +29,8 @@ const lateCallMsMax = 10_000;
 interface Reservation {
   readonly claim: Claim;
   readonly slots: Set<Slot>;
+  /** The slots that the round has read. It can lose the others without having to start again. */
+  readonly granted: Set<Slot>;
   /** A `proposed` reservation lasts until the outcome of its prepare or commit is known. */
   state: 'open' | 'proposed' | 'ended';
   renewedAtMs: number;
@@ -41,7 +43,7 @@ export type Grant =
 interface Request {
   /** Undefined for a reader, which only waits until the slots are unlocked. */
   readonly reservation: Reservation | undefined;
-  /** The slots that the reservation did not hold before. */
+  /** The slots that the reservation had not been granted before. */
   readonly slots: readonly Slot[];
   readonly resolve: (grant: Grant) => void;
   cancelTimer?: Cancel;
@@ -102,7 +104,7 @@ export class Reservations {
     if (claim !== undefined && reservation?.state !== 'open')
       return Promise.resolve({ kind: 'wounded' });
     return new Promise((resolve) => {
-      const added = slots.filter((slot) => reservation?.slots.has(slot) !== true);
+      const added = slots.filter((slot) => reservation?.granted.has(slot) !== true);
       const request: Request = { reservation, slots: added, resolve };
       this.requests = [...this.requests, request].sort((a, b) =>
         compareClaims(a.reservation?.claim, b.reservation?.claim),
@@ -125,7 +127,7 @@ export class Reservations {
    */
   holdForProposal(round: RoundId, slots: readonly Slot[]): (() => void) | undefined {
     const reservation = this.findOpen(round);
-    if (reservation === undefined || !slots.every((slot) => this.isReady(reservation, slot)))
+    if (reservation === undefined || !slots.every((slot) => reservation.granted.has(slot)))
       return undefined;
     reservation.state = 'proposed';
     return () => {
@@ -202,7 +204,8 @@ export class Reservations {
       if (order < 0 && renewedAtMs - latest.renewedAtMs < lateCallMsMax) return undefined;
       if (latest.state === 'open') this.end(latest);
     }
-    const reservation: Reservation = { claim, slots: new Set(), state: 'open', renewedAtMs };
+    const [slots, granted] = [new Set<Slot>(), new Set<Slot>()];
+    const reservation: Reservation = { claim, slots, granted, state: 'open', renewedAtMs };
     this.latestByCoordinator.set(claim.round.shard, reservation);
     return reservation;
   }
@@ -212,8 +215,9 @@ export class Reservations {
     for (const request of this.requests) {
       const { reservation, slots } = request;
       if (reservation?.state === 'open') for (const slot of slots) this.tryTake(reservation, slot);
-      if (slots.every((slot) => this.isReady(reservation, slot)))
-        this.answer(request, { kind: 'granted' });
+      if (!slots.every((slot) => this.isReady(reservation, slot))) continue;
+      for (const slot of slots) reservation?.granted.add(slot);
+      this.answer(request, { kind: 'granted' });
     }
     for (const exclusion of this.exclusions)
       if (exclusion.settle !== undefined && this.findBlockingCoordinator(exclusion) === undefined)
@@ -227,7 +231,8 @@ export class Reservations {
     for (const { covers } of this.exclusions) if (covers(slot)) return;
     if (holder !== undefined) {
       if (holder.state === 'proposed' || compareClaims(holder.claim, reservation.claim) < 0) return;
-      this.end(holder);
+      if (holder.granted.has(slot)) this.end(holder);
+      else this.free(holder, slot);
     }
     this.holders.set(slot, reservation);
     reservation.slots.add(slot);
@@ -248,7 +253,9 @@ export class Reservations {
       const busy = new Set(slots.filter((slot) => !this.isReady(reservation, slot)));
       this.answer(request, { kind: 'busy', slots: busy });
       if (reservation?.state !== 'open') return;
-      for (const slot of slots) if (reservation.slots.has(slot)) this.free(reservation, slot);
+      for (const slot of slots)
+        if (reservation.slots.has(slot) && !reservation.granted.has(slot))
+          this.free(reservation, slot);
       this.advance();
     };
     request.cancelTimer = clock.after(reserveWaitMsMax, () => {
@@ -274,6 +281,7 @@ export class Reservations {
 
   private free(reservation: Reservation, slot: Slot): void {
     reservation.slots.delete(slot);
+    reservation.granted.delete(slot);
     this.holders.delete(slot);
     this.options.turns.release(slot);
   }

@@ -1,0 +1,49 @@
+import { expect } from 'chai';
+import type { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { RedisClient } from '../../support/redis-client.js';
+import { withCluster } from '../support/fixture.js';
+
+const keys = ['a', 'b', 'c', 'd', 'e'];
+const incrementBoth = "redis.call('incr',KEYS[1]);return(redis.call('incr',KEYS[2]))";
+
+function connect(cluster: LocalCluster, client: number): RedisClient {
+  const { redisPlainAddress } = cluster.node(1 + (client % 3));
+  return new RedisClient(Number(redisPlainAddress?.split(':').at(-1)));
+}
+
+describe('slots that transactions keep busy', function () {
+  this.timeout(120_000);
+
+  it('D171: serve single writes and jobs through every node, and lose no update', () =>
+    withCluster({ shards: 4, redis: true }, async ({ cluster }) => {
+      const clients = Array.from({ length: 30 }, (_, n) => connect(cluster, n));
+      const counts = new Map(keys.map((key) => [key, 0]));
+      const increment = async (
+        client: RedisClient,
+        line: string,
+        ...changed: string[]
+      ): Promise<void> => {
+        expect(await client.ask(line)).to.be.a('number');
+        for (const key of changed) counts.set(key, (counts.get(key) ?? 0) + 1);
+      };
+      const stop = new AbortController();
+      // The transactions cross in both directions, and run until the single-slot work is done.
+      const transactions = clients.slice(10).map(async (client, n) => {
+        const [first = '', second = ''] = [keys[n % 5], keys[(n + 1 + Math.floor(n / 5)) % 5]];
+        do await increment(client, `EVAL ${incrementBoth} 2 ${first} ${second}`, first, second);
+        while (!stop.signal.aborted);
+      });
+      const singles = clients.slice(0, 10).map(async (client, n) => {
+        const key = keys[n % 5] ?? '';
+        const line = n < 5 ? `INCR ${key}` : `EVAL return(redis.call('incr',KEYS[1])) 1 ${key}`;
+        for (let count = 0; count < 15; count++) await increment(client, line, key);
+      });
+      const working = Promise.all(singles).finally(() => {
+        stop.abort();
+      });
+      await Promise.all([working, ...transactions]);
+      for (const [key, count] of counts)
+        expect(await clients[0]?.ask(`INCRBY ${key} 0`)).to.equal(count);
+      for (const client of clients) client.close();
+    }));
+});
