@@ -21,8 +21,8 @@ const keySearchAttemptsMax = 20_000;
 type FinalCheck = (problems: string[]) => Promise<number>;
 
 /**
- * Returns one verdict each for liveness, operator commands, migrations, final reads, replica
- * equality and process exits.
+ * Returns one verdict each for liveness, operator commands, migrations, final reads, locks,
+ * replica equality and process exits.
  */
 export async function runFinalChecks(options: {
   readonly cluster: LocalCluster;
@@ -37,6 +37,7 @@ export async function runFinalChecks(options: {
     await runFinalCheck('operators', (problems) => undoOperatorCommands(cluster, problems)),
     await runFinalCheck('migrations', (problems) => checkMigrationsFinish(cluster, problems)),
     await runFinalCheck('final reads', (problems) => runFinalReads(workload, actors, problems)),
+    await runFinalCheck('locks', (problems) => checkTransactionsFinish(cluster, problems)),
     await runFinalCheck('replicas', (problems) =>
       checkReplicasAreEqual(cluster, program, problems),
     ),
@@ -128,6 +129,25 @@ async function checkMigrationsFinish(cluster: LocalCluster, problems: string[]):
     `migrations have not ended within ${migrationTimeoutMs} ms: ${JSON.stringify(open)}`,
   );
   return all.length;
+}
+
+/** Checks that no lock or decision record of a transaction remains. Only leaders report them. */
+async function checkTransactionsFinish(cluster: LocalCluster, problems: string[]): Promise<number> {
+  let shardCount = 0;
+  let unfinished: readonly string[] = [];
+  await pollUntil(livenessTimeoutMs, async () => {
+    const { shards } = await cluster.admin.topology();
+    const groups = (await cluster.statuses()).flatMap((status) => status.groups);
+    shardCount = shards.length;
+    unfinished = shards.flatMap(({ shardId }) => {
+      const leader = groups.find(({ groupId, role }) => groupId === shardId && role === 'leader');
+      if (leader === undefined) return [`shard ${shardId} has no leader`];
+      return leader.locks ? [`shard ${shardId} has ${JSON.stringify(leader.locks)}`] : [];
+    });
+    return unfinished.length === 0;
+  });
+  problems.push(...unfinished);
+  return shardCount;
 }
 
 async function runFinalReads(
