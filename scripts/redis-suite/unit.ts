@@ -101,7 +101,7 @@ async function prepareUnitFile(
       throw new Error(`${pathOf(name)} does not contain '${edit.find}'`);
     text = text.replace(edit.find, edit.replace);
   }
-  if (mode === 'sharded') text = text.replaceAll('{t}', '_t');
+  if (mode === 'sharded') text = text.replaceAll('{t}', '.t');
   await writeFile(pathOf(`${name}-${mode}`), text, 'latin1');
   return `${name}-${mode}`;
 }
