@@ -101,7 +101,8 @@ async function prepareUnitFile(
       throw new Error(`${pathOf(name)} does not contain '${edit.find}'`);
     text = text.replace(edit.find, edit.replace);
   }
-  if (mode === 'sharded') text = text.replaceAll('{t}', '.t');
+  // The replacement keeps the length of a key, which some tests compare.
+  if (mode === 'sharded') text = text.replaceAll('{t}', '.t.');
   await writeFile(pathOf(`${name}-${mode}`), text, 'latin1');
   return `${name}-${mode}`;
 }
