@@ -9,7 +9,7 @@ import { defaultLimits as limits } from '../../src/config/limits.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { Dispatch, type ShardAccess } from '../../src/router/dispatch.js';
 import type { UnaryMethods } from '../../src/router/unary.js';
-import type { Write } from '../../src/shard/apply/command.js';
+import type { Write, WriteResult } from '../../src/shard/apply/command.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { errorOf } from '../client/support/fake-cluster.js';
@@ -25,6 +25,7 @@ class ScriptedNode {
   readonly clock = new ManualClock();
   readonly writes: Write[] = [];
   level = 5;
+  result: WriteResult = { kind: 'renew', ttlMs: 1000 };
   access: UserPermissions | undefined;
   private readonly methods: UnaryMethods;
 
@@ -32,7 +33,7 @@ class ScriptedNode {
     const { clock } = this;
     const write: ShardAccess['write'] = (writes, _call, done) => {
       this.writes.push(...writes);
-      const results = [{ kind: 'renew', ttlMs: 1000 } as const];
+      const results = [this.result];
       done(undefined, { logTimeMs: 1, results, getPositions: () => [] });
     };
     const answering = { id: 1, isLeader: true, write } as ShardAccess;
@@ -98,6 +99,17 @@ class ScriptedNode {
     return [...errors, results?.[0]?.error].map((error) => error?.code);
   }
 }
+
+describe('a transaction across a pin', () => {
+  it('names the upgrade below cluster level 5, once its shard has found that it is no retry', async () => {
+    const node = new ScriptedNode();
+    node.level = 4;
+    node.result = { kind: 'refused', refusal: 'tooManySlots' };
+    const then = ['{a}pinned', '{a}key'].map((key) => ({ delete: { key: bytes(key) } }));
+    expect(String(await errorOf(node.call(rpc.txn, { then })))).to.match(/UNIMPLEMENTED.*pinned.*cluster upgrade/);
+    expect(node.writes).to.have.length(1);
+  });
+});
 
 describe('lease requests', () => {
   it('are rejected below cluster level 5, before any shard sees them', async () => {

@@ -8,12 +8,14 @@
  * No deadline is stored or passed on. For example, a lease of 10 s whose leader fails after 9 s
  * gets another 10 s from the next leader, so its holder has time to reconnect.
  */
-import { KvError } from '../../errors.js';
+import type { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import { keyspaceCounts } from '../../observe/keyspace-counts.js';
+import type { Log } from '../../observe/log.js';
 import { timeSlice } from '../../observe/time-slice.js';
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
+import { toKvError } from '../../wire/status.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import type { LeaseChange } from '../apply/working-state.js';
@@ -33,11 +35,17 @@ const retryDelayMs = 100;
  * are due at once, and one log entry that ended them all would hold up the shard's other writes.
  */
 const keysInFlightMax = 2000;
+/**
+ * A lease with keys in other slots ends in a round, which waits while one of their shards is
+ * unavailable. Such expiries take turns apart from the others, and never fill the coordinator's queue.
+ */
+export const expiriesInRoundsMax = 512;
 
 export interface LeaseTimersOptions {
   readonly machine: ShardMachine;
   readonly turns: SlotTurns;
   readonly clock: Clock;
+  readonly log: Log;
   readonly shard: {
     readonly transactions: RoundRunner;
     write(
@@ -58,6 +66,8 @@ interface LeaseTimer {
   readonly deadlineMs: number;
   /** The number of keys that the expiry may delete, including the lease's own. */
   keyCount: number;
+  /** True once `apply` has found that the lease lists a key of another slot. */
+  needsRound: boolean;
   cancel: Cancel;
 }
 
@@ -70,7 +80,9 @@ export class LeaseTimers {
   private readonly overdue = new Set<LeaseTimer>();
   /** The slots whose overdue timers wait for the end of a round. */
   private readonly waitingSlots = new Set<Slot>();
+  private readonly overdueInRounds = new Set<LeaseTimer>();
   private keysInFlight = 0;
+  private expiriesInRounds = 0;
   private isProposing = false;
   private isReading = false;
   private leading = false;
@@ -187,6 +199,7 @@ export class LeaseTimers {
       renewal,
       deadlineMs,
       keyCount,
+      needsRound: false,
       cancel: () => {},
     };
     this.timers.set(name, timer);
@@ -204,8 +217,9 @@ export class LeaseTimers {
   }
 
   private queueExpiry(timer: LeaseTimer): void {
-    this.overdue.add(timer);
-    timer.cancel = () => void this.overdue.delete(timer);
+    const queue = timer.needsRound ? this.overdueInRounds : this.overdue;
+    queue.add(timer);
+    timer.cancel = () => void queue.delete(timer);
     this.proposeQueuedExpiries();
   }
 
@@ -218,6 +232,11 @@ export class LeaseTimers {
       if (this.waitIfBlocked(timer.slot)) continue;
       this.overdue.delete(timer);
       this.proposeExpiry(timer);
+    }
+    for (const timer of this.overdueInRounds) {
+      if (this.expiriesInRounds >= expiriesInRoundsMax) break;
+      this.overdueInRounds.delete(timer);
+      void this.expireInRound(timer);
     }
     this.isProposing = false;
   }
@@ -239,37 +258,31 @@ export class LeaseTimers {
   }
 
   private proposeExpiry(timer: LeaseTimer): void {
-    const { shard } = this.options;
-    const { key, grant, renewal, keyCount } = timer;
+    const { keyCount } = timer;
     this.keysInFlight += keyCount;
-    const operation = { kind: 'revoke', key, revision: grant, ifRenewal: renewal } as const;
     const call = { deadlineMs: Infinity, mayHaveApplied: false };
     // Any error is transient: a full queue, or a change of leader that will stop this timer.
-    const write = { operation, session: undefined };
-    shard.write([write], call, (_error, applied) => {
+    this.options.shard.write([buildExpiry(timer)], call, (_error, applied) => {
       this.keysInFlight -= keyCount;
-      const result = applied?.results[0];
-      if (spansSlots(result)) this.expireInRound(timer, write);
-      else this.onExpiryAnswered(timer, result);
+      this.onExpiryAnswered(timer, applied?.results[0]);
       this.proposeQueuedExpiries();
     });
   }
 
-  /**
-   * Ends a lease that has keys in other slots. That waits while one of their shards is unavailable,
-   * so it does not count as in flight, where it would hold up other leases.
-   */
-  private expireInRound(timer: LeaseTimer, write: Write): void {
+  private async expireInRound(timer: LeaseTimer): Promise<void> {
+    const { shard, log } = this.options;
     const call = { deadlineMs: Infinity, mayHaveApplied: false };
-    writeInRound(this.options.shard.transactions, write, call).then(
-      ({ results }) => {
-        this.onExpiryAnswered(timer, results[0]);
-      },
-      (error: Error) => {
-        if (error instanceof KvError) this.onExpiryAnswered(timer, undefined);
-        else this.options.onFatal(error);
+    this.expiriesInRounds++;
+    const applied = await writeInRound(shard.transactions, buildExpiry(timer), call).catch(
+      (error: unknown) => {
+        const { code, message } = toKvError(error);
+        // Other errors are transient, such as a shard without a leader.
+        if (code === 'KV_INTERNAL') log('error', { message }, 'a lease could not expire');
       },
     );
+    this.expiriesInRounds--;
+    this.onExpiryAnswered(timer, applied?.results[0]);
+    this.proposeQueuedExpiries();
   }
 
   private onExpiryAnswered(timer: LeaseTimer, result: WriteResult | undefined): void {
@@ -281,7 +294,10 @@ export class LeaseTimers {
     const isGone = result?.kind === 'refused' && result.refusal === 'leaseGone';
     // If the lease's slot serves again, `onSlotsMoved` starts a new timer.
     if (isGone || !isServing(machine.live.slotState(machine.findSlot(key)))) this.stopTimer(name);
-    else this.expireAtDeadline(timer, retryDelayMs);
+    else if (spansSlots(result)) {
+      timer.needsRound = true;
+      this.expireAtDeadline(timer);
+    } else this.expireAtDeadline(timer, retryDelayMs);
   }
 
   private stopTimer(name: string): void {
@@ -292,4 +308,9 @@ export class LeaseTimers {
   private stopTimers(shouldStop: (timer: LeaseTimer) => boolean): void {
     for (const [name, timer] of this.timers) if (shouldStop(timer)) this.stopTimer(name);
   }
+}
+
+function buildExpiry({ key, grant, renewal }: LeaseTimer): Write {
+  const operation = { kind: 'revoke', key, revision: grant, ifRenewal: renewal } as const;
+  return { operation, session: undefined };
 }

@@ -153,7 +153,6 @@ function testTransactions(): void {
     const keys = Array.from({ length: 10_000 }, (_, n) => `many/${n}`);
     await client.txn({ then: keys.map((key) => add(key)) });
     expect(new Set(await read(keys))).to.deep.equal(new Set(['1']));
-    await client.txn({ then: keys.map((key) => ({ delete: { key: bytes(key) } })) });
   });
 
   it('reports the revision of each key in the builder and on the command line', async () => {
@@ -239,7 +238,7 @@ describe('gRPC over any keys', function () {
   this.timeout(120_000);
 
   before(async () => {
-    running = await startCluster({ nodes: 3, shards: 4, flags: { 'election-ticks': '100' } });
+    running = await startCluster({ nodes: 3, shards: 4, flags: { 'election-ticks': '50' } });
     ({ client } = running);
     kv = connect({ endpoints: running.cluster.endpoints });
     quorate = new QuorateCommand(running.cluster.endpoints);
@@ -250,6 +249,6 @@ describe('gRPC over any keys', function () {
     await running.stop();
   });
 
-  describe('KV.Txn', testTransactions);
   describe('leases', testLeases);
+  describe('KV.Txn', testTransactions);
 });

@@ -223,7 +223,10 @@ describe('leases in a cluster', function () {
     const backups = join(directory, 'backups');
     try {
       for (const tag of tags)
-        await grantWithKeys(tag, ttlMs, 100, (lease) => renewals.push(keepRenewing(tag, lease)));
+      {
+        const lease = await grantWithKeys(tag, ttlMs, 100, (granted) => renewals.push(keepRenewing(tag, granted)));
+        await client.put({ key: bytes(`elsewhere/${tag}`), value, lease });
+      }
       const [slot, source] = [slotOf(bytes('migrated')), await findShard('migrated')];
       await ended(
         running,
@@ -250,7 +253,7 @@ describe('leases in a cluster', function () {
         expect(count).to.be.oneOf([0, 101]);
         if (count === 0)
           expect(performance.now() - (renewedMs.get(tag) ?? NaN)).to.be.at.least(ttlMs);
-        return count === 0;
+        return count === 0 && !(await at.get({ key: bytes(`elsewhere/${tag}`) })).found;
       });
     const restore = async (): Promise<void> => {
       const options = { nodes: 1, directory: join(directory, 'new'), basePort: 0 };

@@ -100,6 +100,7 @@ describe('a cluster with access control', function () {
             ann.increment({ key, delta: 1 }),
             ann.delete({ key }),
             ann.txn({ compare: [{ key, exists: true }], then: [] }),
+            ann.txn({ then: [{ delete: { key: bytes('shop/1') } }, { get: { key } }] }),
             keysOf(ann, ''),
             keysOf(ann, 'sho'),
             ann.command(key, ['HGETALL', key]),
@@ -107,6 +108,8 @@ describe('a cluster with access control', function () {
           ].map(codeOf),
         );
         expect(new Set(refused)).to.deep.equal(new Set(['KV_FORBIDDEN']));
+        const both = ['shop/1', 'shop/2'].map((name) => ({ increment: { key: bytes(name), delta: 0 } }));
+        expect((await ann.txn({ then: both })).succeeded).to.equal(true);
         expect(await keysOf(ann, 'shop/')).to.equal(2);
         expect(await codeOf(ann.changeCluster({ kind: 'drain', node: 1 }))).to.equal(
           'KV_FORBIDDEN',

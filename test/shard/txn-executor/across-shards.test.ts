@@ -5,7 +5,9 @@ import { KvError } from '../../../src/errors.js';
 import { encodeTimeCommand } from '../../../src/shard/apply/command-codec.js';
 import type { LeaseId, Write, WriteResult } from '../../../src/shard/apply/command.js';
 import { listWriteKeys } from '../../../src/shard/apply/write-slot.js';
+import { expiriesInRoundsMax } from '../../../src/shard/leases/lease-timers.js';
 import type { AppliedWrites } from '../../../src/shard/shard.js';
+import type { RoundRunner } from '../../../src/shard/transactions/job.js';
 import { readLeaseInRound, writeInRound } from '../../../src/shard/txn-executor/txn-executor.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import {
@@ -172,6 +174,32 @@ describe('leases with keys on several shards', () => {
     expect(countKeys()).to.equal(17);
     calls.release();
     await world.until('all leases expire', () => countKeys() === 2);
+  });
+
+  it("neither fill the coordinator's queue nor the log while they wait", async () => {
+    const names = numberKeys(`{${a}}`, expiriesInRoundsMax + 10);
+    const granted = world.write(1, ...names.map((name) => grant(name, 1000)));
+    await world.until('the grants', () => granted.answers.length > 0);
+    const attached = names.map((name, n) => start(attach(`{${b}}${n}`, toLeaseId(name, granted.result.results[n]))));
+    await world.resolve(Promise.all(attached));
+    await world.finalValues([]);
+    const calls = world.link.hold('any', 2);
+    const { machine, shard } = world.leader(1);
+    const transactions: RoundRunner = shard.transactions;
+    const submit = transactions.submit.bind(transactions);
+    let submitted = 0;
+    transactions.submit = (job, executor) => {
+      submitted++;
+      submit(job, executor);
+    };
+    await world.until('the expiries begin', () => submitted > 0);
+    await world.pass(500);
+    expect(submitted).to.equal(expiriesInRoundsMax);
+    const { logTimeMs } = machine;
+    await world.pass(1500);
+    expect(machine.logTimeMs).to.equal(logTimeMs);
+    calls.release();
+    await world.until('all leases expire', () => countKeys() === 0);
   });
 
   it('L1: stay if a renewal is applied while their expiry waits', async () => {

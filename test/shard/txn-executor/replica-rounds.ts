@@ -21,6 +21,8 @@ import type { Replica } from '../support/replica.js';
 const round = { shard: groupId(1), generation: 0, term: 1, counter: 1 };
 
 export class ReplicaRounds implements RoundRunner {
+  /** The keys whose shards have full disks. */
+  keysOnFullDisks: readonly string[] = [];
   private readonly replicas: readonly Replica[];
   private jobs: RoundJob[] = [];
   private executor: RoundExecutor<RoundJob> | undefined;
@@ -82,7 +84,7 @@ export class ReplicaRounds implements RoundRunner {
       return { kind: 'record', record: (await engine.getMany([engineKey]))[0] };
     };
     const [record] = await engine.getMany([machine.valueKey(slot, key)]);
-    const state = { slot, epoch, change, time, isTimeCurrent: true, isDiskFull: false };
+    const state = { slot, epoch, change, time, isTimeCurrent: true, isDiskFull: this.keysOnFullDisks.includes(text(key)) };
     return {
       record,
       slot: { ...state, historyPosition: '', query: query as SlotSnapshot['query'] },
