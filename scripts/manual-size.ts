@@ -1,7 +1,7 @@
 /** Measures the manual, which consists of README.md and the written pages under docs/. */
 
 /** The budget keeps the manual short enough to read. To add a page, shorten another. */
-export const manualWordsMax = 26_500;
+export const manualWordsMax = 25_000;
 
 const isGenerated = (page: string): boolean =>
   page.startsWith('docs/reference/') || page === 'docs/mutants.md';

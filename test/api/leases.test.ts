@@ -106,7 +106,9 @@ describe('a transaction across a pin', () => {
     node.level = 4;
     node.result = { kind: 'refused', refusal: 'tooManySlots' };
     const then = ['{a}pinned', '{a}key'].map((key) => ({ delete: { key: bytes(key) } }));
-    expect(String(await errorOf(node.call(rpc.txn, { then })))).to.match(/UNIMPLEMENTED.*pinned.*cluster upgrade/);
+    expect(String(await errorOf(node.call(rpc.txn, { then })))).to.match(
+      /UNIMPLEMENTED.*pinned.*cluster upgrade/,
+    );
     expect(node.writes).to.have.length(1);
   });
 });

@@ -222,9 +222,10 @@ describe('leases in a cluster', function () {
     };
     const backups = join(directory, 'backups');
     try {
-      for (const tag of tags)
-      {
-        const lease = await grantWithKeys(tag, ttlMs, 100, (granted) => renewals.push(keepRenewing(tag, granted)));
+      for (const tag of tags) {
+        const lease = await grantWithKeys(tag, ttlMs, 100, (granted) =>
+          renewals.push(keepRenewing(tag, granted)),
+        );
         await client.put({ key: bytes(`elsewhere/${tag}`), value, lease });
       }
       const [slot, source] = [slotOf(bytes('migrated')), await findShard('migrated')];

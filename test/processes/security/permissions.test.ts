@@ -108,7 +108,9 @@ describe('a cluster with access control', function () {
           ].map(codeOf),
         );
         expect(new Set(refused)).to.deep.equal(new Set(['KV_FORBIDDEN']));
-        const both = ['shop/1', 'shop/2'].map((name) => ({ increment: { key: bytes(name), delta: 0 } }));
+        const both = ['shop/1', 'shop/2'].map((name) => ({
+          increment: { key: bytes(name), delta: 0 },
+        }));
         expect((await ann.txn({ then: both })).succeeded).to.equal(true);
         expect(await keysOf(ann, 'shop/')).to.equal(2);
         expect(await codeOf(ann.changeCluster({ kind: 'drain', node: 1 }))).to.equal(

@@ -35,21 +35,36 @@ const cases: Readonly<Record<string, readonly [readonly string[], readonly strin
   ],
   lists: [
     [`RPUSH % ${large.join(' ')}`],
-    ['LMOVE key key end end', 'LINSERT key BEFORE n x', 'LREM key 1 n', 'LRANGE key n n', 'LPUSH key n'],
+    [
+      'LMOVE key key end end',
+      'LINSERT key BEFORE n x',
+      'LREM key 1 n',
+      'LRANGE key n n',
+      'LPUSH key n',
+    ],
   ],
   'sorted sets': [
     [`ZADD % ${large.map((n) => `${n} ${n}`).join(' ')}`],
     [
-      ...['ZADD key pair pair*', 'ZREM key n n*', 'ZPOPMIN key 2', 'ZMPOP 2 key key MAX', 'ZRANK key n'],
-      ...['ZRANGE key n n WITHSCORES', 'ZCOUNT key n n', 'ZDIFF 2 key key', 'ZUNIONSTORE key 2 key key'],
+      'ZADD key pair pair*',
+        'ZREM key n n*',
+        'ZPOPMIN key 2',
+        'ZMPOP 2 key key MAX',
+        'ZRANK key n',
+      'ZRANGE key n n WITHSCORES',
+        'ZCOUNT key n n',
+        'ZDIFF 2 key key',
+        'ZUNIONSTORE key 2 key key',
     ],
   ],
   streams: [
     [...large.map((n) => `XADD % 1-${n} f ${n}`), 'XGROUP CREATE % g 0'],
     [
-      ...['XADD key 2-* f v', 'XDEL key id', 'XRANGE key id + COUNT count', 'XTRIM key MAXLEN 140'],
-      ...['XREADGROUP GROUP g who COUNT count STREAMS key >', 'XACK key g id id*', 'XPENDING key g'],
-      ...['XREADGROUP GROUP g who COUNT count STREAMS key id', 'XCLAIM key g who 0 id JUSTID'],
+      'XADD key 2-* f v', 'XDEL key id', 'XRANGE key id + COUNT count', 'XTRIM key MAXLEN 140',
+      'XREADGROUP GROUP g who COUNT count STREAMS key >',
+        'XACK key g id id*',
+        'XPENDING key g',
+      'XREADGROUP GROUP g who COUNT count STREAMS key id', 'XCLAIM key g who 0 id JUSTID',
     ],
   ],
 };

@@ -180,7 +180,9 @@ describe('leases with keys on several shards', () => {
     const names = numberKeys(`{${a}}`, expiriesInRoundsMax + 10);
     const granted = world.write(1, ...names.map((name) => grant(name, 1000)));
     await world.until('the grants', () => granted.answers.length > 0);
-    const attached = names.map((name, n) => start(attach(`{${b}}${n}`, toLeaseId(name, granted.result.results[n]))));
+    const attached = names.map((name, n) =>
+      start(attach(`{${b}}${n}`, toLeaseId(name, granted.result.results[n]))),
+    );
     await world.resolve(Promise.all(attached));
     await world.finalValues([]);
     const calls = world.link.hold('any', 2);

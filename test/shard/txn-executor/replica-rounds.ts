@@ -84,7 +84,14 @@ export class ReplicaRounds implements RoundRunner {
       return { kind: 'record', record: (await engine.getMany([engineKey]))[0] };
     };
     const [record] = await engine.getMany([machine.valueKey(slot, key)]);
-    const state = { slot, epoch, change, time, isTimeCurrent: true, isDiskFull: this.keysOnFullDisks.includes(text(key)) };
+    const state = {
+      slot,
+      epoch,
+      change,
+      time,
+      isTimeCurrent: true,
+      isDiskFull: this.keysOnFullDisks.includes(text(key)),
+    };
     return {
       record,
       slot: { ...state, historyPosition: '', query: query as SlotSnapshot['query'] },

@@ -91,12 +91,21 @@ describe('retries of transactions over several slots', () => {
   it('rejects a put to a shard with full disks without using up its session, but reads and deletes there', async () => {
     const rounds = new ReplicaRounds(Replica.fresh());
     rounds.keysOnFullDisks = ['b'];
-    const error: unknown = await rounds.write([transfer('a', 'b')]).catch((cause: unknown) => cause);
+    const error: unknown = await rounds
+      .write([transfer('a', 'b')])
+      .catch((cause: unknown) => cause);
     expect(error).to.include({ code: 'KV_DISK_FULL', outcome: 'notApplied' });
-    const allowed = [[put('a', '5'), get('b')], [remove('c'), remove('b')]].map((then) => write(transaction([], then)));
-    for (const result of await rounds.write(allowed)) expect(result).to.include({ succeeded: true });
+    const allowed = [
+      [put('a', '5'), get('b')],
+      [remove('c'), remove('b')],
+    ].map((then) => write(transaction([], then)));
+    for (const result of await rounds.write(allowed))
+      expect(result).to.include({ succeeded: true });
     rounds.keysOnFullDisks = [];
-    expect((await rounds.write([transfer('a', 'b')]))[0]).to.have.nested.property('results[0].value', 4);
+    expect((await rounds.write([transfer('a', 'b')]))[0]).to.have.nested.property(
+      'results[0].value',
+      4,
+    );
   });
 
   it('gives each transaction of a round its own revision in each slot, and reports that of the first key', async () => {
