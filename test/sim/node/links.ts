@@ -85,7 +85,7 @@ export class Links {
 
   /** Decides whether a connection is reset after a frame. This never happens after healing. */
   resetsConnection(): boolean {
-    const isReset = this.plan !== healedPlan && this.random.chance(0.04);
+    const isReset = this.plan !== healedPlan && this.random.chance(this.plan.reset ?? 0.04);
     if (isReset) this.count('peer connection reset');
     return isReset;
   }

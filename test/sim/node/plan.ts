@@ -12,6 +12,8 @@ export interface LinkPlan {
   readonly loss: number;
   /** The probability that a frame is delayed by seconds. */
   readonly longHold: number;
+  /** The probability that a call channel is reset after a frame. The default is 0.04. */
+  readonly reset?: number;
 }
 
 export const nodeFaults = [

@@ -51,7 +51,23 @@ export function drawTxnPlan(seed: number): NodePlan {
   const plan = drawWatchPlan(seed);
   const random = new SimRandom(seed ^ 0x7c4a1);
   const tags = random.shuffled(['a', 'b', 'c', 'd', 'e', 'f']).slice(0, random.integer(3, 5));
-  // A round needs about ten messages in a row, so with the slowest links almost none would commit.
-  const links = { ...plan.links, delayMaxMs: Math.min(plan.links.delayMaxMs, 30) };
-  return { ...plan, tags, links, clients: 1 };
+  // A round needs a dozen messages and three syncs in a row, so most runs must be fast to have many.
+  const slowestMs = random.pick([3, 3, 8, 30]) ?? 0;
+  const limit = (ms: number): number => Math.min(ms, slowestMs);
+  const { links, disk, applyMaxMs, operations } = plan;
+  const migrationMs = (operations.get('migration begun') ?? 0) * random.integer(1, 4);
+  return {
+    ...plan,
+    tags,
+    clients: 1,
+    links: {
+      ...links,
+      delayMaxMs: limit(links.delayMaxMs),
+      loss: links.loss / 4,
+      reset: random.pick([0, 0.002, 0.01]) ?? 0,
+    },
+    disk: { ...disk, syncMaxMs: limit(disk.syncMaxMs) },
+    applyMaxMs: limit(applyMaxMs),
+    operations: new Map(operations).set('migration begun', migrationMs),
+  };
 }
