@@ -136,6 +136,7 @@ export class FakeGroup implements Group<CommandResult> {
     const waiting = this.waiting.splice(0);
     if (waiting.length === 0) return;
     const first = this.state.index + 1;
+    this.state.term = this.term;
     const results = await this.state.apply(waiting.map(({ data }) => data));
     const answers = waiting.map(({ done }, n) => (): void => {
       const result = results[n];

@@ -35,9 +35,9 @@ import { bytes } from './command-texts.js';
 
 const everySlot: readonly SlotSpan[] = [{ first: 0, last: 16_383 }];
 
-export const entryOf = (data: Uint8Array, index: number): Entry => ({
+export const entryOf = (data: Uint8Array, index: number, term = 1): Entry => ({
   index,
-  term: 1,
+  term,
   kind: EntryKind.command,
   data,
 });
@@ -60,6 +60,8 @@ export class Replica {
   readonly machine: ShardMachine;
   readonly prefix: Uint8Array;
   index = 0;
+  /** The term of the next entries. A round commits only in its own term. */
+  term = 1;
   /** Settles when the latest batch has been applied. */
   idle: Promise<unknown> = Promise.resolve();
   /** The log: all commands in order. */
@@ -104,7 +106,7 @@ export class Replica {
     commands: readonly Uint8Array[],
     beforeClears?: () => Promise<void>,
   ): Promise<readonly CommandResult[]> {
-    const entries = commands.map((data, n) => entryOf(data, this.index + n + 1));
+    const entries = commands.map((data, n) => entryOf(data, this.index + n + 1, this.term));
     const results: CommandResult[] = [];
     const batches = splitIntoBatches(entries, {
       isHashRequest: () => false,
