@@ -10,6 +10,7 @@ import {
   type AppliedWrites,
 } from '../../../src/shard/shard.js';
 import type { TransactionLink } from '../../../src/shard/transactions/calls.js';
+import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes, text } from './command-texts.js';
@@ -60,10 +61,10 @@ export class ServedShard {
   readonly replica: Replica;
   readonly group: FakeGroup;
   readonly shard: Shard;
-  /** Sends all calls of transactions to this shard itself. */
+  /** Locates all keys in this shard. Other shards cannot be reached, so their locks stay. */
   readonly link: TransactionLink = {
     locate: (key) => ({ slot: this.replica.machine.findSlot(key), shard: this.group.id }),
-    leaderOf: () => this.shard.transactions,
+    leaderOf: (id) => (id === this.group.id ? this.shard.transactions : noLink.leaderOf(id)),
     nearestOf: () => this.shard.transactions,
   };
   level = supportedClusterLevel;
