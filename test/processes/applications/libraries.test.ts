@@ -7,7 +7,8 @@ import { RealRedis } from '../../resp/support/real-redis.js';
 import { followerOf, startCluster, type RunningCluster } from '../support/fixture.js';
 import { areProgramsInstalled, RunningProgram } from './running-program.js';
 
-const databases = [1];
+/** Database 0 is spread over all shards, and database 1 is one slot. */
+const databases = [0, 1];
 const programTimeoutMs = 90_000;
 const programs: Readonly<Record<string, string>> = {
   BullMQ: 'bullmq.cjs',
@@ -49,7 +50,7 @@ describe('Redis libraries, through a node that does not lead', function () {
     const [port] = await freePorts(1);
     redisAddress = `127.0.0.1:${port}`;
     redis = await RealRedis.start(['--port', String(port), '--bind', '127.0.0.1']);
-    quorate = await startCluster({ redis: true, flags: { 'redis-flush': 'true' } });
+    quorate = await startCluster({ shards: 4, redis: true, flags: { 'redis-flush': 'true' } });
   });
 
   after(async () => {
