@@ -426,6 +426,11 @@ export class Dispatch {
       ? routed.call
       : { deadlineMs, forwarded, ended, mayHaveApplied: false };
     const { path, encodeRequest, decodeReply, blocking } = buildForwarded();
+    // A client that has stopped waiting between two attempts must consume no element (rule D66).
+    if (blocking?.signal.aborted === true) {
+      done(waitCancelledError(), undefined);
+      return;
+    }
     const sent = { node, address, path, request: encodeRequest(), call, blocking };
     this.options.forwarder.forward(sent, (error, reply) => {
       if (error !== undefined) this.learnOwner(destination.hashSlot, error.fields);

@@ -452,7 +452,10 @@ export class RespConnection implements ConnectedClient {
       command.kind === 'node' ? command.blocks : findBlocking(command, argv) !== undefined;
     const subcommand = findSubcommand(command, argv);
     const isAloneSubcommand = subcommand?.hasLargeReply === true || subcommand?.runsAlone === true;
-    const runsAlone = isScan || isBlocked || isAloneSubcommand || command.changesDatabase;
+    // Earlier commands of a pipeline must still run with the old user and protocol version.
+    const changesLogin = this.isOrdered && (command.name === 'auth' || command.name === 'hello');
+    const runsAlone =
+      isScan || isBlocked || isAloneSubcommand || command.changesDatabase || changesLogin;
     if (isBlocked) this.markBlocked(command, argv, pending);
     const followsAll = runsAlone || publishes || startsOrder;
     const earlier = this.commandOrder.findPredecessors(followsAll ? undefined : slots);
@@ -469,7 +472,7 @@ export class RespConnection implements ConnectedClient {
         slowLog.add({ command, argv, client: this, user, durationMs, wallMs: wallMs() });
       // As in Redis, CLIENT REPLY does not silence the confirmations of subscriptions.
       const sent = isMuted && answer.kind !== 'several' ? noReply : answer;
-      this.replyQueue.finish(pending, encodeReply(sent, version));
+      this.replyQueue.finish(pending, encodeReply(sent, changesLogin ? this.version : version));
       this.keysInFlight -= weight;
       if (isBlocked) this.markUnblocked(answer);
       this.commandOrder.endCommand(inFlight, this.waitingCommands.closeBatch);

@@ -136,6 +136,20 @@ describe('a pipeline on the plain port', () => {
     await Promise.all([first, later]);
   });
 
+  it('lets HELLO wait for the commands before it, and answers it in its new version', async () => {
+    const release = hold('write a');
+    let received = '';
+    client.socket.on('data', (data: Buffer) => (received += data.toString()));
+    const replies = client.askAll(['SET a 1', 'HELLO 3 SETNAME new']);
+    await waitUntil('the write', () => store.requests.includes('write a'));
+    const other = new RedisClient(listener.port);
+    expect(await other.ask('CLIENT LIST')).not.to.include('name=new');
+    other.close();
+    release();
+    await replies;
+    expect(received).to.match(/^\+OK\r\n%/);
+  });
+
   it('D04: is not repeated if its job has an unknown outcome', async () => {
     store.fails = new KvError('lost', { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
     const replies = await client.askAll(['INCR a', 'GET b']);

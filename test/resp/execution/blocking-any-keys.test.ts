@@ -117,6 +117,30 @@ describe('a blocking command over several slots', () => {
     expect([first, second, third]).to.deep.equal([[['b', ['1', '2']]], [['b', '3']], ['4']]);
   });
 
+  it('D112: sends no messages for a run that skips its command', async () => {
+    const { clock } = rounds;
+    const keys = [Buffer.from('a')];
+    let [runs, sends] = [0, 0];
+    const blocked = new BlockedRoundJobs(clock, () =>
+      runs === 1 ? Promise.resolve('changed') : new Promise(() => undefined),
+    );
+    const job: Job<string> = {
+      keys,
+      execute: () => Promise.resolve('nil'),
+      onCommitted: () => void sends++,
+      blocking: { keys, type: 'list', timeoutMs: 1000, waitedMs: 0, isEmpty: () => true },
+    };
+    void blocked.execute(job, { mayHaveApplied: false }, async ({ execute, onCommitted }) => {
+      runs++;
+      const found = keys.map((key) => [key, undefined] as const);
+      const result = await execute(new TransactionKeyspace({ nowMs: 1, found, random: () => 0 }));
+      onCommitted?.();
+      return result;
+    });
+    await clock.settle();
+    expect([runs, sends]).to.deep.equal([2, 1]);
+  });
+
   it('keeps one Await per key, and runs one of 50 workers per element', async () => {
     const workers = await sendAll(50, 'BLPOP a b 0');
     expect(rounds.awaits.size).to.equal(2);

@@ -50,6 +50,30 @@ describe('a blocking Redis command such as BLPOP', () => {
     expect(await other.ask('LLEN b')).to.equal(2);
   });
 
+  it('D66: is not forwarded to a new coordinator if its client has left during the election', async () => {
+    const forwarded: string[] = [];
+    let attempts = 0;
+    const shard = { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined };
+    await redis.close();
+    redis = await ShardRedis.open(
+      {},
+      {
+        findRoute: () => ({ kind: 'remote', shard }),
+        findAddress: () => (attempts++ === 0 ? undefined : 'node-2'),
+        forwarder: { forward: ({ path }) => void forwarded.push(path) },
+      },
+    );
+    const client = redis.client();
+    const id = await client.ask('CLIENT ID');
+    const popped = client.ask('BLPOP a b 0');
+    await redis.served.until('the first attempt', () => attempts > 0);
+    const unblocked = redis.client().ask(`CLIENT UNBLOCK ${String(id)}`);
+    await redis.client().ask('PING');
+    await redis.served.pass(20);
+    expect(forwarded).to.deep.equal([]);
+    expect([await popped, await unblocked]).to.deep.equal([null, 1]);
+  });
+
   it('D66: still delivers its element if CLIENT UNBLOCK arrives after the pop was proposed, and CLIENT UNBLOCK returns 0', async () => {
     const { served } = redis;
     const client = redis.client();

@@ -83,8 +83,13 @@ export class BlockedRoundJobs {
     const { blocking, call } = waiter;
     const isEmpty = (result: unknown): boolean => result === undefined || blocking.isEmpty(result);
     let observations: readonly Observation[] | undefined;
+    let mayRun = false;
+    // If the last attempt skips the command, the messages are those of an aborted one (rule D112).
+    const onCommitted: Waiter['onCommitted'] = (position) => {
+      if (mayRun) waiter.onCommitted?.(position);
+    };
     const execute = async (keyspace: TransactionKeyspace): Promise<unknown> => {
-      const mayRun = await this.shouldExecute(waiter, keyspace);
+      mayRun = await this.shouldExecute(waiter, keyspace);
       const result = mayRun ? await waiter.execute(keyspace) : undefined;
       observations = await this.observe(waiter, keyspace);
       return result;
@@ -92,7 +97,7 @@ export class BlockedRoundJobs {
     let mustRunAgain = false;
     this.running.add(waiter);
     try {
-      const job = { ...waiter, execute, blocking: { ...blocking, isEmpty } };
+      const job = { ...waiter, execute, onCommitted, blocking: { ...blocking, isEmpty } };
       const result = await waiter.runInRound(job, endWithWait(call, blocking.signal));
       if (isEmpty(result)) mustRunAgain = !this.block(waiter, result);
       else waiter.resolve(result);
