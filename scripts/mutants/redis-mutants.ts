@@ -238,8 +238,8 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'select-overtakes-commands',
     breaks: 'SELECT changes the database of earlier commands of its pipeline (D108)',
     file: 'src/resp/connection/connection.ts',
-    find: ' || command.changesDatabase;',
-    replace: ';',
+    find: ' || command.changesDatabase ||',
+    replace: ' ||',
     checks: [tests('resp/connection/databases', 'D108')],
   },
   {

@@ -2,8 +2,9 @@
  * Tracks pending proposals by term and index until their outcome is known (rule D04).
  *
  * Invariant: an appended proposal is reported as `notApplied` only if an entry of another term was
- * committed at its index. For example, a proposal at index 7 in term 2 is `notApplied` once index 7
- * is applied with term 3. If the entry is merely truncated here, the outcome is `unknown`.
+ * committed at its index, or one of a later term before it. For example, a proposal at index 7 in
+ * term 2 is `notApplied` once index 7 is applied with term 3. If the entry is merely truncated here,
+ * the outcome is `unknown`.
  */
 import type { LogIndex, RawNode, Term } from '../../raft/index.js';
 import type { ProposeOutcome } from './group.js';
@@ -82,13 +83,17 @@ export class Proposals<R> {
   }
 
   /**
-   * Fails the proposal at `index` if a no-op or a membership entry of another term has replaced it.
+   * Fails the proposals that a no-op or a membership entry has replaced. Terms never decrease along
+   * the log, so that includes later proposals of an older term. Otherwise, if this replica leads
+   * again, they would wait until the log reaches their index, which on an idle shard is never.
    */
   onNonCommandApplied(term: Term, index: LogIndex): void {
-    const waiter = this.pendingByIndex.get(index);
-    if (waiter === undefined || waiter.term === term) return;
-    this.pendingByIndex.delete(index);
-    this.failAsOverwritten(waiter);
+    for (const [at, waiter] of this.pendingByIndex) {
+      const isReplaced = at === index ? waiter.term !== term : at > index && waiter.term < term;
+      if (!isReplaced) continue;
+      this.pendingByIndex.delete(at);
+      this.failAsOverwritten(waiter);
+    }
   }
 
   private failAsOverwritten({ done }: PendingProposal<R>): void {

@@ -1,15 +1,17 @@
 import { expect } from 'chai';
 import { MiB } from '../../../src/bytes.js';
+import type { ReserveReply } from '../../../src/shard/transactions/calls.js';
 import {
   idleWaitMsMax,
   reservationMsMax,
   reserveWaitMsMax,
+  waitingRequestsMax,
 } from '../../../src/shard/transactions/participant/reservations.js';
 import { slotWaitMsMax } from '../../../src/shard/writes/slot-turns.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { ServedShard } from '../support/served-shard.js';
-import { DirectRound, listValues, track } from './direct-round.js';
+import { DirectRound, listValues, track, type Tracked } from './direct-round.js';
 
 describe('reservations', () => {
   let served: ServedShard;
@@ -25,6 +27,17 @@ describe('reservations', () => {
   beforeEach(async () => {
     served = ServedShard.leading();
     await served.written(write(put('a', 'old')), write(put('b', 'old')));
+  });
+
+  it('lets a limited number of readers wait for a lock, and still reads other slots', async () => {
+    await round(5).lock('a', 'new');
+    const read = (key: string): Tracked<ReserveReply> =>
+      track(served.shard.transactions.reserve({ claim: undefined, keys: [bytes(key)] }));
+    const readers = Array.from({ length: waitingRequestsMax + 1 }, () => read('a'));
+    const other = read('b');
+    await served.settle();
+    expect(readers.filter(({ isPending }) => isPending)).to.have.length(waitingRequestsMax);
+    expect([readers.at(-1)?.value?.kind, other.value?.kind]).to.deep.equal(['busy', 'granted']);
   });
 
   it('grants free slots without a log entry, and leaves no timer behind', async () => {

@@ -23,6 +23,8 @@ export const idleWaitMsMax = 1000;
 /** A reservation ends after this time without a call of its round. */
 export const reservationMsMax = 1000;
 const expiryIntervalMs = 100;
+/** Each waiting request slows every grant, so beyond this many, readers are told not to wait. */
+export const waitingRequestsMax = 256;
 /** A round's calls are taken as late for this long after a newer round's, and no link waits longer. */
 const lateCallMsMax = 10_000;
 
@@ -100,6 +102,12 @@ export class Reservations {
 
   /** Adds slots to a round's reservation. Without a claim, it only waits until they are unlocked. */
   reserve(claim: Claim | undefined, slots: readonly Slot[]): Promise<Grant> {
+    if (claim === undefined && this.requests.length >= waitingRequestsMax) {
+      const locked = new Set(slots.filter((slot) => this.options.machine.locks.has(slot)));
+      return Promise.resolve(
+        locked.size > 0 ? { kind: 'busy', slots: locked } : { kind: 'granted' },
+      );
+    }
     const reservation = claim && this.renewOrCreate(claim);
     if (claim !== undefined && reservation?.state !== 'open')
       return Promise.resolve({ kind: 'wounded' });

@@ -1,0 +1,23 @@
+import { expect } from 'chai';
+import { Proposals } from '../../src/group/proposals.js';
+
+describe('pending proposals', () => {
+  it('D04: fail once a later term is committed before them, also if their replica leads again', () => {
+    const proposals = new Proposals<string>();
+    const outcomes: string[] = [];
+    const propose = (term: number, index: number): void => {
+      proposals.add({ term, index }, ({ kind }) => outcomes.push(`${index} ${kind}`));
+    };
+    propose(2, 11);
+    propose(2, 20);
+    proposals.onNonCommandApplied(2, 10);
+    expect(outcomes).to.deep.equal([]);
+    proposals.onSteppedDown(100);
+    proposals.onElected();
+    propose(4, 14);
+    proposals.onCommandApplied(2, 11, 'result');
+    proposals.onNonCommandApplied(3, 12);
+    expect(outcomes).to.deep.equal(['11 applied', '20 notApplied']);
+    expect(proposals.length).to.equal(1);
+  });
+});
