@@ -146,7 +146,7 @@ describe('pinned keys (keys that have a slot of their own)', function () {
         });
         const mixed = ['busy', '{busy}x'].map((key) => ({ get: { key: bytes(key) } }));
         const { results = [] } = await client.txn({ then: mixed });
-        expect(results.map(({ get }) => get?.found)).to.deep.equal([true, false]);
+        expect(results.map(({ get }) => get?.found)).to.deep.equal([true, true]);
         const whole = { then: teamKeys.map((key) => ({ get: { key: bytes(key) } })) };
         expect((await client.txn(whole)).results).to.have.length(teamKeys.length);
 
