@@ -4,12 +4,12 @@ import { isInstalled, RealRedis } from '../support/real-redis.js';
 const partMax = '18446744073709551615';
 const times = (count: number, text: string): string[] => Array.from({ length: count }, () => text);
 
-/** Hides times, the size of Redis' radix tree, and the hash tags of keys in errors. */
+/** Hides times and the size of Redis' radix tree. */
 function mask(reply: string, name: string): string {
   // Redis 7.0 gives this wrong reason when a millisecond has no sequence number left.
   if (reply.startsWith('-ERR Elements are too large'))
     return '-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n';
-  if (reply.startsWith('-')) return reply.replace(/\{tag\d+\}/, '');
+  if (reply.startsWith('-')) return reply;
   if (name === 'XPENDING') return reply.replace(/:\d+(\r\n:\d+)/g, ':idle$1');
   if (name !== 'XINFO') return reply;
   return reply.replace(/((?:radix-tree-\w+|idle)\r\n):\d+/g, '$1').replace(/:\d{13}\r\n/g, '');

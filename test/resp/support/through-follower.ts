@@ -57,7 +57,8 @@ export async function connectToFollower(
         taggedKey,
         (_, length) => `$${Number(length) - tag.length}\r\n`,
       );
-      return Buffer.from(untagged, 'latin1');
+      // An error such as NOGROUP names the key without a length.
+      return Buffer.from(reply.startsWith('-') ? reply.replaceAll(tag, '') : untagged, 'latin1');
     },
   };
 }
