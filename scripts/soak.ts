@@ -91,12 +91,14 @@ class SoakTest {
    */
   async run(runMs: number): Promise<readonly string[]> {
     await this.sampleAndMigrate(firstHeapSnapshotRunFraction * runMs, runMs / migrationsPerRun);
-    const before = await this.countObjects();
+    const before = await this.pauseAndCountObjects();
+    await this.resume();
     await this.sampleAndMigrate(
       (1 - firstHeapSnapshotRunFraction) * runMs,
       runMs / migrationsPerRun,
     );
-    const after = await this.countObjects();
+    // The load stays paused, because a sample of idle clients would hide their growth.
+    const after = await this.pauseAndCountObjects();
     this.sendToLoadWorker('stop');
     await once(this.loadWorker, 'exit');
     this.reportLeaksAndFailures(before, after);
@@ -141,7 +143,7 @@ class SoakTest {
    * Pauses the load and counts the heap objects of every process. With no request in flight, only
    * retained objects are counted.
    */
-  private async countObjects(): Promise<{
+  private async pauseAndCountObjects(): Promise<{
     writes: number;
     heaps: ReadonlyMap<string, HeapCensus>;
   }> {
@@ -158,10 +160,13 @@ class SoakTest {
     );
     for (const [name, pid = 0] of [...pids, [clientProcessName, this.loadWorker.pid] as const])
       heaps.set(name, await captureHeapCensus(pid, this.heapSnapshotDirectory));
+    return { writes: this.latestLoadReport.writes, heaps };
+  }
+
+  private async resume(): Promise<void> {
     await this.cluster.waitUntilReady(pauseTimeoutMs);
     this.sendToLoadWorker('resume');
     this.isPaused = false;
-    return { writes: this.latestLoadReport.writes, heaps };
   }
 
   /**
@@ -196,8 +201,8 @@ class SoakTest {
   }
 
   private reportLeaksAndFailures(
-    before: Awaited<ReturnType<SoakTest['countObjects']>>,
-    after: Awaited<ReturnType<SoakTest['countObjects']>>,
+    before: Awaited<ReturnType<SoakTest['pauseAndCountObjects']>>,
+    after: Awaited<ReturnType<SoakTest['pauseAndCountObjects']>>,
   ): void {
     const verdicts = [...this.samplesByProcess].flatMap(([name, samples]) =>
       evaluateMetrics(name, samples),
