@@ -35,7 +35,7 @@ class ListAppendCheck {
   private readonly txns: readonly Operation[];
   private readonly findings: Findings;
   private readonly lists = new Map<string, ListHistory>();
-  /** The transactions that were acknowledged, or of which a read has seen an element. */
+  /** The transactions known to have committed: acknowledged ones, and those whose append was read. */
   private readonly committed = new Set<number>();
   private readonly graph = new DependencyGraph();
 

@@ -144,6 +144,19 @@ func streams(kv pb.KVClient) {
 	check(err == io.EOF && keys == 200, "scan", keys, err)
 }
 
+// A new node reports SERVING only after its replicas have caught up.
+func waitUntilServing(health grpc_health_v1.HealthClient) {
+	watch, err := health.Watch(soon(), &grpc_health_v1.HealthCheckRequest{})
+	check(err == nil, "watch", err)
+	for {
+		state, err := watch.Recv()
+		check(err == nil, "next state", err)
+		if state.GetStatus() == grpc_health_v1.HealthCheckResponse_SERVING {
+			return
+		}
+	}
+}
+
 // A call in progress when the node stops is unavailable, and so are others until it is back.
 func restart(kv pb.KVClient, health grpc_health_v1.HealthClient) {
 	watch, err := health.Watch(soon(), &grpc_health_v1.HealthCheckRequest{})
@@ -186,6 +199,7 @@ func main() {
 	err = connection.Invoke(soon(), "/quorate.v1.KV/Nonsense", &pb.GetRequest{}, &pb.GetReply{})
 	check(status.Code(err) == codes.Unimplemented, "a method that there is not", err)
 	health := grpc_health_v1.NewHealthClient(connection)
+	waitUntilServing(health)
 	state, err := health.Check(soon(), &grpc_health_v1.HealthCheckRequest{})
 	check(err == nil && state.Status == grpc_health_v1.HealthCheckResponse_SERVING, "health", state, err)
 	restart(kv, health)

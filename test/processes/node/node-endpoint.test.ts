@@ -27,8 +27,11 @@ async function reflected(address: string): Promise<string> {
   }
 }
 
-/** Returns the first status that a grpc.health.v1 watch receives. */
-async function watchedHealth(address: string): Promise<string> {
+/**
+ * Watches a node's health with grpc.health.v1, and returns true once it is SERVING. A new node
+ * reports that only after all its replicas have caught up, which may be after its first replies.
+ */
+async function becomesServing(address: string): Promise<boolean> {
   const watch = healthService['Watch'] ?? healthService['watch'];
   if (watch === undefined) throw new Error('no Watch in the health service');
   const client = new Client(address, credentials.createInsecure());
@@ -40,8 +43,9 @@ async function watchedHealth(address: string): Promise<string> {
   );
   call.on('error', () => undefined);
   try {
-    for await (const { status } of call as AsyncIterable<{ status: string }>) return status;
-    return 'ended';
+    for await (const { status } of call as AsyncIterable<{ status: string }>)
+      if (status === 'SERVING') return true;
+    return false;
   } finally {
     call.cancel();
     client.close();
@@ -95,7 +99,7 @@ describe('a cluster that uses the HTTP/2 server of Node.js (--http2 node)', func
         for (const { node, clientAddress } of cluster.nodes) {
           expect((await client.status(clientAddress)).nodeId).to.equal(node);
           expect(await isLean(clientAddress)).to.equal(false);
-          expect(await watchedHealth(clientAddress)).to.equal('SERVING');
+          expect(await becomesServing(clientAddress)).to.equal(true);
           expect(await reflected(clientAddress)).to.contain('quorate.v1.KV');
         }
         await expectEqualReplicas(fixture);

@@ -66,8 +66,12 @@ describe('the metrics and health of a node', function () {
       expect(valueOf(after, 'quorate_client_requests_total', { code: 'OK' })).to.be.above(0);
       for (const each of [leader, follower]) {
         expect(await http(cluster, each, '/healthz')).to.equal(200);
-        expect(await http(cluster, each, '/readyz?verbose')).to.equal(200);
-        expect(await health(cluster, each, 'shard/1')).to.equal('SERVING');
+        await cluster.waitFor(`node ${each} is ready`, 60_000, async () => {
+          return (
+            (await http(cluster, each, '/readyz?verbose')) === 200 &&
+            (await health(cluster, each, 'shard/1')) === 'SERVING'
+          );
+        });
       }
       expect(await health(cluster, leader, 'shard/3')).to.equal('error 5');
       expect(await http(cluster, leader, '/elsewhere')).to.equal(404);
