@@ -11,7 +11,7 @@ import {
   type CollectionMetadata,
 } from './collection-value.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
-import type { ElementId, StoredElements } from './stored-elements.js';
+import { entryOverheadBytes, type ElementId, type StoredElements } from './stored-elements.js';
 
 /**
  * The first sequence number of a new list. It lies in the middle of the safe integers, so the list
@@ -210,6 +210,7 @@ export class ListValue implements CollectionValue {
   }
 
   private async readRange({ from, to }: SequenceRange): Promise<readonly Buffer[]> {
+    this.stored?.requireRoom((to - from) * entryOverheadBytes);
     const elements: Buffer[] = [];
     for (let next = from; next < to; next = from + elements.length) {
       const page = await this.readPage({ from: next, to });

@@ -11,7 +11,7 @@ import { crc32 } from 'node:zlib';
 import type { Awaitable } from './awaitable.js';
 import { toMapKey } from './packed.js';
 import { mixHash } from './mix-hash.js';
-import type { ElementId, ElementRange, StoredElement, StoredElements } from './stored-elements.js';
+import { entryOverheadBytes, type ElementId, type ElementRange, type StoredElement, type StoredElements } from './stored-elements.js';
 import type { ElementChange, CollectionMetadata } from './collection-value.js';
 
 /** A hash field with its value, a set member, or a sorted set member with its score. */
@@ -133,6 +133,7 @@ export abstract class NamedElements {
 
   private async readAll(stored: StoredElements): Promise<readonly NamedElement[]> {
     const elements = this.listInMemory();
+    stored.requireRoom((this.size - elements.length) * entryOverheadBytes);
     for await (const page of iteratePages(stored, {}, pageLength))
       for (const element of this.filterUnchanged(page)) elements.push(element);
     return elements;

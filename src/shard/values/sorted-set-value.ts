@@ -12,7 +12,7 @@ import {
   type ScoreRange,
   type Selection,
 } from './score-order.js';
-import { encodeScoreBound, StoredScores } from './stored-scores.js';
+import { encodeScoreBound, memberOverheadBytes, StoredScores } from './stored-scores.js';
 import {
   changedElementsMax,
   writeSetTooLargeError,
@@ -123,6 +123,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     const left = Math.max(0, this.size - offset);
     const count = Math.min(left, selection.count ?? left);
     const offsetFromEnd = left - count;
+    if (from === undefined && to === undefined) this.stored?.requireRoom(count * memberOverheadBytes);
     if (from !== undefined || to !== undefined || offset <= offsetFromEnd)
       return this.scoreIndex.select({ ...selection, count });
     // The selection is closer to the opposite end, so scan from there and reverse the result.

@@ -21,7 +21,7 @@ import { collectionIdBytes, decodeElementContent } from './element-codec.js';
 /** The bytes that one job may read from expanded collections, which bounds its memory use. */
 const readBytesPerJobMax = 40 * MiB;
 /** The estimated memory of one engine entry in addition to its bytes. */
-const entryOverheadBytes = 100;
+export const entryOverheadBytes = 100;
 /** The number of entries read before yielding to the event loop. */
 const entriesPerTick = 2000;
 
@@ -81,7 +81,12 @@ export class ElementBudget {
   chargeRead(entries: number, bytes: number): void {
     this.countSkipped(entries);
     this.currentJobBytes += bytes + entries * entryOverheadBytes;
-    if (this.currentJobBytes > readBytesPerJobMax)
+    this.requireRoom(0);
+  }
+
+  /** Throws KvError if the job cannot read this many more bytes. */
+  requireRoom(bytes: number): void {
+    if (this.currentJobBytes + bytes > readBytesPerJobMax)
       throw new KvError(
         `the elements that are read together have more than ${readBytesPerJobMax} bytes: read fewer at once, for example with SCAN`,
         { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: readBytesPerJobMax },
@@ -167,6 +172,8 @@ export interface StoredElements {
   readScorePage(range: ElementRange): readonly StoredElement[];
   /** Charges bytes and records that stay in memory. Throws KvError if the budget is exceeded. */
   chargeRetained(bytes: number, records?: number): void;
+  /** Throws KvError now if a read of at least this size would exceed the budget, which takes seconds. */
+  requireRoom(bytes: number): void;
 }
 
 class EngineElements implements StoredElements {
@@ -217,6 +224,10 @@ class EngineElements implements StoredElements {
 
   chargeRetained(bytes: number, records = 0): void {
     this.reader.chargeRead(records, bytes);
+  }
+
+  requireRoom(bytes: number): void {
+    this.reader.requireRoom(bytes);
   }
 
   private toElementKey(id: ElementId): Uint8Array {

@@ -46,7 +46,7 @@ interface UnreadPage {
 const pageLengthMin = 8;
 const pageLengthMax = 512;
 /** The estimated memory of a member until the reply is sent, in addition to its bytes. */
-const memberOverheadBytes = 64;
+export const memberOverheadBytes = 64;
 /** A longer score bound is truncated, and then covers all ids with that prefix. */
 const boundBytesMax = 128;
 
