@@ -22,9 +22,17 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'failed-job-restarts-in-round',
     breaks: 'A job whose outcome is unknown runs again in a round',
     file: 'src/resp/execution/job-router.ts',
-    find: 'error !== undefined && isCrossSlotError(error)',
+    find: 'error !== undefined && needsRound(job, error)',
     replace: 'error !== undefined',
     checks: [tests('resp/execution/job-router', 'D177')],
+  },
+  {
+    name: 'round-omits-needed-values',
+    breaks: 'A job that shares a round with DEL sees empty values',
+    file: 'src/shard/transactions/coordinator/slot-reader.ts',
+    find: 'jobs.every((job) => job.ignoresValues === true)',
+    replace: 'jobs.some((job) => job.ignoresValues === true)',
+    checks: [tests('resp/execution/any-keys', 'without reading their values')],
   },
   {
     name: 'round-uses-follower-time',

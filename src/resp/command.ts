@@ -333,6 +333,8 @@ export interface SlotCommand extends CommandDefinition {
   readonly needsDiskSpace: boolean;
   /** True if the handler may load other keys, and so must check permissions itself. */
   readonly loadsKeys: boolean;
+  /** True if the handler asks only whether its keys exist, or deletes them, as DEL does. */
+  readonly ignoresValues: boolean;
   /** Predicts that the handler will load a key of another slot, which saves an attempt in one slot. */
   readonly leavesSlot: ((argv: Argv, database: number) => boolean) | undefined;
   /** True if the command only returns the string at its key, so that a plain read can answer it (the fast path of GET). */

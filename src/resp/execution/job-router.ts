@@ -4,6 +4,7 @@
  * slot (rule D177). For example, a script that names a key of another slot is stopped without any
  * effect, and starts again as a transaction.
  */
+import type { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Dispatch, Done, JobRequest } from '../../router/dispatch.js';
 import type { Job, JobCall } from '../../shard/executor/job.js';
@@ -57,7 +58,7 @@ export class JobRouter {
     else if (reach === 'leaves' || this.spansSlots(job.keys)) this.coordinate(request, done);
     else
       this.dispatch.execute(request, (error, replies) => {
-        if (error !== undefined && isCrossSlotError(error)) this.coordinate(request, done);
+        if (error !== undefined && needsRound(job, error)) this.coordinate(request, done);
         else done(error, replies);
       });
   }
@@ -77,9 +78,15 @@ export class JobRouter {
     const { isRead: isReadOnly, growsData } = request;
     const runOnce: RunInRound = <T>(job: Job<T>, call: JobCall) =>
       new Promise<unknown>((resolve, reject) => {
-        const roundJob = { keys: job.keys, job, call, isReadOnly, growsData, resolve, reject };
+        const { keys, ignoresValues = false } = job;
+        const roundJob = { keys, ignoresValues, job, call, isReadOnly, growsData, resolve, reject };
         runner.submit<RedisRoundJob>(roundJob, this.executor);
       }) as Promise<T>;
     return this.blockedJobs.execute(request.job, request.call, runOnce);
   }
+}
+
+/** Returns whether a round can run a job that has failed in one slot. Only a round can omit values. */
+function needsRound({ ignoresValues }: Job<Replies>, error: KvError): boolean {
+  return isCrossSlotError(error) || (ignoresValues === true && error.code === 'KV_TOO_LARGE');
 }

@@ -197,6 +197,7 @@ export function buildJobRequest(
     job: {
       keys,
       loadsKeys,
+      ignoresValues: steps.every(({ command }) => command.kind === 'slot' && command.ignoresValues),
       execute: async (keyspace) => {
         // Each run has its own outbox, so the messages of an earlier run are dropped (rule D112).
         job = origin && {

@@ -3,6 +3,7 @@
  * into parts. There is one executor for gRPC transactions, and one for Redis commands.
  */
 import type { LogIndex } from '../../../raft/index.js';
+import { noKey } from '../../slots/slot.js';
 import type { Part } from '../apply/transactions/part.js';
 import type { JobCall } from '../executor/job.js';
 import type { ShardTime } from '../time-scale.js';
@@ -15,10 +16,17 @@ export interface RoundJob {
   readonly call: JobCall;
   /** True if the job cannot write, so that the entry node tries it once without reservations (T8). */
   readonly isReadOnly: boolean;
+  /** True if the job needs only the heads of its keys' records, and loads no other key. */
+  readonly ignoresValues?: boolean;
   /** How long the job has waited before it was submitted, which raises its priority. */
   readonly waitedMs?: number;
   /** Fails the job for a reason of the protocol, such as a shard without a leader. */
   readonly reject: (error: Error) => void;
+}
+
+/** Returns the keys that a round loads for a job. The first one decides the coordinator. */
+export function listDeclaredKeys({ keys }: RoundJob): readonly Uint8Array[] {
+  return keys.length > 0 ? keys : [noKey];
 }
 
 /** A slot that a round has reserved. All its reads show the state with the change number `change`. */
@@ -36,6 +44,8 @@ export interface LoadedKey {
   readonly slot: SlotSnapshot;
   /** The encoded value record, even if it has expired. */
   readonly record: Uint8Array | undefined;
+  /** True if a declared key was loaded without its value, because all jobs of the round ignore it. */
+  readonly isHead?: boolean;
 }
 
 /** Reads the data of one round. */

@@ -11,7 +11,13 @@ import { crc32 } from 'node:zlib';
 import type { Awaitable } from './awaitable.js';
 import { toMapKey } from './packed.js';
 import { mixHash } from './mix-hash.js';
-import { entryOverheadBytes, type ElementId, type ElementRange, type StoredElement, type StoredElements } from './stored-elements.js';
+import {
+  entryOverheadBytes,
+  type ElementId,
+  type ElementRange,
+  type StoredElement,
+  type StoredElements,
+} from './stored-elements.js';
 import type { ElementChange, CollectionMetadata } from './collection-value.js';
 
 /** A hash field with its value, a set member, or a sorted set member with its score. */

@@ -123,7 +123,8 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     const left = Math.max(0, this.size - offset);
     const count = Math.min(left, selection.count ?? left);
     const offsetFromEnd = left - count;
-    if (from === undefined && to === undefined) this.stored?.requireRoom(count * memberOverheadBytes);
+    if (from === undefined && to === undefined)
+      this.stored?.requireRoom(count * memberOverheadBytes);
     if (from !== undefined || to !== undefined || offset <= offsetFromEnd)
       return this.scoreIndex.select({ ...selection, count });
     // The selection is closer to the opposite end, so scan from there and reverse the result.

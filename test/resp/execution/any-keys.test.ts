@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { UserPermissions } from '../../../src/auth/access.js';
 import { parseNotificationFlags } from '../../../src/resp/pubsub/notification-flags.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
+import { grant } from '../../shard/support/leases.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import type { RedisValue } from '../../support/redis-client.js';
 import { WorldRedis, type CommandText } from '../support/world-redis.js';
@@ -64,10 +65,33 @@ describe('Redis jobs over the keys of three shards', () => {
   it('refuse to take more elements to another slot than one job may write', async () => {
     for (const _ of numbers(2)) await redis.run(['RPUSH', b, ...numbers(5001)]);
     const failure = await redis.run(`SET ${c} 1`, `RENAME ${b} ${a}`).catch(String);
-    expect(failure).to.contain('10002 elements, the limit is 10000');
+    expect(failure).to.match(/10002 elements, the limit is 10000: .* same {tag}/);
     const sameSlot = `{${b}}x`;
     const replies = await redis.run(`GET ${c}`, `RENAME ${b} ${sameSlot}`, `LLEN ${sameSlot}`);
     expect(replies).to.deep.equal([null, 'OK', 10_002]);
+  });
+
+  it('count and delete keys of every type without reading their values', async () => {
+    const strings = numbers(42).map((n) => `large${n}`);
+    for (const key of strings) await redis.run(`SETRANGE ${key} 1000000 x`);
+    await redis.run(`HSET ${a} f v`, ['ZADD', b, ...pairs(300)], `XADD ${c} 1-1 f v`);
+    await redis.run(`SET brief 1 PX 100`, `EXPIRE ${b} 100`);
+    await world.pass(200);
+    const keys = [a, b, c, 'brief', 'absent', ...strings];
+    expect(await redis.run(['EXISTS', ...keys], ['TOUCH', a, a])).to.deep.equal([45, 2]);
+    // A job that needs its value arrives together with the deletion.
+    const jobs = [[`SET {${a}}x 1`], [`HGET ${a} f`], [['DEL', ...keys]]];
+    const replies = await world.resolve(Promise.all(jobs.map((job) => redis.submit(job))));
+    expect(replies).to.deep.equal([['OK'], ['v'], [45]]);
+    expect(await redis.run(['UNLINK', ...keys], `ZCARD ${b}`)).to.deep.equal([0, 0]);
+  });
+
+  it('refuse to delete a lease', async () => {
+    const granted = world.write(2, grant(b, 60_000));
+    await world.until('the lease is granted', () => granted.answers.length > 0);
+    const [reply] = await redis.run(`DEL ${a} ${b}`);
+    expect(reply).to.contain('WRONGTYPE');
+    expect(await redis.run(`EXISTS ${a} ${b}`)).to.deep.equal([1]);
   });
 
   it('fetch many elements of a remote collection in few calls', async () => {

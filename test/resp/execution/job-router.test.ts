@@ -44,6 +44,12 @@ describe('the route of a Redis job', () => {
     expect(listAttempts('RENAME a b', false, crossSlotError())).to.deep.equal(['slot']);
   });
 
+  it('is a round if only the values are too large for one slot, and the job ignores them', () => {
+    const large = new KvError('large', { code: 'KV_TOO_LARGE', outcome: 'notApplied' });
+    expect(listAttempts('DEL {t}a {t}b', true, large)).to.deep.equal(['slot', 'round']);
+    expect(listAttempts('MGET {t}a {t}b', true, large)).to.deep.equal(['slot']);
+  });
+
   it('D177: changes to a round only after an attempt that left its slot without any effect', () => {
     const lost = new KvError('lost', { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
     expect(listAttempts('SORT a BY w*', true, crossSlotError())).to.deep.equal(['slot', 'round']);

@@ -58,6 +58,7 @@ export class WorldRedis {
         job,
         growsData,
         keys: job.keys,
+        ignoresValues: job.ignoresValues === true,
         isReadOnly: isRead,
         call: { mayHaveApplied: false },
         resolve: (replies) => resolve((replies as Reply[]).map(decode)),

@@ -31,23 +31,16 @@ const sumReplies: ReplyMerger = (parts) =>
     parts.reduce((sum, { reply }) => sum + (reply.kind === 'integer' ? Number(reply.value) : 0), 0),
   );
 
+const countOptions = { keys: allKeys, mergeReplies: sumReplies, ignoresValues: true };
+const deleteOptions = { ...countOptions, permission: 'write', needsDiskSpace: false } as const;
+
 export const genericCommands: readonly Command[] = [
   ...expiryCommands,
   define.read('type', 2, typeCommand),
-  define.read('exists', -2, existsCommand, { keys: allKeys, mergeReplies: sumReplies }),
-  define.read('touch', -2, existsCommand, { keys: allKeys, mergeReplies: sumReplies }),
-  define.write('del', -2, del, {
-    keys: allKeys,
-    permission: 'write',
-    needsDiskSpace: false,
-    mergeReplies: sumReplies,
-  }),
-  define.write('unlink', -2, del, {
-    keys: allKeys,
-    permission: 'write',
-    needsDiskSpace: false,
-    mergeReplies: sumReplies,
-  }),
+  define.read('exists', -2, existsCommand, countOptions),
+  define.read('touch', -2, existsCommand, countOptions),
+  define.write('del', -2, del, deleteOptions),
+  define.write('unlink', -2, del, deleteOptions),
   ...transferCommands,
   objectCommand,
   ...dumpCommands,

@@ -1,9 +1,7 @@
 /** RENAME, COPY and MOVE, which take a value to another key or database. */
+import { KvError } from '../../../errors.js';
 import { checkKey } from '../../../router/convert.js';
-import {
-  changedElementsMax,
-  writeSetTooLargeError,
-} from '../../../shard/values/collection-value.js';
+import { changedElementsMax } from '../../../shard/values/collection-value.js';
 import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
@@ -73,7 +71,10 @@ function notify(keyspace: TransactionKeyspace, event: KeyspaceEvent, target: Tar
 function loadElements(value: Collection): Promise<Collection> {
   const length = value.type === 'stream' ? value.head.length : value.size;
   if (length > changedElementsMax && value.stored !== undefined)
-    throw writeSetTooLargeError('elements', length, changedElementsMax);
+    throw new KvError(
+      `the collection to be copied has ${length} elements, the limit is ${changedElementsMax}: only RENAME between keys with the same {tag} needs no copy`,
+      { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: changedElementsMax, size: length },
+    );
   return loadIntoMemory(value);
 }
 

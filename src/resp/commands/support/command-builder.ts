@@ -68,6 +68,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     changesDatabase: false,
     needsDiskSpace: false,
     loadsKeys: false,
+    ignoresValues: false,
     leavesSlot: undefined,
     isPointRead: false,
     toWriteOperation: undefined,

@@ -116,6 +116,10 @@ export class RoundElements implements StoredElements {
     this.budget.chargeRead(records, bytes);
   }
 
+  requireRoom(bytes: number): void {
+    this.budget.requireRoom(bytes);
+  }
+
   private async fetchPage(
     kind: KeyKind,
     { from = noBytes, to, reverse = false, lengthMax }: ElementRange,

@@ -65,8 +65,8 @@ export class RoundSource implements KeySource, ReadBudget {
     if (known !== undefined) return known;
     const found = this.reader.find(key);
     if (found === undefined) throw new RangeError('a key was asked for that is not loaded');
-    const { slot, record } = found;
-    const stored = record && decodeValue(record);
+    const { slot, record, isHead } = found;
+    const stored = record && (isHead === true ? decodeHead(record) : decodeValue(record));
     const entry =
       stored !== undefined && isExpired(stored, slot.time.logMs)
         ? { key, slot, stored: undefined, expired: stored }
@@ -136,4 +136,11 @@ export class RoundSource implements KeySource, ReadBudget {
   readLease(): never {
     throw new RangeError('no Redis command reads the keys of a lease');
   }
+}
+
+/** A value without its content stands in as an empty string. A lease must stay one, to be protected. */
+function decodeHead(record: Uint8Array): StoredValue {
+  const head = decodeValue(record);
+  const { revision, ordinal, expiresAtMs } = head;
+  return head.type === 'lease' ? head : { revision, ordinal, expiresAtMs, bytes: new Uint8Array() };
 }

@@ -4,11 +4,10 @@
  */
 import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
-import type { RoundExecutor, RoundJob } from '../job.js';
+import { listDeclaredKeys, type RoundExecutor, type RoundJob } from '../job.js';
 import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js';
 import type { Blockage } from './round-calls.js';
 import { callEndedError } from './round-errors.js';
-import { listDeclaredKeys } from './round.js';
 import { jobKeysMax } from './slot-reader.js';
 
 export interface QueuedJob {

@@ -9,7 +9,6 @@ import { TimeScale, type ShardTime } from '../../time-scale.js';
 import type { TransactionLink } from '../calls.js';
 import { RoundInterrupted, type RoundExecutor, type RoundJob, type RoundRunner } from '../job.js';
 import { RoundCalls } from './round-calls.js';
-import { listDeclaredKeys } from './round.js';
 import { jobKeysMax, SlotReader } from './slot-reader.js';
 
 export interface ReadOnlyRunnerOptions {
@@ -43,7 +42,7 @@ export class ReadOnlyRunner implements RoundRunner {
       reach: (shard) => link.nearestOf(shard),
       now: () => readWallTime(clock),
     });
-    await reader.loadDeclared(listDeclaredKeys(job));
+    await reader.loadDeclared([job]);
     const { parts, finished } = await executor.execute([job], reader);
     calls.throwIfInterrupted();
     const deliver = finished.get(job);

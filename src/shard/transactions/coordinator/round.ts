@@ -100,7 +100,7 @@ export class Round {
       this.tick();
     });
     try {
-      await this.reader.loadDeclared(jobs.flatMap(listDeclaredKeys));
+      await this.reader.loadDeclared(jobs);
       const { parts, finished } = await executor.execute(jobs, this.reader);
       this.calls.throwIfInterrupted();
       if (finished.size === 0) throw new Error('the executor has finished no job');
@@ -204,9 +204,4 @@ export class Round {
       renewal.catch(() => undefined);
     }
   }
-}
-
-/** Returns the keys that a round loads for a job. The first one decides the coordinator. */
-export function listDeclaredKeys({ keys }: RoundJob): readonly Uint8Array[] {
-  return keys.length > 0 ? keys : [noKey];
 }

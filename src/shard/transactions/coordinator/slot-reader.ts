@@ -21,7 +21,13 @@ import type {
   SlotQuery,
   TransactionLink,
 } from '../calls.js';
-import type { LoadedKey, RoundJob, RoundReader, SlotSnapshot } from '../job.js';
+import {
+  listDeclaredKeys,
+  type LoadedKey,
+  type RoundJob,
+  type RoundReader,
+  type SlotSnapshot,
+} from '../job.js';
 import type { Blockage, RoundCalls } from './round-calls.js';
 import { jobTooLargeError, slotBusyError } from './round-errors.js';
 
@@ -86,8 +92,12 @@ export class SlotReader implements RoundReader {
   }
 
   /** Loads the declared keys. The execution begins when this resolves. */
-  async loadDeclared(keys: readonly Uint8Array[]): Promise<void> {
-    await this.loadValues(this.listMissing(keys));
+  async loadDeclared(jobs: readonly RoundJob[]): Promise<void> {
+    const keys = this.listMissing(jobs.flatMap(listDeclaredKeys));
+    if (jobs.every((job) => job.ignoresValues === true))
+      for (const [at, { slot, record }] of (await this.reserve(keys, true)).entries())
+        this.keys.set(toMapKey(getAt(keys, at)), { slot, record, isHead: true });
+    else await this.loadValues(keys);
     this.time = this.options.now();
     this.executionStart = { ms: this.options.clock.monotonicMs(), bytes: this.bytes };
   }
