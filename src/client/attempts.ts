@@ -10,6 +10,7 @@ import {
   type FailedAttempt,
   type Outcome,
 } from '../errors.js';
+import { findGiveUpMs } from '../wire/give-up-time.js';
 
 /** The timeout of a single attempt. After it, the client tries another node. */
 export const attemptMsMax = 2000;
@@ -54,6 +55,7 @@ export class Attempts {
   private tlsFailed = true;
   private readonly isRead: boolean;
   private readonly nowMs: () => number;
+  private firstFailureMs: number | undefined;
 
   /**
    * A read always has the outcome `notApplied`. `nowMs` must be the clock that deadlines refer to.
@@ -99,9 +101,12 @@ export class Attempts {
     this.recentFailures.push({ endpoint, code: error.code, message: error.message });
     if (this.recentFailures.length > recordedAttemptsMax) this.recentFailures.shift();
     const waitMs = this.waitMs(error);
-    return isTransientError(error) && !isPermanent && this.nowMs() + waitMs < deadline
-      ? waitMs
-      : undefined;
+    const nowMs = this.nowMs();
+    this.firstFailureMs ??= nowMs;
+    // An attempt that the deadline cuts off would turn a node's refusal into an unknown outcome.
+    const isRefused = !this.maybeApplied && (error.fields.retryAfterMs ?? 0) > 0;
+    const untilMs = isRefused ? findGiveUpMs(this.firstFailureMs, deadline) : deadline;
+    return isTransientError(error) && !isPermanent && nowMs + waitMs < untilMs ? waitMs : undefined;
   }
 
   /**

@@ -36,8 +36,12 @@ export function notLeaderError(node: number | undefined, address: string | undef
   });
 }
 
-/** Returns true if the leader rejected a write because of the key's value or the write's session. */
-export function isRejectedWrite({ code }: KvError): boolean {
+/**
+ * Returns true if another replica would not answer better: the slot is locked or migrating, or the
+ * leader rejected a write because of the key's value or the write's session.
+ */
+export function isLeadersAnswer({ code }: KvError): boolean {
+  if (code === 'KV_MOVING') return true;
   const status = toGrpcStatus(code);
   return status === GrpcStatus.FAILED_PRECONDITION || status === GrpcStatus.OUT_OF_RANGE;
 }

@@ -17,7 +17,7 @@ import { RoundInterrupted } from '../shard/transactions/job.js';
 import { isPin } from '../slots/pins.js';
 import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';
 import {
-  isRejectedWrite,
+  isLeadersAnswer,
   noLeaderError,
   notLeaderError,
   unreadableReplyError,
@@ -36,6 +36,7 @@ import type {
   WriteRequest,
 } from './dispatch-types.js';
 import { readWithLogTime } from './log-time-read.js';
+import { findGiveUpMs } from '../wire/give-up-time.js';
 import { toKvError } from '../wire/status.js';
 import { toWriteResults, type WriteResults, type WriteOutcome } from './outcomes.js';
 import type { ForwardedRequest } from './forwarded-request.js';
@@ -351,7 +352,8 @@ export class Dispatch {
   ): void {
     this.onMapVersion(request.mapVersion);
     const { retryTimeoutMs = retryTimeoutMsDefault, call, destination } = request;
-    const untilMs = Math.min(call.deadlineMs, this.options.clock.monotonicMs() + retryTimeoutMs);
+    const nowMs = this.options.clock.monotonicMs();
+    const untilMs = Math.min(findGiveUpMs(nowMs, call.deadlineMs), nowMs + retryTimeoutMs);
     this.attempt({ request, done, attemptOnce, untilMs }, destination.slot());
   }
 
@@ -402,7 +404,7 @@ export class Dispatch {
     this.forwardToNode(node, request, buildForwarded, (error, result) => {
       const { leaderNode = 0 } = error?.fields ?? {};
       if (error?.code === 'KV_NOT_LEADER' && leaderNode > 0) shard.learnLeader(leaderNode);
-      else if (error !== undefined && node !== undefined && !isRejectedWrite(error))
+      else if (error !== undefined && node !== undefined && !isLeadersAnswer(error))
         shard.avoid(node);
       done(error, result);
     });

@@ -6,6 +6,7 @@
  */
 import { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
+import { findGiveUpMs } from '../../wire/give-up-time.js';
 import { listWrittenKeys } from '../apply/transactions/part.js';
 import type { RoundEvent } from '../apply/transactions/round-records.js';
 import { toMapKey } from '../values/packed.js';
@@ -38,6 +39,7 @@ interface BlockableJob {
   readonly keys: readonly Uint8Array[];
   readonly blocking?: BlockingOptions<unknown> | undefined;
   readonly startedAtMs: number;
+  readonly call: { readonly deadlineMs?: number };
   readonly resolve: (result: unknown) => void;
   readonly reject: (error: Error) => void;
 }
@@ -82,8 +84,10 @@ export class BlockedJobs<J extends BlockableJob> {
         this.delete(job);
         job.resolve(entry.result);
       };
-      const remainingMs =
-        job.startedAtMs + (job.blocking?.timeoutMs ?? 0) - this.clock.monotonicMs();
+      // Retries may have used up most of the request's time. Its node then resends the command.
+      const giveUpMs = findGiveUpMs(job.startedAtMs, job.call.deadlineMs);
+      const endMs = Math.min(job.startedAtMs + (job.blocking?.timeoutMs ?? 0), giveUpMs);
+      const remainingMs = endMs - this.clock.monotonicMs();
       const signal = job.blocking?.signal;
       if (remainingMs <= 0 || signal?.aborted === true) {
         end();

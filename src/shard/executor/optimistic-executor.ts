@@ -166,8 +166,20 @@ export class OptimisticExecutor {
     if (queue === undefined) {
       this.queues.set(slot, [job]);
       void this.drainQueue(slot);
-    } else if (job.isWakeup === true) queue.unshift(job);
+      return;
+    }
+    if (job.isWakeup === true) queue.unshift(job);
     else queue.push(job);
+    if (this.options.turns.findCoordinator(slot) !== undefined) this.limitWait(slot, queue, job);
+  }
+
+  /** Rejects a queued job if the slot's next turn does not come within the job's own time. */
+  private limitWait(slot: Slot, queue: QueuedJob[], job: QueuedJob): void {
+    this.options.turns.waitForTurn(slot, job.call.deadlineMs ?? Infinity, (error) => {
+      if (error === undefined || !queue.includes(job)) return;
+      queue.splice(queue.indexOf(job), 1);
+      job.reject(error);
+    });
   }
 
   /** Rejects all blocked jobs, so that they are retried at the new leader. */
@@ -197,12 +209,12 @@ export class OptimisticExecutor {
     const queue = this.queues.get(slot) ?? [];
     const { turns } = this.options;
     while (queue.length > 0) {
-      let error: KvError | undefined;
       if (turns.findCoordinator(slot) === undefined) turns.beginWork(slot);
-      else error = await turns.beginWorkInTurn(slot, queue[0]?.call.deadlineMs);
-      // The router retries the jobs that have time left.
-      if (error !== undefined) for (const { reject } of queue.splice(0)) reject(error);
-      else await this.runBatch(slot, queue);
+      else {
+        for (const job of queue.slice()) this.limitWait(slot, queue, job);
+        if ((await turns.beginWorkInTurn(slot)) !== undefined) continue;
+      }
+      await this.runBatch(slot, queue);
     }
     this.queues.delete(slot);
   }

@@ -11,13 +11,12 @@ import type { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import { SlotTable } from '../../slots/slot-table.js';
+import { findGiveUpMs } from '../../wire/give-up-time.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { slotLockedError, writeError } from '../shard-errors.js';
 
 /** The usual wait of a request for its slot, as during a migration. */
 export const slotWaitMsMax = 5000;
-/** A wait ends this long before the request's deadline, so that its error still reaches the client. */
-const replyMarginMs = 100;
 const waitersMax = 100_000;
 
 /** Called without an error when the turn has come. It must start its work synchronously. */
@@ -97,7 +96,8 @@ export class SlotTurns {
       if (waiters.size === 0) this.waitersBySlot.delete(slot);
       done(slotLockedError(coordinator));
     };
-    const remainingMs = Math.floor(deadlineMs - replyMarginMs - clock.monotonicMs());
+    const nowMs = clock.monotonicMs();
+    const remainingMs = Math.floor(findGiveUpMs(nowMs, deadlineMs) - nowMs);
     const waitMs = Math.max(0, Math.min(remainingMs, slotWaitMsMax));
     const waiter: Waiter = { done, cancelTimer: clock.after(waitMs, giveUp) };
     this.waitersBySlot.set(slot, waiters.add(waiter));
@@ -126,9 +126,9 @@ export class SlotTurns {
   }
 
   /** Calls `beginWork` at the slot's next turn, or resolves with the error of `waitForTurn`. */
-  beginWorkInTurn(slot: Slot, deadlineMs = Infinity): Promise<KvError | undefined> {
+  beginWorkInTurn(slot: Slot): Promise<KvError | undefined> {
     return new Promise((resolve) => {
-      this.waitForTurn(slot, deadlineMs, (error) => {
+      this.waitForTurn(slot, Infinity, (error) => {
         if (error === undefined) this.beginWork(slot);
         resolve(error);
       });

@@ -94,6 +94,15 @@ describe('the progress of transactions', () => {
     expectError(job, 'KV_MOVING', 'that shard 3 coordinates');
   });
 
+  it('gives up on a locked slot before the deadline of the job', async () => {
+    await lockB();
+    const job = TextJob.setAll([a, b], '1');
+    const deadlineMs = world.clock.monotonicMs() + 600;
+    Object.assign(job.call, { deadlineMs });
+    expectError(await world.outcome(world.submit(job)), 'KV_MOVING', 'that shard 3 coordinates');
+    expect(world.clock.monotonicMs()).to.be.below(deadlineMs - 50);
+  });
+
   it('serves other jobs at full speed while a shard is silent', async () => {
     world.link.hold('any', 3);
     const blocked = world.submit(TextJob.setAll([a, c], '1'));

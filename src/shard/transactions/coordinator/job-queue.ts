@@ -4,6 +4,7 @@
  */
 import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
+import { findGiveUpMs } from '../../../wire/give-up-time.js';
 import { listDeclaredKeys, type RoundExecutor, type RoundJob } from '../job.js';
 import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js';
 import type { Blockage } from './round-calls.js';
@@ -20,8 +21,8 @@ export interface QueuedJob {
   /** True once a silent shard has restarted the job. That happens only once, as it may be slow. */
   isPatient: boolean;
   obstacle: Obstacle | undefined;
-  /** The monotonic time at which the job first met an obstacle. */
-  blockedAtMs: number | undefined;
+  /** The monotonic time at which the job stops waiting for obstacles, once it has met one. */
+  giveUpMs: number | undefined;
 }
 
 export interface JobQueueOptions extends ObstaclesOptions {
@@ -59,7 +60,7 @@ export class JobQueue {
       roundLengthMax,
       isPatient: false,
       obstacle: undefined,
-      blockedAtMs: undefined,
+      giveUpMs: undefined,
     });
   }
 
@@ -139,8 +140,9 @@ export class JobQueue {
   private wait(entry: QueuedJob): KvError | undefined {
     const { obstacle } = entry;
     if (obstacle === undefined) return undefined;
-    obstacle.neededAtMs = this.clock.monotonicMs();
-    entry.blockedAtMs ??= obstacle.neededAtMs;
-    return obstacle.neededAtMs - entry.blockedAtMs >= blockedMsMax ? obstacle.error : undefined;
+    const nowMs = this.clock.monotonicMs();
+    obstacle.neededAtMs = nowMs;
+    entry.giveUpMs ??= Math.min(nowMs + blockedMsMax, findGiveUpMs(nowMs, entry.job.call.deadlineMs));
+    return nowMs >= entry.giveUpMs ? obstacle.error : undefined;
   }
 }
