@@ -109,4 +109,12 @@ export const lockGateMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: "step.kind !== 'thaw'",
     checks: [drainTests],
   },
+  {
+    name: 'waits-until-the-deadline',
+    breaks: 'A write to a locked slot times out instead of being refused (D190)',
+    file: 'src/wire/give-up-time.ts',
+    find: 'const marginMsMax = 1000;',
+    replace: 'const marginMsMax = 0;',
+    checks: [tests('resp/execution/lasting-locks')],
+  },
 ];

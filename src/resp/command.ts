@@ -337,6 +337,8 @@ export interface SlotCommand extends CommandDefinition {
   readonly ignoresValues: boolean;
   /** Predicts that the handler will load a key of another slot, which saves an attempt in one slot. */
   readonly leavesSlot: ((argv: Argv, database: number) => boolean) | undefined;
+  /** Finds the keys that need a permission, if the handler checks one of them in another database. */
+  readonly findCheckedKeys: ((argv: Argv, database: number) => readonly Buffer[]) | undefined;
   /** True if the command only returns the string at its key, so that a plain read can answer it (the fast path of GET). */
   readonly isPointRead: boolean;
   /**

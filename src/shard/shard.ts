@@ -13,8 +13,8 @@ import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
 import { isPin } from '../slots/pins.js';
-import type { Slot } from '../slots/slot.js';
-import type { SlotSpan } from '../slots/slot-spans.js';
+import { slotCount, type Slot } from '../slots/slot.js';
+import { countSlots, iterateSlots, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { encodeTimeCommand } from './apply/command-codec.js';
 import type { CommandResult, Write } from './apply/command.js';
 import { countDatabaseKeys, type DatabaseKeyCount } from './database-keys.js';
@@ -338,8 +338,15 @@ export class Shard {
     return this.commands.proposePinStep(step);
   }
 
+  /**
+   * A flush of only some slots skips those with leases, whose keys may lie elsewhere and would then
+   * stay for ever. The caller deletes the keys of skipped slots one by one, and revokes the leases.
+   */
   flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
-    return this.commands.flush(slots, scope);
+    if (countSlots(slots) === slotCount) return this.commands.flush(slots, scope);
+    const skipped = this.leaseTimers.findSlotsWithMembers();
+    const others = [...iterateSlots(slots)].filter((slot) => !skipped.has(slot));
+    return this.commands.flush(slotsToSpans(others), scope);
   }
 
   advanceRevisions(skipped: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { groupId } from '../../raft/index.js';
 import type { CommandOf, MetaCommand } from '../../src/meta/commands/schema.js';
 import { countRemainingSlots } from '../../src/meta/topology/migrations.js';
 import type {
@@ -308,5 +309,11 @@ describe('merging, splitting and removing shards', () => {
     expect(removed.next.shard).to.equal(6);
     expect(removed.operations[0]?.state).to.equal('cancelled');
     expect(apply(removed, { kind: 'removeShard', shard: 5 }).topology).to.equal(removed);
+    // T6: a participant that was down for long still needs to learn that its coordinator is gone.
+    const removedShards = Array.from({ length: 1000 }, (_, n) => groupId(100 + n));
+    const countRemoved = (level: number): number =>
+      after({ ...created, level, removedShards }, { kind: 'removeShard', shard: 5 }).removedShards
+        .length;
+    expect([4, 5].map(countRemoved)).to.deep.equal([1000, 1001]);
   });
 });

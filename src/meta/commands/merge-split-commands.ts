@@ -1,5 +1,6 @@
 /** Applies the metadata commands that merge, split and remove shards. */
 import type { GroupId } from '../../../raft/index.js';
+import { transactionLevel } from '../../config/level.js';
 import type { CommandOf, Rejection } from './schema.js';
 import { listShardSpans } from '../../slots/slot-map.js';
 import {
@@ -19,6 +20,7 @@ import { countSlots, splitSlotsEvenly } from '../../slots/slot-spans.js';
 import type { OperationRecord, Topology } from '../topology/topology.js';
 
 const splitShardsMax = 64;
+/** Applies below the level of transactions, which need the id of every removed shard (T6). */
 const removedShardHistoryMax = 1000;
 
 /**
@@ -45,10 +47,11 @@ export function applyRemoveShard(
     state: 'cancelled',
     progress: `shard ${id} was removed`,
   });
+  const removed = [...topology.removedShards, shard.id];
   return changed({
     ...ended,
     shards: topology.shards.filter((each) => each.id !== id),
-    removedShards: [...topology.removedShards, shard.id].slice(-removedShardHistoryMax),
+    removedShards: topology.level < transactionLevel ? removed.slice(-removedShardHistoryMax) : removed,
   });
 }
 

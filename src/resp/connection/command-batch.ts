@@ -41,6 +41,8 @@ const singleCommandErrorCodes: ReadonlySet<string> = new Set([
 ]);
 /** WATCH reads a key of any type, and counts as neither a hit nor a miss. */
 const probeCommand = Buffer.from('watch');
+/** The batch has already waited for its slots, so a probe must not take as long again. */
+const probeTimeoutMs = 2000;
 
 export class CommandBatch {
   private readonly entries: BatchedCommand[] = [];
@@ -149,7 +151,8 @@ async function executeAroundUnavailableSlots(
   await Promise.all(
     [...findKeyPerSlot(entries, context)].map(async ([slot, key]) => {
       try {
-        await executeSlotJob({ commands: [[probeCommand, key]], version, database }, context);
+        const commands = [[probeCommand, key]];
+        await executeSlotJob({ commands, version, database, timeoutMs: probeTimeoutMs }, context);
       } catch (cause) {
         failures.set(slot, toKvError(cause));
       }

@@ -79,7 +79,8 @@ export function checkPermission(
     default:
   }
   const accessByPosition = keyAccessByPermission[permission];
-  for (const [index, key] of extractKeys(command, argv).entries())
+  const checked = command.kind === 'slot' ? command.findCheckedKeys?.(argv, database) : undefined;
+  for (const [index, key] of (checked ?? extractKeys(command, argv)).entries())
     for (const needed of index === 0 ? accessByPosition.first : accessByPosition.others)
       access.requireKey(needed, toStoredKey(database, key));
 }

@@ -41,6 +41,7 @@ import {
   type RespVersion,
 } from '../protocol/reply.js';
 import { Outbox } from '../pubsub/outbox.js';
+import { scriptTimeoutMs, stopwatch } from '../scripts/lua-interpreter.js';
 import { beginChangeReport, decodeChangeReport } from '../tracking/change-report.js';
 import type { JobReach } from './job-router.js';
 import { allowsAnyKeys } from './plain-port.js';
@@ -87,6 +88,8 @@ export interface SlotJob {
   readonly version: RespVersion;
   /** The wait parameters, if the job consists of one blocking command. */
   readonly wait?: WaitOptions | undefined;
+  /** Replaces the default timeout of a job that does not block. */
+  readonly timeoutMs?: number;
   /** `executeSlotJob` sets this for a client of the plain port. */
   readonly plainPort?: PlainPort | undefined;
   /** Sent with the job if it is forwarded. */
@@ -224,6 +227,7 @@ export function buildJobRequest(
       isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
       blocking,
     },
+    timeoutMs: slotJob.timeoutMs,
     reach: findReach(slotJob, steps),
     // Only the leader keeps blocked jobs, even those that only read.
     isRead:
@@ -368,7 +372,11 @@ async function executeJobCommands(
 ): Promise<Reply[]> {
   const replies: Reply[] = [];
   let bytes = 0;
+  const startMs = steps.length > 1 ? stopwatch.monotonicMs() : 0;
   for (const [index, step] of steps.entries()) {
+    // Each script has its own time limit, but its slots and its coordinator wait for the whole job.
+    if (index > 0 && step.command.kind === 'slot' && step.command.loadsKeys)
+      checkSize('time of a transaction in ms', Math.floor(stopwatch.monotonicMs() - startMs), scriptTimeoutMs);
     countKeyLookups(step.command, step.argv, run.keyspace);
     const reply = await executeHandler(step, run);
     const expectedReply = expected[index];

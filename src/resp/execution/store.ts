@@ -8,8 +8,9 @@ import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import { checkKey } from '../../router/convert.js';
 import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
-import type { RequestContext, Dispatch, RoutedRequest } from '../../router/dispatch.js';
-import type { WriteOutcome } from '../../router/outcomes.js';
+import type { RequestContext, Dispatch, Done, RoutedRequest } from '../../router/dispatch.js';
+import { roundNeeded, type WriteOutcome, type WriteResults } from '../../router/outcomes.js';
+import { coordinateWrite } from '../../router/round-writes.js';
 import type { CallContext } from '../../router/unary.js';
 import type { KeyValue, WriteOperation } from '../../shard/apply/command.js';
 import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
@@ -48,7 +49,10 @@ export interface KeyPageRequest {
 export type RedisJobRequest = Pick<
   RoutedJob,
   'job' | 'reach' | 'isRead' | 'growsData' | 'buildForwarded'
->;
+> & {
+  /** Replaces the default timeout of a job that does not block. */
+  readonly timeoutMs?: number | undefined;
+};
 
 /**
  * The time for which this node waits for a slot's leader. It is longer than an election, and
@@ -150,13 +154,17 @@ export class Store {
     return this.callWithDeadline((call, done, fail) => {
       const keys = operations.map(({ key }) => key);
       const writes = operations.map((operation) => ({ operation, session: undefined }));
-      dispatch.write(
-        Object.assign(this.buildKeyRouting(call, keys), { writes }),
-        (error, result) => {
-          if (result === undefined) fail(error ?? missingResultError());
-          else done(operations.map((_, n) => unwrapOutcome(result.results[n])));
-        },
-      );
+      const request = Object.assign(this.buildKeyRouting(call, keys), { writes });
+      const onWritten: Done<WriteResults> = (error, result) => {
+        const [first] = writes;
+        if (result === undefined) fail(error ?? missingResultError());
+        // Only a revoke, which is sent alone, can turn out to need other slots.
+        else if (result.results[0] === roundNeeded && first && dispatch.hasTransactions) {
+          call.mayHaveApplied = false;
+          coordinateWrite(dispatch, request, first, onWritten);
+        } else done(operations.map((_, n) => unwrapOutcome(result.results[n])));
+      };
+      dispatch.write(request, onWritten);
     });
   }
 
@@ -226,7 +234,7 @@ export class Store {
         if (result === undefined) fail(error ?? missingResultError());
         else done(result);
       });
-    }, blocking?.timeoutMs);
+    }, request.timeoutMs ?? limits.timeoutMsDefault + (blocking?.timeoutMs ?? 0));
   }
 
   /** Returns how long a request for this key waits for a leader. */
@@ -237,11 +245,11 @@ export class Store {
 
   private callWithDeadline<T>(
     begin: (call: CallContext, done: (result: T) => void, fail: (error: KvError) => void) => void,
-    extraTimeMs = 0,
+    timeoutMs = this.options.limits.timeoutMsDefault,
   ): Promise<T> {
-    const { clock, limits, deadlines } = this.options;
+    const { clock, deadlines } = this.options;
     return new Promise((resolve, reject) => {
-      const deadlineMs = clock.monotonicMs() + limits.timeoutMsDefault + extraTimeMs;
+      const deadlineMs = clock.monotonicMs() + timeoutMs;
       const call = new PendingCall(deadlineMs, reject);
       deadlines.add(call);
       const end = (): void => {

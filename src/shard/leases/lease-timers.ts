@@ -109,6 +109,17 @@ export class LeaseTimers {
     return this.timers.size;
   }
 
+  /** Returns the hash slots that may have a lease with attached keys. */
+  findSlotsWithMembers(): ReadonlySet<Slot> {
+    const { machine } = this.options;
+    const slots = new Set<Slot>();
+    for (const { key, keyCount } of this.timers.values()) if (keyCount > 1) slots.add(slotOf(key));
+    if (!this.isReading) return slots;
+    for (const [slot, { pins }] of machine.servedSlots())
+      if (this.mayHaveLeases(slot)) slots.add(pins[0] === undefined ? slot : slotOf(pins[0].key));
+    return slots;
+  }
+
   /** A new leader starts a full TTL for every lease. */
   setLeading(leading: boolean): void {
     this.leading = leading;

@@ -3,6 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from 'chai';
 import type { LeaseId } from '../../../proto/messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
+import { transactionPaths } from '../../../src/router/peer-forwarder.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { parsePort } from '../../../src/testing/ports.js';
@@ -153,6 +154,28 @@ describe('leases in a cluster', function () {
     expect(await redis.ask('FLUSHALL')).to.equal('OK');
     expect(await countKeys(client, 'b')).to.equal(0);
     redis.close();
+  });
+
+  it('ends a lease with its keys in other databases when its own database is flushed', async () => {
+    const redis = new RedisClient(parsePort(running.cluster.node(1).redisPlainAddress ?? ''));
+    for (const [database, tag, otherTag] of [
+      [4, 'redis.db4', 'zero'],
+      [0, 'zero', 'redis.db4'],
+    ] as const) {
+      const lease = await grantWithKeys(tag, hourMs, 1);
+      await client.put({ key: bytes(`{${otherTag}}leased`), value, lease });
+      expect(await redis.askAll([`SELECT ${database}`, 'FLUSHDB'])).to.deep.equal(['OK', 'OK']);
+      expect([await countKeys(client, tag), await countKeys(client, otherTag)]).to.eql([0, 0]);
+    }
+    redis.close();
+  });
+
+  it('does not serve the calls between shards on the client port', async () => {
+    for (const path of Object.values(transactionPaths)) {
+      const { clientAddress } = running.cluster.node(1);
+      const refusal = await errorOf(client.at(clientAddress, { ...rpc.showLease, path }, {}, {}));
+      expect(refusal.code, path).to.equal('KV_UNIMPLEMENTED');
+    }
   });
 
   it('shows watchers the keys of a lease, but not the lease', async () => {

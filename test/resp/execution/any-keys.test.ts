@@ -1,4 +1,7 @@
 import { expect } from 'chai';
+import { findCommand } from '../../../src/resp/command-table.js';
+import { hasPermission } from '../../../src/resp/execution/permissions.js';
+import { getDatabasePrefix } from '../../../src/slots/databases.js';
 import { UserPermissions } from '../../../src/auth/access.js';
 import { parseNotificationFlags } from '../../../src/resp/pubsub/notification-flags.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
@@ -147,6 +150,25 @@ describe('Redis jobs over the keys of three shards', () => {
     );
     expect(String(read)).to.match(/^2,-NOPERM/);
     for (const reply of [moved, copied]) expect(reply).to.match(/^-NOPERM/);
+  });
+
+  it('D111: check the destination of COPY in the database that it names', async () => {
+    const inOne = (...lines: string[]): Promise<RedisValue[]> =>
+      world.resolve(redis.submit(lines, { database: 1 }));
+    await inOne('SET x 1');
+    const grant = { user: 'u', read: [getDatabasePrefix(1)], write: [getDatabasePrefix(2)] };
+    const permissions = UserPermissions.fromGrant(grant, () => undefined);
+    const isAllowed = (line: string): boolean => {
+      const argv = line.split(' ').map((word) => Buffer.from(word));
+      const command = findCommand(argv[0]);
+      return command !== undefined && hasPermission(permissions, command, argv, 1);
+    };
+    const lines = ['COPY x y DB 2', 'COPY x y', 'COPY x y DB 2 DB 1', 'COPY x y DB'];
+    expect(lines.map(isAllowed)).to.deep.equal([true, false, false, false]);
+    redis.permissions = permissions;
+    const [copied, ...denied] = await inOne('COPY x y DB 2', 'COPY x y DB 3', 'COPY x y DB 0');
+    expect(copied).to.equal(1);
+    expect(denied.map((reply) => String(reply).slice(0, 7))).to.eql(['-NOPERM', '-NOPERM']);
   });
 
   it('list a numbered database with the keys that the job has moved out of it', async () => {

@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { Attempts } from '../../../src/client/attempts.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import type { KvError } from '../../../src/errors.js';
+import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { nilArray } from '../../../src/resp/protocol/reply.js';
 import { Dispatch } from '../../../src/router/dispatch.js';
@@ -13,6 +14,7 @@ import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { lock, store } from '../../shard/support/planted-locks.js';
 import { Call, ServedShard } from '../../shard/support/served-shard.js';
 import { ManualClock } from '../../support/manual-clock.js';
+import { ShardRedis } from '../support/shard-redis.js';
 
 const key = bytes('k');
 
@@ -102,11 +104,47 @@ describe('a request for a slot that stays unavailable', () => {
     expect(await served.values(['k'])).to.deep.equal(['new3']);
   });
 
+  it('D179: delays the other commands of its pipeline by one wait, and not by two', async () => {
+    const redis = await ShardRedis.open({ plainOrder: 'connection' });
+    try {
+      const { served } = redis;
+      await lock(served.replica, store('k', 'new'));
+      let replies: readonly unknown[] | undefined;
+      const pipeline = ['INCR a', 'SET k 1', 'GET k', 'INCR a', 'INCR b'];
+      const { timersSet } = served.clock;
+      void redis.client().askAll(pipeline).then((all) => (replies = all));
+      await served.until('the first attempt', () => served.clock.timersSet > timersSet);
+      for (let ms = 0; ms < 11_500; ms += 50) await served.pass(50);
+      await served.until('the replies', () => replies !== undefined);
+      const words = replies?.map((reply) => String(reply).split(' ')[0]);
+      expect(words).to.deep.equal(['1', '-TRYAGAIN', '-TRYAGAIN', '2', '1']);
+    } finally {
+      await redis.close();
+    }
+  });
+
   it('stops blocking before its deadline, if its retries have used up most of the time', async () => {
     const served = ServedShard.leading();
     const pop = start(served, 'blpop q 0', 2000);
     await served.settle();
     await served.pass(1900);
     expect(pop.result).to.deep.equal([nilArray]);
+  });
+});
+
+describe('a job with many slow scripts', () => {
+  const { monotonicMs } = stopwatch;
+  afterEach(() => Object.assign(stopwatch, { monotonicMs }));
+
+  it('starts no further one after 5 s, and has no effect', async () => {
+    const served = ServedShard.leading();
+    const lines = ['SET {k}a 1', 'COPY {k}a {k}b', 'COPY {k}a {k}c'];
+    const commands = lines.map((line) => line.split(' ').map((word) => Buffer.from(word)));
+    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    let nowMs = 0;
+    Object.assign(stopwatch, { monotonicMs: () => (nowMs += 3000) });
+    const failure = await served.shard.execute(job, new Call()).catch((error: unknown) => error);
+    expect(failure).to.include({ code: 'KV_TOO_LARGE', outcome: 'notApplied' });
+    expect(await served.values(['{k}a'])).to.deep.equal([undefined]);
   });
 });

@@ -81,6 +81,7 @@ export class ShardRedis {
         store: new Store({
           dispatch,
           jobs,
+          servesPlainClients: () => context.plainOrder === 'connection',
           limits: defaultLimits,
           clock,
           deadlines,

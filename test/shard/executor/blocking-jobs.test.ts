@@ -37,6 +37,21 @@ describe('blocking commands at the leader', () => {
     expect(await run(served, 'llen q')).to.equal(':0');
   });
 
+  it('find an element of an earlier leader, whose entry a new leader applies late', async () => {
+    const served = ServedShard.leading();
+    served.group.readsAtOnce = false;
+    let replies: unknown;
+    void blockingPop(served).then((all) => (replies = all));
+    await served.settle();
+    // Another executor's commit wakes no job here, like an entry of an earlier leader.
+    const earlier = new ServedShard(served.replica);
+    earlier.group.lead();
+    await run(earlier, 'rpush q a');
+    served.group.releaseReads();
+    await served.until('the reply', () => replies !== undefined);
+    expect(await run(earlier, 'llen q')).to.equal(':0');
+  });
+
   it('report no timeout if the leader was deposed', async () => {
     const served = ServedShard.leading();
     const popped = blockingPop(served);

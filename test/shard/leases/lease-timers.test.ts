@@ -5,6 +5,7 @@ import { encodeMigrationStep } from '../../../src/shard/apply/command-codec.js';
 import type { LeaseId } from '../../../src/shard/apply/command.js';
 import { toEmptyStepArgs } from '../../../src/shard/migration/migration-step.js';
 import { slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
+import { slotsToSpans } from '../../../src/slots/slot-spans.js';
 import { bytes } from '../support/command-texts.js';
 import { attach, grant, grantWithKeys, numberKeys, renew, toLeaseId } from '../support/leases.js';
 import { pinAt, unpinAt } from '../support/pinning.js';
@@ -158,10 +159,12 @@ describe('the timers of leases', () => {
     await expectEndAfter(served, ttlMs);
   });
 
-  it('drops the timers of flushed leases', async () => {
+  it('drops the timers of flushed leases, but flushes no lease without its keys', async () => {
     const { served } = await leadWithLease();
     toLeaseId('{b}lease', (await served.written(grant('{b}lease'))).results[0]);
-    await served.shard.flush([{ first: slot, last: slot }]);
+    const withoutKeys = slotOf(bytes('{b}lease'));
+    const emptied = await served.shard.flush(slotsToSpans([slot, withoutKeys].sort((a, b) => a - b)));
+    expect(emptied).to.deep.equal(slotsToSpans([withoutKeys]));
     expect(served.shard.timeSample?.leases).to.equal(1);
     await expectEndAfter(served, ttlMs);
   });

@@ -217,6 +217,21 @@ describe('the progress of transactions', () => {
     for (const { call } of jobs) call.ended = true;
   });
 
+  it('limits the decision records, and takes jobs again once a participant has finished', async () => {
+    const unlock = await lockB();
+    const { machine } = world.leader(3);
+    const [record] = machine.decisions.values();
+    const decisions = machine.decisions as Map<string, typeof record>;
+    const planted = Array.from({ length: 9999 }, (_, n) => `planted ${n}`);
+    for (const name of planted) decisions.set(name, record);
+    expectError(world.submit(TextJob.setAll([c, a], '1')), 'KV_OVERLOADED', '10000 unfinished');
+    unlock();
+    await world.until('the record is forgotten', () => decisions.size === planted.length);
+    expect(await world.run(TextJob.appendAll([c, a], '2'))).to.equal('OK');
+    for (const name of planted) decisions.delete(name);
+    expect(await world.finalValues([c, a])).to.deep.equal(['L2', '2']);
+  });
+
   it('refuses a job below level 5, and on a follower', () => {
     const onFollower = TextJob.setAll([a, b], '1');
     world.replica(1, 2).shard.transactions.submit(onFollower, textExecutor);

@@ -37,6 +37,7 @@ describe('a participant without a decision', () => {
     statuses.stop();
     expect(await world.finalValues(keys)).to.deep.equal([undefined, undefined, undefined]);
     expect(world.logged.filter((line) => line.includes('had not sent'))).to.have.length(1);
+    expect(world.logged.filter((line) => line.startsWith('warn'))).to.deep.equal([]);
     const calls = world.link.history.length;
     await world.pass(500);
     expect(world.link.history).to.have.length(calls);

@@ -256,7 +256,7 @@ export class World {
       clock,
       link,
       onFatal,
-      log: (_level, _fields, message) => this.logged.push(message),
+      log: (level, _fields, message) => this.logged.push(`${level}: ${message}`),
       initialSlots: () => [{ first: (id - 1) * slotsPerShard, last }],
       level: () => this.level,
     });

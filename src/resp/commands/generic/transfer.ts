@@ -114,8 +114,8 @@ async function renameKey(
   return true;
 }
 
-function resolveDatabase(arg: Buffer | undefined, job: JobContext | undefined): number {
-  return parseDatabaseArg(arg) || (job?.plainPort?.defaultDatabase ?? 0);
+function resolveDatabase(named: number, job: JobContext | undefined): number {
+  return named || (job?.plainPort?.defaultDatabase ?? 0);
 }
 
 /** Loads a key of another database, which no permission check has covered so far. */
@@ -148,21 +148,46 @@ async function loadTarget(
   }
 }
 
+interface CopyOptions {
+  readonly shouldReplace: boolean;
+  /** The number after DB, in which 0 may stand for the port's default database. */
+  readonly named: number | undefined;
+}
+
+function parseCopyOptions(options: readonly Buffer[]): CopyOptions {
+  let shouldReplace = false;
+  let named: number | undefined;
+  for (let index = 0; index < options.length; index++) {
+    const name = toUpperCase(options[index]);
+    if (name === 'REPLACE') shouldReplace = true;
+    else if (name !== 'DB' || index + 1 === options.length) throw new CommandError(syntaxError);
+    else named = parseDatabaseArg(options[++index]);
+  }
+  return { shouldReplace, named };
+}
+
+/** Omits a destination in another database, for which `loadTarget` checks the permission (D111). */
+function findCheckedCopyKeys(argv: Argv, database: number): readonly Buffer[] {
+  try {
+    const { named = database } = parseCopyOptions(argv.slice(3));
+    return argv.slice(1, named === database ? 3 : 2);
+  } catch (cause) {
+    if (cause instanceof CommandError) return argv.slice(1, 3);
+    throw cause;
+  }
+}
+
 const copy: SlotHandler = async (
   [from = emptyBuffer, key = emptyBuffer, ...options],
   keyspace,
   job,
 ) => {
-  let [shouldReplace, database] = [false, keyspace.database];
-  for (let index = 0; index < options.length; index++) {
-    const name = toUpperCase(options[index]);
-    if (name === 'REPLACE') shouldReplace = true;
-    else if (name !== 'DB' || index + 1 === options.length) throw new CommandError(syntaxError);
-    else database = resolveDatabase(options[++index], job);
-  }
+  const { shouldReplace, named } = parseCopyOptions(options);
+  const database = named === undefined ? keyspace.database : resolveDatabase(named, job);
   const target = { database, key };
-  if (database !== keyspace.database) await loadTarget(keyspace, target, job);
-  else if (from.equals(key)) throw new CommandError(sameObjectError);
+  if (database === keyspace.database && from.equals(key)) throw new CommandError(sameObjectError);
+  if (database !== keyspace.database || (named ?? database) !== database)
+    await loadTarget(keyspace, target, job);
   const found = keyspace.get(from);
   if (found === undefined || (!shouldReplace && exists(keyspace, target))) return integer(0);
   // Collections are modified in place, so two keys must never share one.
@@ -177,7 +202,7 @@ const copy: SlotHandler = async (
 const move: SlotHandler = async ([key = emptyBuffer, databaseArg], keyspace, job) => {
   if (job?.plainPort === undefined)
     throw new CommandError('ERR MOVE is not allowed in cluster mode');
-  const target = { database: resolveDatabase(databaseArg, job), key };
+  const target = { database: resolveDatabase(parseDatabaseArg(databaseArg), job), key };
   if (target.database === keyspace.database) throw new CommandError(sameObjectError);
   await loadTarget(keyspace, target, job);
   const value = keyspace.get(key);
@@ -205,6 +230,7 @@ export const transferCommands: readonly SlotCommand[] = [
     permission: 'copy',
     loadsKeys: true,
     leavesSlot: namesDatabase,
+    findCheckedKeys: findCheckedCopyKeys,
   }),
   define.write('move', 3, move, { loadsKeys: true, leavesSlot: () => true }),
 ];

@@ -70,6 +70,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     loadsKeys: false,
     ignoresValues: false,
     leavesSlot: undefined,
+    findCheckedKeys: undefined,
     isPointRead: false,
     toWriteOperation: undefined,
     mergeReplies: undefined,

@@ -15,6 +15,7 @@ import type { TransactionLink } from '../calls.js';
 export const statusIntervalMs = 200;
 
 export interface LockResolverOptions {
+  readonly group: { readonly generation: number };
   readonly machine: ShardMachine;
   readonly clock: Clock;
   readonly log: Log;
@@ -51,12 +52,12 @@ export class LockResolver {
 
   /**
    * A forced recovery restarts all nodes, so this includes every round that ends across a generation
-   * of either shard. The other shards may have lost their parts of it.
+   * of either shard, and that may have lost a part. The recovered shard logs a warning.
    */
   private logIfInherited({ round, parts, preparedAtMs }: PreparedRound, decision: Decision): void {
     if (preparedAtMs >= this.electedAtMs) return;
     this.options.log(
-      'warn',
+      this.options.group.generation > 0 ? 'warn' : 'info',
       { round: formatRoundId(round), decision, slots: parts.map(({ slot }) => slot).join() },
       'finished a transaction that an earlier leader had prepared',
     );
@@ -85,7 +86,7 @@ export class LockResolver {
       if (decision === 'pending' || machine.locks.find(round) === undefined) return;
       await finish({ round, decision });
       log(
-        'warn',
+        'info',
         { round: formatRoundId(round), decision, slots: parts.map(({ slot }) => slot).join() },
         'resolved a transaction whose coordinator had not sent its decision',
       );
