@@ -339,8 +339,8 @@ export class Shard {
   }
 
   /**
-   * A flush of only some slots skips those with leases, whose keys may lie elsewhere and would then
-   * stay for ever. The caller deletes the keys of skipped slots one by one, and revokes the leases.
+   * A flush of only some slots skips those with leases, whose keys may lie elsewhere and would
+   * become permanent. The caller deletes the keys of skipped slots one by one, and revokes the leases.
    */
   flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
     if (countSlots(slots) === slotCount) return this.commands.flush(slots, scope);

@@ -51,7 +51,8 @@ export function applyRemoveShard(
   return changed({
     ...ended,
     shards: topology.shards.filter((each) => each.id !== id),
-    removedShards: topology.level < transactionLevel ? removed.slice(-removedShardHistoryMax) : removed,
+    removedShards:
+      topology.level < transactionLevel ? removed.slice(-removedShardHistoryMax) : removed,
   });
 }
 

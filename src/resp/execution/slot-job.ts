@@ -376,7 +376,11 @@ async function executeJobCommands(
   for (const [index, step] of steps.entries()) {
     // Each script has its own time limit, but its slots and its coordinator wait for the whole job.
     if (index > 0 && step.command.kind === 'slot' && step.command.loadsKeys)
-      checkSize('time of a transaction in ms', Math.floor(stopwatch.monotonicMs() - startMs), scriptTimeoutMs);
+      checkSize(
+        'time of a transaction in ms',
+        Math.floor(stopwatch.monotonicMs() - startMs),
+        scriptTimeoutMs,
+      );
     countKeyLookups(step.command, step.argv, run.keyspace);
     const reply = await executeHandler(step, run);
     const expectedReply = expected[index];

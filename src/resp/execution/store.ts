@@ -222,19 +222,22 @@ export class Store {
       });
     for (const key of keys) checkKey(key, limits);
     const destination = dispatch.findDestination(first);
-    return this.callWithDeadline<readonly Reply[]>((call, done, fail) => {
-      // A blocking command waits for a leader as long as it would wait for an element, so it
-      // survives a slow election.
-      const routingOptions = buildRoutingOptions(
-        call,
-        dispatch,
-        this.chooseWaitMs(first, blocking?.timeoutMs),
-      );
-      jobs.execute(Object.assign(routingOptions, request, { destination }), (error, result) => {
-        if (result === undefined) fail(error ?? missingResultError());
-        else done(result);
-      });
-    }, request.timeoutMs ?? limits.timeoutMsDefault + (blocking?.timeoutMs ?? 0));
+    return this.callWithDeadline<readonly Reply[]>(
+      (call, done, fail) => {
+        // A blocking command waits for a leader as long as it would wait for an element, so it
+        // survives a slow election.
+        const routingOptions = buildRoutingOptions(
+          call,
+          dispatch,
+          this.chooseWaitMs(first, blocking?.timeoutMs),
+        );
+        jobs.execute(Object.assign(routingOptions, request, { destination }), (error, result) => {
+          if (result === undefined) fail(error ?? missingResultError());
+          else done(result);
+        });
+      },
+      request.timeoutMs ?? limits.timeoutMsDefault + (blocking?.timeoutMs ?? 0),
+    );
   }
 
   /** Returns how long a request for this key waits for a leader. */

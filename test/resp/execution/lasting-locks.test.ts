@@ -94,7 +94,10 @@ describe('a request for a slot that stays unavailable', () => {
     const finish = await lock(served.replica, store('k', 'new'));
     const first = start(served, 'append k 1', 2000);
     await served.settle();
-    const [hurried, patient] = [start(served, 'append k 2', 1000), start(served, 'append k 3', 9e3)];
+    const [hurried, patient] = [
+      start(served, 'append k 2', 1000),
+      start(served, 'append k 3', 9e3),
+    ];
     await served.pass(900);
     expect([hurried.error.code, first.answers.length]).to.deep.equal(['KV_MOVING', 0]);
     await served.pass(1000);
@@ -112,7 +115,10 @@ describe('a request for a slot that stays unavailable', () => {
       let replies: readonly unknown[] | undefined;
       const pipeline = ['INCR a', 'SET k 1', 'GET k', 'INCR a', 'INCR b'];
       const { timersSet } = served.clock;
-      void redis.client().askAll(pipeline).then((all) => (replies = all));
+      void redis
+        .client()
+        .askAll(pipeline)
+        .then((all) => (replies = all));
       await served.until('the first attempt', () => served.clock.timersSet > timersSet);
       for (let ms = 0; ms < 11_500; ms += 50) await served.pass(50);
       await served.until('the replies', () => replies !== undefined);

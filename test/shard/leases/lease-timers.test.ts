@@ -163,7 +163,9 @@ describe('the timers of leases', () => {
     const { served } = await leadWithLease();
     toLeaseId('{b}lease', (await served.written(grant('{b}lease'))).results[0]);
     const withoutKeys = slotOf(bytes('{b}lease'));
-    const emptied = await served.shard.flush(slotsToSpans([slot, withoutKeys].sort((a, b) => a - b)));
+    const emptied = await served.shard.flush(
+      slotsToSpans([slot, withoutKeys].sort((a, b) => a - b)),
+    );
     expect(emptied).to.deep.equal(slotsToSpans([withoutKeys]));
     expect(served.shard.timeSample?.leases).to.equal(1);
     await expectEndAfter(served, ttlMs);

@@ -142,7 +142,10 @@ export class JobQueue {
     if (obstacle === undefined) return undefined;
     const nowMs = this.clock.monotonicMs();
     obstacle.neededAtMs = nowMs;
-    entry.giveUpMs ??= Math.min(nowMs + blockedMsMax, findGiveUpMs(nowMs, entry.job.call.deadlineMs));
+    entry.giveUpMs ??= Math.min(
+      nowMs + blockedMsMax,
+      findGiveUpMs(nowMs, entry.job.call.deadlineMs),
+    );
     return nowMs >= entry.giveUpMs ? obstacle.error : undefined;
   }
 }
