@@ -227,9 +227,9 @@ describe('the progress of transactions', () => {
     expectError(world.submit(TextJob.setAll([c, a], '1')), 'KV_OVERLOADED', '10000 unfinished');
     unlock();
     await world.until('the record is forgotten', () => decisions.size === planted.length);
-    expect(await world.run(TextJob.appendAll([c, a], '2'))).to.equal('OK');
+    expect(await world.run(TextJob.appendAll([c, a], 'x'))).to.equal('OK');
     for (const name of planted) decisions.delete(name);
-    expect(await world.finalValues([c, a])).to.deep.equal(['L2', '2']);
+    expect(await world.finalValues([c, a])).to.deep.equal(['Lx', 'x']);
   });
 
   it('refuses a job below level 5, and on a follower', () => {
