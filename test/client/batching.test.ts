@@ -210,6 +210,25 @@ describe('deadlines and abort signals within a batch', () => {
       expect(held).to.have.length(1);
     }));
 
+  it('D190: retries a write to a locked slot alone, once its deadline is closer than that of a batch', () =>
+    withNodes({}, async ({ client, node }) => {
+      await puts(client, 1);
+      node.batches.length = 0;
+      node.onBatch = (call) => {
+        if (node.batches.length > 1) call.answer();
+        else call.reply([{ error: refusal('KV_MOVING') }, { error: refusal('KV_MOVING') }]);
+      };
+      const value = bytes('v');
+      await Promise.all([
+        client.put({ key: bytes('short'), value }, { timeoutMs: 2000 }),
+        client.put({ key: bytes('long'), value }, { timeoutMs: 40_000 }),
+      ]);
+      expect(node.batches.slice(0, 2).map(shown)).to.deep.equal([
+        ['put short', 'put long'],
+        ['put long'],
+      ]);
+    }));
+
   it('D04: reports an aborted write as unknown if it was sent, and otherwise as not applied', () =>
     withNodes({}, async ({ client, node, store }) => {
       await puts(client, 1);

@@ -315,6 +315,9 @@ export class Batcher {
       operation.sendAlone = true;
       return 0;
     }
+    // In a batch, the write would wait for its slot until the latest deadline of any operation (D190).
+    if (error.code === 'KV_MOVING' && operation.deadline - Date.now() < attemptMsMax)
+      operation.sendAlone ||= operation.isWrite;
     const { routes } = this.options;
     routes.onFailure(this.findSlot(operation), endpoint, error);
     operation.slotHint = operation.key && routes.findSlotHint(operation.key, error);

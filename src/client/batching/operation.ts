@@ -58,7 +58,7 @@ export class Operation {
   endpoint = '';
   /**
    * True if the operation must be sent by itself, because a batch that contained it was rejected as
-   * a whole.
+   * a whole, or could outlast its deadline.
    */
   sendAlone = false;
   /** True once the operation has been resolved or rejected. */
