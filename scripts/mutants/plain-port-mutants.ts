@@ -59,7 +59,7 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'Clients stay blocked beside an element if the woken one fails',
     file: blockedRoundJobs,
     find: 'for (const key of blocking.keys) this.wakeFirst(key);',
-    replace: 'this.running.delete(waiter);',
+    replace: 'this.woken.delete(waiter);',
     checks: [blockingTests],
   },
   {

@@ -161,6 +161,24 @@ describe('a blocking command over several slots', () => {
     expect([first, second]).to.deep.equal([[['b', '1']], []]);
   });
 
+  it('does not take the element of an earlier client that is woken, but queued behind it', async () => {
+    const first = await rounds.send('BLPOP a b 0');
+    rounds.holdsAwaits = true;
+    await rounds.send('RPUSH b 1');
+    // The wakeup arrives while another job keeps the second client's job waiting.
+    rounds.beforeCommit = async () => {
+      rounds.beforeCommit = () => undefined;
+      rounds.holdsAwaits = false;
+      rounds.answerAwaits();
+      await rounds.clock.settle();
+    };
+    const other = rounds.ask('GET c');
+    const second = await rounds.send('BLPOP a b 0');
+    await other;
+    await rounds.clock.settle();
+    expect([first, second]).to.deep.equal([[['b', '1']], []]);
+  });
+
   it('stays blocked while its key holds another type, and lets a client of that type pass', async () => {
     const [list, zset] = [await rounds.send('BLPOP a b 0'), await rounds.send('BZPOPMIN a b 0')];
     await rounds.send('SET b text');

@@ -57,7 +57,8 @@ export class BlockedRoundJobs {
   private readonly clock: Clock;
   private readonly awaitChange: TransactionCalls['awaitChange'];
   private readonly blocked: BlockedJobs<Waiter>;
-  private readonly running = new Set<Waiter>();
+  /** The waiters that were blocked, and now run or are queued for a round. */
+  private readonly woken = new Set<Waiter>();
   /** The revisions and keys of the `Await` calls in flight. */
   private readonly awaited = new Set<string>();
 
@@ -95,7 +96,6 @@ export class BlockedRoundJobs {
       return result;
     };
     let mustRunAgain = false;
-    this.running.add(waiter);
     try {
       const job = { ...waiter, execute, onCommitted, blocking: { ...blocking, isEmpty } };
       const result = await waiter.runInRound(job, endWithWait(call, blocking.signal));
@@ -105,7 +105,7 @@ export class BlockedRoundJobs {
       observations = undefined;
       waiter.reject(asError(error));
     }
-    this.running.delete(waiter);
+    this.woken.delete(waiter);
     // A waiter that has seen nothing passes its wakeup on.
     if (observations === undefined) for (const key of blocking.keys) this.wakeFirst(key);
     else for (const observation of observations) this.wakeOrAwait(observation);
@@ -138,12 +138,23 @@ export class BlockedRoundJobs {
       const value = findValue(keyspace, key);
       if (isWoken) {
         if (await this.blocked.shouldWake(waiter, key, value)) return true;
-      } else {
-        const [first] = await this.listReady(key, value, 1);
-        if (first && getBlockedSinceMs(first) <= getBlockedSinceMs(waiter)) return false;
-      }
+      } else if (await this.isOwedToEarlier(waiter, key, value)) return false;
     }
     return !isWoken;
+  }
+
+  /** Returns whether a value can serve an earlier waiter, which is blocked or already woken. */
+  private async isOwedToEarlier(
+    waiter: Waiter,
+    key: Uint8Array,
+    value: Value | undefined,
+  ): Promise<boolean> {
+    const isEarlier = (other: Waiter): boolean =>
+      getBlockedSinceMs(other) <= getBlockedSinceMs(waiter);
+    if ((await this.listReady(key, value, 1)).some(isEarlier)) return true;
+    if (value === undefined) return false;
+    const isKey = (other: Uint8Array): boolean => Buffer.compare(other, key) === 0;
+    return [...this.woken].some((other) => isEarlier(other) && other.blocking.keys.some(isKey));
   }
 
   private async observe(waiter: Waiter, keyspace: TransactionKeyspace): Promise<Observation[]> {
@@ -176,7 +187,7 @@ export class BlockedRoundJobs {
   /** Makes sure that a key with blocked waiters has a running waiter, or an `Await` call. */
   private wakeOrAwait({ key, revision, ready }: Observation): void {
     for (const waiter of ready) this.wake(waiter);
-    if (ready.some((waiter) => this.running.has(waiter))) return;
+    if (ready.some((waiter) => this.woken.has(waiter))) return;
     if (ready.length > 0 || revision < 0) this.wakeFirst(key);
     else void this.wakeOnChange({ key, revision, timeoutMs: awaitTimeoutMs });
   }
@@ -203,7 +214,9 @@ export class BlockedRoundJobs {
   }
 
   private wake(waiter: Waiter): void {
-    if (this.blocked.delete(waiter)) void this.run(waiter);
+    if (!this.blocked.delete(waiter)) return;
+    this.woken.add(waiter);
+    void this.run(waiter);
   }
 }
 
