@@ -159,7 +159,7 @@ export class Shard {
       wallMs: () => clock.wallMs(),
     });
     const { link = noLink, isDiskFull = () => false } = options;
-    this.transactions = new ShardTransactions({ ...common, gate, link, isDiskFull });
+    this.transactions = new ShardTransactions({ ...common, gate, link, isDiskFull, slotLoad });
     this.listenToMachine();
   }
 

@@ -152,6 +152,22 @@ describe('work that takes slots from transactions', () => {
       expect(shard.slotState(slotOf(bytes(b))).ownership).to.equal(SlotOwnership.frozen);
     });
 
+    it('names only the keys of a frozen slot as busy, so that other jobs do not wait', async () => {
+      const { shard } = world.leader(2);
+      for (const kind of ['exportBegin', 'freeze'] as const)
+        await world.resolve(shard.proposeMigrationStep(buildStep(kind, [b])));
+      const keys = [keyOn(2, 'other'), b].map(bytes);
+      const reply = await world.resolve(shard.transactions.reserve({ claim: undefined, keys }));
+      expect(reply).to.deep.equal({ kind: 'busy', keyIndexes: [1], lockedBy: undefined });
+    });
+
+    it('sees the keys of rounds as load, for which it pauses', async () => {
+      const { shard } = world.leader(2);
+      const before = shard.operations;
+      await world.outcome(world.submit(TextJob.setAll([a, b], '1')));
+      expect(shard.operations - before).to.equal(1);
+    });
+
     it('T2: pins a key of a slot that rounds compete for, and no step is ignored', async () => {
       const { shard } = world.leader(2);
       const [pin, key, hashSlot] = [slotCount as Slot, bytes(`{${b}}pinned`), slotOf(bytes(b))];

@@ -25,6 +25,7 @@ import {
 } from '../../apply/transactions/part.js';
 import type { ReadGate } from '../../read-gate.js';
 import { notBootstrappedError, readError, writeError } from '../../shard-errors.js';
+import type { SlotLoad } from '../../slot-load.js';
 import type { ShardTime } from '../../time-scale.js';
 import type {
   AwaitRequest,
@@ -54,6 +55,8 @@ export interface ParticipantOptions {
   readonly link: TransactionLink;
   readonly gate: ReadGate;
   readonly reservations: Reservations;
+  /** Counts the operations per slot, for which migrations pause and by which slots are balanced. */
+  readonly slotLoad: SlotLoad;
   /** Returns the leader's current log time, with which each command is stamped. */
   readonly nowMs: () => number;
   readonly now: () => ShardTime;
@@ -93,10 +96,13 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   }
 
   async reserve({ claim, keys, withoutValues = false }: ReserveRequest): Promise<ReserveReply> {
-    const { group, machine, reservations, isLeading, isDiskFull } = this.options;
+    const { group, machine, reservations, isLeading, isDiskFull, slotLoad } = this.options;
     if (claim !== undefined) this.requireLeading();
     if (!isLeading() || this.caughtUpTerm !== group.term) await this.catchUp();
     if (claim !== undefined) this.requireLeading();
+    // An error would not say which keys are moving, so the jobs of all these keys would wait.
+    const moving = keys.flatMap((key, n) => (this.reader.isMoving(key) ? [n] : []));
+    if (moving.length > 0) return { kind: 'busy', keyIndexes: moving, lockedBy: undefined };
     const located = keys.map((key) => this.reader.locate(key));
     const slots = [...new Set(located.map(({ slot }) => slot))];
     // A follower applies entries in large batches, and might never see a busy slot unlocked.
@@ -119,6 +125,8 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
       ? this.options.now()
       : { wallMs: logTimeMs, logMs: logTimeMs };
     await this.logExpiries(records);
+    slotLoad.rotateWindow();
+    for (const { slot } of located) slotLoad.count(slot);
     return {
       kind: 'granted',
       time: { wallMs, logMs, appliedMs: Math.min(machine.logTimeMs, logMs), isLeader },

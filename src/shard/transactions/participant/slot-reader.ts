@@ -17,7 +17,7 @@ import { isExpired } from '../../apply/stored-values.js';
 import type { SlotRead } from '../../apply/transactions/part.js';
 import { readExpiry, readRevision, valueHeaderBytes } from '../../apply/value-codec.js';
 import { createSlotHistory } from '../../executor/slot-history.js';
-import { isServing } from '../../migration/slot-state.js';
+import { isMoving, isServing } from '../../migration/slot-state.js';
 import type { ReadGate } from '../../read-gate.js';
 import { notServedError, readError } from '../../shard-errors.js';
 import type { ReadRequest, RecordRange, ReservedSlot, SlotAnswer } from '../calls.js';
@@ -58,6 +58,11 @@ export class SlotReader {
     const state = this.machine.live.slotState(slot);
     if (!isServing(state)) throw notServedError(state, slot);
     return { slot, key };
+  }
+
+  /** Returns true if a migration or a pin has stopped the key's slot for its handover. */
+  isMoving(key: Uint8Array): boolean {
+    return isMoving(this.machine.live.slotState(this.machine.findSlot(key)));
   }
 
   describe(slot: Slot): ReservedSlot {
