@@ -1,35 +1,52 @@
 /**
- * Runs job queues in database 1 while leaders are killed and the database's slot migrates. The
- * programs change only their connection settings. `FULL_SIZES=1` runs 10,000 jobs through each.
+ * Runs job queues while leaders are killed and their slots migrate. The programs change only their
+ * connection settings. `FULL_SIZES=1` runs 10,000 jobs through each, in databases 0 and 1.
  */
+import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
-import { withCluster, type Fixture } from '../support/fixture.js';
+import { slotCount, slotOf } from '../../../src/slots/slot.js';
+import { bytes, startCluster, type Fixture, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { balanceLedger, type JobLedger } from './job-ledger.js';
 import { QueueRun } from './queue-run.js';
 import { areProgramsInstalled } from './running-program.js';
 
 const isFull = process.env['FULL_SIZES'] === '1';
-const [jobCount, roundCount] = isFull ? [10_000, 3] : [1000, 1];
-const database = 1;
-const slot = getDatabaseSlot(database);
+const jobCount = isFull ? 10_000 : 300;
+const shardCount = 2;
+/** A block of this many slots holds the queue's list and, in database 0, some of its jobs. */
+const blockSize = 256;
 /** The node that the programs connect to. */
 const entryNode = 1;
 const clusterTimeoutMs = 60_000;
 
-const queues: Readonly<Record<string, string>> = {
-  BullMQ: 'bullmq.cjs',
-  Sidekiq: 'sidekiq.rb',
-  Celery: 'celery_jobs.py',
-  RQ: 'rq_jobs.py',
-};
+interface Queue {
+  readonly name: string;
+  readonly file: string;
+  /** The list of waiting jobs. The faults move its slot, and kill the leader of its shard. */
+  readonly key: string;
+}
 
-type Fault = (fixture: Fixture) => Promise<void>;
+const bullMq: Queue = { name: 'BullMQ', file: 'bullmq.cjs', key: 'bull:jobs:wait' };
+const queues: readonly Queue[] = [
+  bullMq,
+  { name: 'Bull', file: 'bull.cjs', key: 'bull:numbers:wait' },
+  { name: 'Sidekiq', file: 'sidekiq.rb', key: 'queue:default' },
+  { name: 'Celery', file: 'celery_jobs.py', key: 'celery' },
+  { name: 'RQ', file: 'rq_jobs.py', key: 'rq:queue:default' },
+];
 
-/** Makes one of `nodes` lead the database's shard, kills it, and restarts it after the election. */
-async function killLeader({ cluster, client }: Fixture, nodes: readonly number[]): Promise<void> {
+/** Disturbs a queue whose waiting jobs are in `slot`. */
+type Fault = (fixture: Fixture, slot: number) => Promise<void>;
+
+/** Makes one of `nodes` lead the slot's shard, kills it, and restarts it after the election. */
+async function killLeader(
+  { cluster, client }: Fixture,
+  slot: number,
+  nodes: readonly number[],
+): Promise<void> {
   const groupId = await ownerOf(client, slot);
   const [preferred = 0] = nodes;
   let leader = 0;
@@ -51,70 +68,91 @@ async function killLeader({ cluster, client }: Fixture, nodes: readonly number[]
   await cluster.waitUntilReady(clusterTimeoutMs);
 }
 
-const killOtherNode: Fault = (fixture) => killLeader(fixture, [2, 3]);
-const killEntryNode: Fault = (fixture) => killLeader(fixture, [entryNode]);
+const killOtherNode: Fault = (fixture, slot) => killLeader(fixture, slot, [2, 3]);
+const killEntryNode: Fault = (fixture, slot) => killLeader(fixture, slot, [entryNode]);
 
-/** Moves the database to the other shard, and causes `fault` once the migration has started. */
-async function moveDatabase(fixture: Fixture, fault?: Fault): Promise<void> {
+/**
+ * Returns a fault that moves the block of `size` slots around the queue's slot, each to the next
+ * shard. It causes `meanwhile` once the migrations have started.
+ */
+const moveSlots = (size: number, meanwhile?: Fault): Fault => async (fixture, slot) => {
   const { client } = fixture;
-  const source = await ownerOf(client, slot);
-  const target = source === 1 ? 2 : 1;
-  const id = await migrate(client, { source, target, first: slot, last: slot });
-  await fault?.(fixture);
-  const migration = await ended(fixture, id);
-  expect(await ownerOf(client, slot), JSON.stringify(migration)).to.equal(target);
-}
+  const start = slot - (slot % size);
+  const moves = (await client.topology()).slots
+    .map(({ first, last, shardId }) => ({
+      first: Math.max(first, start),
+      last: Math.min(last, start + size - 1),
+      source: shardId,
+      target: (shardId % shardCount) + 1,
+    }))
+    .filter(({ first, last }) => first <= last);
+  const started = await Promise.all(
+    moves.map(async (move) => ({ ...move, id: await migrate(client, move) })),
+  );
+  await meanwhile?.(fixture, slot);
+  for (const { id, last, target } of started) {
+    const migration = await ended(fixture, id);
+    expect(await ownerOf(client, last), JSON.stringify(migration)).to.equal(target);
+  }
+};
 
 /** Causes the faults in turn. The queue is busy throughout, and must progress after each. */
-async function runWithFaults(file: string, round: readonly Fault[]): Promise<JobLedger> {
-  const faults = Array.from({ length: roundCount }, () => round).flat();
+async function runWithFaults(
+  fixture: Fixture,
+  { name, file, key }: Queue,
+  database: number,
+  faults: readonly Fault[],
+): Promise<JobLedger> {
   const jobsPerFault = Math.ceil(jobCount / (faults.length + 1));
-  let ledger = balanceLedger([], []);
-  await withCluster({ shards: 2, redis: true }, async (fixture) => {
-    const url = `redis://${fixture.cluster.node(entryNode).redisPlainAddress}/${database}`;
-    const run = new QueueRun(file, url, join(fixture.directory, 'done'));
-    try {
-      await run.performJobs(jobsPerFault);
-      for (const [n, fault] of faults.entries()) {
-        await fault(fixture);
-        await run.performJobs((n + 2) * jobsPerFault);
-      }
-      ledger = await run.drain();
-      expect(ledger.missing, `lost jobs\n${run.describe()}`).to.deep.equal([]);
-    } finally {
-      run.stop();
+  const slot = database === 0 ? slotOf(bytes(key)) : getDatabaseSlot(database);
+  const url = `redis://${fixture.cluster.node(entryNode).redisPlainAddress}/${database}`;
+  const run = new QueueRun(file, url, join(mkdtempSync(join(fixture.directory, name)), 'done'));
+  try {
+    await run.performJobs(jobsPerFault);
+    for (const [n, fault] of faults.entries()) {
+      await fault(fixture, slot);
+      await run.performJobs((n + 2) * jobsPerFault);
     }
-  });
-  const { acknowledged, duplicates } = ledger;
-  console.log(`${file}: ${acknowledged} jobs, ${faults.length} faults, ${duplicates} duplicates`);
-  expect(acknowledged).to.be.at.least(jobCount);
-  return ledger;
+    const ledger = await run.drain();
+    const { acknowledged, duplicates, missing } = ledger;
+    console.log(`${name}: ${acknowledged} jobs, ${faults.length} faults, ${duplicates} duplicates`);
+    expect(missing, `lost jobs\n${run.describe()}`).to.deep.equal([]);
+    expect(acknowledged).to.be.at.least(jobCount);
+    return ledger;
+  } finally {
+    run.stop();
+  }
 }
 
 describe('a job queue with 50 workers', function () {
   this.timeout(isFull ? 1_800_000 : 400_000);
-  before(function () {
+  let fixture: RunningCluster;
+  let stopCluster: (() => Promise<void>) | undefined;
+
+  before(async function () {
     if (!areProgramsInstalled()) this.skip();
+    fixture = await startCluster({ shards: shardCount, redis: true });
+    stopCluster = () => fixture.stop();
   });
 
-  const round: readonly Fault[] = [
-    killOtherNode,
-    moveDatabase,
-    killOtherNode,
-    (fixture) => moveDatabase(fixture, killOtherNode),
-  ];
+  after(() => stopCluster?.());
 
-  for (const [name, file] of Object.entries(queues))
-    it(`${name} loses no job, and refuses none, while leaders are killed and its slot migrates`, async () => {
-      const { failures } = await runWithFaults(file, round);
-      expect(failures).to.deep.equal([]);
-    });
+  const round = [killOtherNode, moveSlots(blockSize), moveSlots(blockSize, killOtherNode)];
+  const faults = isFull ? [...round, moveSlots(slotCount), ...round] : round;
+
+  // Database 0 is spread over all shards, and database 1 is one slot.
+  for (const database of [0, 1])
+    for (const queue of isFull || database === 0 ? queues : [bullMq])
+      it(`${queue.name} runs each job once in database ${database}, while leaders are killed and slots migrate`, async () => {
+        const { failures, duplicates } = await runWithFaults(fixture, queue, database, faults);
+        expect({ failures, duplicates }).to.deep.equal({ failures: [], duplicates: 0 });
+      });
 
   // The other queues remove a job before they run it. So, as on Redis, they lose a job whose reply
   // is lost with the connection. BullMQ retries it after a minute, which is too slow for every run.
   if (isFull)
     it('BullMQ loses no job when the node that it is connected to is killed', async () => {
-      await runWithFaults('bullmq.cjs', [killEntryNode, moveDatabase]);
+      await runWithFaults(fixture, bullMq, 2, [killEntryNode, moveSlots(blockSize), killEntryNode]);
     });
 });
 
