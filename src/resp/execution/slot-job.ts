@@ -17,6 +17,7 @@ import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded
 import type { BlockingOptions } from '../../shard/executor/blocked-jobs.js';
 import { SlotNeededError } from '../../shard/values/key-source.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
+import { slotOf, type Slot } from '../../slots/slot.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
 import {
@@ -106,6 +107,8 @@ export interface WaitOptions {
 }
 
 export const waitIdBytes = 16;
+/** A job with fewer commands rarely conflicts, so its first key's shard coordinates it. */
+const wideJobCommandsMin = 5;
 const noBytes = new Uint8Array();
 
 /**
@@ -194,11 +197,12 @@ export function buildJobRequest(
   if (keys.length === 0 && loadsKeys && startKey !== undefined) keys.push(Buffer.from(startKey));
   checkSize('number of keys', keys.length, limits.batchLengthMax);
   const blocking = slotJob.wait && buildBlockingOptions(steps, slotJob.wait, database);
+  const reach = findReach(slotJob, steps);
   let job: JobContext | undefined;
   let appendReport: (() => void) | undefined;
   return {
     job: {
-      keys,
+      keys: reach === 'oneSlot' || steps.length < wideJobCommandsMin ? keys : leadWithLowestSlot(keys),
       loadsKeys,
       ignoresValues: steps.every(({ command }) => command.kind === 'slot' && command.ignoresValues),
       execute: async (keyspace) => {
@@ -228,7 +232,7 @@ export function buildJobRequest(
       blocking,
     },
     timeoutMs: slotJob.timeoutMs,
-    reach: findReach(slotJob, steps),
+    reach,
     // Only the leader keeps blocked jobs, even those that only read.
     isRead:
       blocking === undefined && steps.every(({ command }) => command.flags.includes('readonly')),
@@ -240,6 +244,17 @@ export function buildJobRequest(
         terms,
       ),
   };
+}
+
+/**
+ * Moves the key with the lowest hash slot to the front, where it chooses the coordinator. Jobs with
+ * many keys then mostly share a coordinator and its rounds. Spread over all shards, their rounds
+ * would nearly always conflict. The choice ignores the slot map, so a retry finds its receipt.
+ */
+function leadWithLowestSlot(keys: readonly Buffer[]): readonly Buffer[] {
+  const slots = keys.map((key) => slotOf(key));
+  const at = slots.indexOf(Math.min(...slots) as Slot);
+  return at <= 0 ? keys : [...keys.slice(at), ...keys.slice(0, at)];
 }
 
 function findReach({ plainPort, database = 0 }: SlotJob, steps: readonly JobCommand[]): JobReach {

@@ -79,7 +79,7 @@ export class SlotReader implements RoundReader {
   get isFull(): boolean {
     const { ms, bytes } = this.executionStart;
     const elapsedMs = this.options.clock.monotonicMs() - ms;
-    return elapsedMs >= executionMsMax || this.bytes - bytes >= executionBytesMax;
+    return elapsedMs >= executionMsMax + Math.min(this.keys.size / 10, 80) || this.bytes - bytes >= executionBytesMax;
   }
 
   find(key: Uint8Array): LoadedKey | undefined {
