@@ -17,8 +17,8 @@ import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded
 import type { BlockingOptions } from '../../shard/executor/blocked-jobs.js';
 import { SlotNeededError } from '../../shard/values/key-source.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
-import { slotOf, type Slot } from '../../slots/slot.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
+import { slotOf } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
 import {
   CommandError,
@@ -107,8 +107,8 @@ export interface WaitOptions {
 }
 
 export const waitIdBytes = 16;
-/** A job with fewer commands rarely conflicts, so its first key's shard coordinates it. */
-const wideJobCommandsMin = 5;
+/** A job with fewer commands keeps the order of its keys; see `leadWithLowestSlot`. */
+const longJobCommandsMin = 5;
 const noBytes = new Uint8Array();
 
 /**
@@ -202,7 +202,7 @@ export function buildJobRequest(
   let appendReport: (() => void) | undefined;
   return {
     job: {
-      keys: reach === 'oneSlot' || steps.length < wideJobCommandsMin ? keys : leadWithLowestSlot(keys),
+      keys: reach === 'oneSlot' || steps.length < longJobCommandsMin ? keys : leadWithLowestSlot(keys),
       loadsKeys,
       ignoresValues: steps.every(({ command }) => command.kind === 'slot' && command.ignoresValues),
       execute: async (keyspace) => {
@@ -247,14 +247,14 @@ export function buildJobRequest(
 }
 
 /**
- * Moves the key with the lowest hash slot to the front, where it chooses the coordinator. Jobs with
- * many keys then mostly share a coordinator and its rounds. Spread over all shards, their rounds
+ * Moves the key with the lowest hash slot to the front, where it chooses the coordinator. Long
+ * pipelines then mostly share a coordinator and its rounds. Spread over all shards, their rounds
  * would nearly always conflict. The choice ignores the slot map, so a retry finds its receipt.
  */
 function leadWithLowestSlot(keys: readonly Buffer[]): readonly Buffer[] {
   const slots = keys.map((key) => slotOf(key));
-  const at = slots.indexOf(Math.min(...slots) as Slot);
-  return at <= 0 ? keys : [...keys.slice(at), ...keys.slice(0, at)];
+  const at = slots.reduce((best, slot, n) => (slot < (slots[best] ?? slot) ? n : best), 0);
+  return [...keys.slice(at), ...keys.slice(0, at)];
 }
 
 function findReach({ plainPort, database = 0 }: SlotJob, steps: readonly JobCommand[]): JobReach {

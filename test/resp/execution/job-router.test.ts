@@ -2,7 +2,9 @@ import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/errors.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
+import { attachSession } from '../../../src/resp/execution/job-sessions.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
+import type { RedisJobRequest } from '../../../src/resp/execution/store.js';
 import type { Dispatch, Done } from '../../../src/router/dispatch.js';
 import { crossSlotError } from '../../../src/shard/shard-errors.js';
 import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
@@ -48,6 +50,19 @@ describe('the route of a Redis job', () => {
     const large = new KvError('large', { code: 'KV_TOO_LARGE', outcome: 'notApplied' });
     expect(listAttempts('DEL {t}a {t}b', true, large)).to.deep.equal(['slot', 'round']);
     expect(listAttempts('MGET {t}a {t}b', true, large)).to.deep.equal(['slot']);
+  });
+
+  it('begins at the lowest slot for a long pipeline, and so does the inquiry after it', () => {
+    const build = (names: string): RedisJobRequest => {
+      const commands = [...names].map((name) => [Buffer.from('INCR'), Buffer.from(name)]);
+      const plainPort = { allowsAnyKeys: true, defaultDatabase: 0 };
+      return buildJobRequest({ commands, version: 2, plainPort }, defaultLimits);
+    };
+    // The slots of a to e are 15495, 3300, 7365, 11298 and 15363.
+    expect(build('acbde').job.keys.join('')).to.equal('bdeac');
+    expect(build('acbd').job.keys.join('')).to.equal('acbd');
+    const ticket = { id: new Uint8Array(16), sequence: 1, isInquiry: true };
+    expect(attachSession(build('acbde'), ticket, 2).job.keys.join('')).to.equal('b');
   });
 
   it('D177: changes to a round only after an attempt that left its slot without any effect', () => {

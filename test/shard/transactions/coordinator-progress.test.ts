@@ -151,6 +151,37 @@ describe('the progress of transactions', () => {
     expect([slow.executions, transactionCounts.rounds - rounds]).to.deep.equal([1, 2]);
   });
 
+  describe('with many slots', () => {
+    const keys = [a, ...Array.from({ length: 100 }, (_, n) => keyOn(2, `wide${n}:`))];
+
+    it('gives a round more time, so that it need not read its keys again', async () => {
+      const { rounds } = transactionCounts;
+      const slow = new TextJob(keys, async () => {
+        world.clock.stall(20);
+      });
+      world.submit(slow);
+      expect(await world.run(TextJob.setAll([a, b], '1'))).to.equal('OK');
+      expect(transactionCounts.rounds - rounds).to.equal(1);
+    });
+
+    it('starts the next round once the clients are back, or after 10 ms', async () => {
+      const submitAndSettle = async (count: number): Promise<readonly boolean[]> => {
+        const jobs = Array.from({ length: count }, () => world.submit(TextJob.setAll(keys, '1')));
+        await world.settle();
+        return jobs.map(({ outcome }) => outcome !== undefined);
+      };
+      expect(await submitAndSettle(2)).to.deep.equal([true, true]);
+      const { jobs, rounds } = transactionCounts;
+      expect(await submitAndSettle(1)).to.deep.equal([false]);
+      expect(await submitAndSettle(1)).to.deep.equal([true]);
+      expect(transactionCounts).to.include({ jobs: jobs + 2, rounds: rounds + 1 });
+      expect(await submitAndSettle(1)).to.deep.equal([false]);
+      await world.pass(10);
+      expect(transactionCounts).to.include({ jobs: jobs + 3, rounds: rounds + 2 });
+      expect(await submitAndSettle(1), 'a single client never waits').to.deep.equal([true]);
+    });
+  });
+
   it('sends the queries of one tick in one call', async () => {
     world.write(2, write(put(b, 'value')));
     await world.settle();

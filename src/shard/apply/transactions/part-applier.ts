@@ -20,7 +20,7 @@ import {
   type StoredValue,
 } from '../value-codec.js';
 import type { WorkingState } from '../working-state.js';
-import { listWrittenKeys, type Part, type PartChange, type SessionResult } from './part.js';
+import { listMutations, listWrittenKeys, type Part, type PartChange, type SessionResult } from './part.js';
 
 interface RecordName {
   readonly kind: RecordKind;
@@ -28,24 +28,25 @@ interface RecordName {
 }
 
 /** Lists the records that `isPartValid` reads. */
-export function listReadRecords({ readSet, changes }: Part): readonly RecordName[] {
-  return [
-    ...readSet.map(({ key }) => ({ kind: KeyKind.value, key })),
-    ...changes.flatMap(listSessionRecords),
-  ];
+export function listReadRecords(part: Part): readonly RecordName[] {
+  const records = listSessionRecords(part);
+  for (const { key } of part.readSet) records.push({ kind: KeyKind.value, key });
+  return records;
 }
 
 /** Lists the records that `applyPart` replaces. */
-export function listWrittenRecords({ changes }: Part): readonly RecordName[] {
-  return changes.flatMap((change) => [
-    ...change.writeSet.map(nameRecord),
-    ...listSessionRecords(change),
-  ]);
+export function listWrittenRecords(part: Part): readonly RecordName[] {
+  const records = listSessionRecords(part);
+  for (const mutation of listMutations([part])) records.push(nameRecord(mutation));
+  return records;
 }
 
-function listSessionRecords({ receipts = [], sessionResult }: PartChange): readonly RecordName[] {
-  const ids = receipts.map(({ sessionId }) => sessionId);
-  if (sessionResult !== undefined) ids.push(sessionResult.session.clientId);
+function listSessionRecords({ changes }: Part): RecordName[] {
+  const ids: Uint8Array[] = [];
+  for (const { receipts = [], sessionResult } of changes) {
+    for (const { sessionId } of receipts) ids.push(sessionId);
+    if (sessionResult !== undefined) ids.push(sessionResult.session.clientId);
+  }
   return ids.map((key) => ({ kind: KeyKind.session, key }));
 }
 
@@ -89,7 +90,7 @@ function* areRequestsNew(state: WorkingState, { slot, changes }: Part): ApplySte
     if (classifyWrite(record, session, fingerprint, state.logTimeMs).kind !== 'new') return false;
     requests.push(`${session.sequence} ${toMapKey(session.clientId)}`);
   }
-  return new Set(requests).size === requests.length;
+  return requests.length < 2 || new Set(requests).size === requests.length;
 }
 
 function* readSession(

@@ -61,10 +61,17 @@ export interface Part extends SlotRead {
 
 /** Lists the user keys that parts store or remove. A key may appear more than once. */
 export function listWrittenKeys(parts: readonly Part[]): readonly Uint8Array[] {
-  return parts
-    .flatMap(({ changes }) => changes.flatMap(({ writeSet }) => writeSet))
+  return listMutations(parts)
     .filter((mutation) => !isElementMutation(mutation))
     .map(({ key }) => key);
+}
+
+/** Lists the mutations of parts. Every replica does so for every slot, and `flatMap` is slow. */
+export function listMutations(parts: readonly Part[]): readonly PartMutation[] {
+  const mutations: PartMutation[] = [];
+  for (const { changes } of parts)
+    for (const { writeSet } of changes) for (const mutation of writeSet) mutations.push(mutation);
+  return mutations;
 }
 
 /** A participant validates its parts, stores them and locks their slots, or refuses them all. */

@@ -9,6 +9,7 @@
 import { checkClusterLevel, transactionLevel } from '../../../config/level.js';
 import type { KvError } from '../../../errors.js';
 import type { Group, ReadOutcome } from '../../../group/group.js';
+import type { Cancel } from '../../../observe/clock.js';
 import type { Log } from '../../../observe/log.js';
 import { transactionCounts } from '../../../observe/transaction-counts.js';
 import { noKey } from '../../../slots/slot.js';
@@ -36,6 +37,8 @@ export interface CoordinatorOptions extends RoundOptions {
 
 const waitingJobsMax = 10_000;
 const decisionRecordsMax = 10_000;
+/** After a round with this many slots, the next one waits this long at most; see `awaitClients`. */
+const [wideRoundSlotsMin, clientWaitMsMax] = [64, 10];
 
 export class Coordinator implements RoundRunner {
   private readonly options: CoordinatorOptions;
@@ -45,6 +48,8 @@ export class Coordinator implements RoundRunner {
   private isLeading = false;
   private isScheduled = false;
   private rounds = 0;
+  /** Set while the next round waits for the queue to reach a length. */
+  private pause: { readonly queueLength: number; readonly cancel: Cancel } | undefined;
 
   constructor(options: CoordinatorOptions) {
     const { machine, clock } = options;
@@ -65,6 +70,7 @@ export class Coordinator implements RoundRunner {
     this.isLeading = isLeading;
     this.decisions.setLeading(isLeading);
     if (isLeading) return;
+    this.endPause();
     this.running?.round.abort(notLeadingError());
     this.queue.rejectWaiting(notLeadingError(), this.running?.entries ?? []);
   }
@@ -119,7 +125,9 @@ export class Coordinator implements RoundRunner {
 
   /** Starts a round at the end of this event-loop tick, so that it takes all the tick's jobs. */
   private scheduleRound(): void {
-    if (this.isScheduled || this.running !== undefined || this.queue.length === 0) return;
+    if (this.isScheduled || this.running !== undefined) return;
+    if (this.queue.length < (this.pause?.queueLength ?? 1)) return;
+    this.endPause();
     this.isScheduled = true;
     this.options.clock.atEndOfTick(() => {
       this.isScheduled = false;
@@ -147,8 +155,27 @@ export class Coordinator implements RoundRunner {
     this.running = { round, entries };
     const outcome = await round.run();
     this.running = undefined;
+    if (outcome.kind === 'validated' && round.reader.slotCount >= wideRoundSlotsMin)
+      this.awaitClients();
     this.settle(round, entries, outcome);
     this.scheduleRound();
+  }
+
+  /**
+   * Lets the clients that are about to be answered join the next round, which would probably wait for
+   * this round's locks anyway. Otherwise they would split into two groups that take turns.
+   */
+  private awaitClients(): void {
+    const cancel = this.options.clock.after(clientWaitMsMax, () => {
+      this.pause = undefined;
+      this.scheduleRound();
+    });
+    this.pause = { queueLength: this.queue.length, cancel };
+  }
+
+  private endPause(): void {
+    this.pause?.cancel();
+    this.pause = undefined;
   }
 
   /** Answers the jobs that a round has ended. The others stay in the queue. */

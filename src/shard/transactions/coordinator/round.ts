@@ -18,7 +18,7 @@ import type { ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../observe/clock.js';
 import { noKey } from '../../../slots/slot.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
-import type { Commit, Decision, Part, RoundId, Vote } from '../../apply/transactions/part.js';
+import { listMutations, type Commit, type Decision, type Part, type RoundId, type Vote } from '../../apply/transactions/part.js';
 import { asError } from '../../executor/optimistic-executor.js';
 import { checkWriteSetSize } from '../../executor/write-set.js';
 import { writeError } from '../../shard-errors.js';
@@ -130,8 +130,7 @@ export class Round {
   private async prepare(allParts: readonly Part[]): Promise<Commit> {
     const { calls, id: round } = this;
     const { link } = this.options;
-    const mutations = allParts.flatMap(({ changes }) => changes.flatMap((each) => each.writeSet));
-    checkWriteSetSize(mutations, 0);
+    checkWriteSetSize(listMutations(allParts), 0);
     const partsByShard = this.reader.groupByShard(allParts);
     const ownParts = partsByShard.get(round.shard) ?? [this.buildAnchorPart()];
     partsByShard.delete(round.shard);

@@ -34,8 +34,10 @@ import { jobTooLargeError, slotBusyError } from './round-errors.js';
 /** Limits the keys of a job, and the declared keys of a round. */
 export const jobKeysMax = 10_000;
 const readBytesMax = 40 * MiB;
-/** A round takes no further job once its execution has lasted this long, or has read this much. */
-const [executionMsMax, executionBytesMax] = [20, 8 * MiB];
+/** A round takes no further job once its execution has read this much. */
+const executionBytesMax = 8 * MiB;
+/** The same holds for its time, which grows with the keys that the next round would read again. */
+const [executionMsBase, keysPerMs, executionMsMax] = [20, 10, 100];
 /** A shard waits up to 200 ms for a slot. It gets another 100 ms to say so. */
 const reserveTicksMax = 3;
 
@@ -69,7 +71,8 @@ export class SlotReader implements RoundReader {
   private readonly undeclaredKeys = new Map<RoundJob, Uint8Array[]>();
   private readonly queries = new Map<GroupId, PendingQuery[]>();
   private bytes = 0;
-  private executionStart = { ms: 0, bytes: 0 };
+  /** The time and the bytes read at the start of the execution, and how long it may last. */
+  private execution = { ms: 0, msMax: 0, bytes: 0 };
 
   constructor(options: SlotReaderOptions) {
     this.options = options;
@@ -77,9 +80,13 @@ export class SlotReader implements RoundReader {
   }
 
   get isFull(): boolean {
-    const { ms, bytes } = this.executionStart;
+    const { ms, msMax, bytes } = this.execution;
     const elapsedMs = this.options.clock.monotonicMs() - ms;
-    return elapsedMs >= executionMsMax + Math.min(this.keys.size / 10, 80) || this.bytes - bytes >= executionBytesMax;
+    return elapsedMs >= msMax || this.bytes - bytes >= executionBytesMax;
+  }
+
+  get slotCount(): number {
+    return this.slots.size;
   }
 
   find(key: Uint8Array): LoadedKey | undefined {
@@ -99,7 +106,8 @@ export class SlotReader implements RoundReader {
         this.keys.set(toMapKey(getAt(keys, at)), { slot, record, isHead: true });
     else await this.loadValues(keys);
     this.time = this.options.now();
-    this.executionStart = { ms: this.options.clock.monotonicMs(), bytes: this.bytes };
+    const msMax = Math.min(executionMsBase + Math.floor(this.keys.size / keysPerMs), executionMsMax);
+    this.execution = { ms: this.options.clock.monotonicMs(), msMax, bytes: this.bytes };
   }
 
   async load(keys: readonly Uint8Array[], job: RoundJob): Promise<void> {
@@ -181,20 +189,23 @@ export class SlotReader implements RoundReader {
     }
     const state = this.shardStates.get(shard) ?? toShardState(reply);
     this.shardStates.set(shard, state);
-    for (const slot of reply.slots) this.addSlot(shard, { ...slot, ...state });
+    for (const slot of reply.slots) this.addSlot(shard, slot, state);
     return reply.keys.map(({ slot, record }) => {
       this.countBytes(record?.length ?? 0);
       return { slot: this.getSlot(slot).snapshot, record };
     });
   }
 
-  private addSlot(shard: GroupId, state: ReservedSlot & ShardState): void {
-    const { slot, change } = state;
+  private addSlot(shard: GroupId, reserved: ReservedSlot, state: ShardState): void {
+    const { slot, epoch, change, historyPosition, pinStart } = reserved;
+    const { time, isTimeCurrent, isDiskFull } = state;
     const known = this.slots.get(slot);
     if (known === undefined) {
       const query = ((query: SlotQuery) =>
         this.query(shard, { slot, change, query })) as SlotSnapshot['query'];
-      this.slots.set(slot, { shard, snapshot: { ...state, query } });
+      // Spreading the two objects would take several microseconds for each slot.
+      const snapshot = { slot, epoch, change, historyPosition, pinStart, time, isTimeCurrent, isDiskFull, query };
+      this.slots.set(slot, { shard, snapshot });
     } else if (known.shard !== shard || known.snapshot.change !== change)
       this.options.calls.fail({ kind: 'conflict' });
   }
