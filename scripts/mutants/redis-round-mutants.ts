@@ -11,6 +11,22 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/executor/redis-rounds', 'D176')],
   },
   {
+    name: 'listing-omits-own-writes',
+    breaks: "KEYS in a script of database 0 ignores the script's writes",
+    file: 'src/shard/executor/rounds/round-keyspace.ts',
+    find: 'keys: this.mergeOwnKeys(keys, isInPage)',
+    replace: 'keys: this.mergeOwnKeys(keys, (name, key) => isInPage(name, key) && false)',
+    checks: [tests('resp/execution/many-keys', 'D185')],
+  },
+  {
+    name: 'prediction-fails-job',
+    breaks: 'Large values that a script never reads make it fail',
+    file: 'src/shard/transactions/coordinator/slot-reader.ts',
+    find: "purpose === 'prefetch' ? reply.catch(ignoreTooLarge) : reply",
+    replace: "purpose === 'heads' ? reply.catch(ignoreTooLarge) : reply",
+    checks: [tests('resp/execution/many-keys', 'D186')],
+  },
+  {
     name: 'rename-leaves-elements-behind',
     breaks: 'RENAME to another slot keeps the id of a large collection, whose elements stay behind',
     file: 'src/shard/executor/rounds/round-keyspace.ts',

@@ -185,7 +185,8 @@ export class Transaction implements TransactionState {
     }
     const bytes = argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
     const { forbiddenInMulti, hasLargeReply } = findSubcommand(command, argv) ?? {};
-    const isScanInJob = context.client.database > 0 && findJobHandler(command) !== undefined;
+    const canScan = context.client.database > 0 || allowsAnyKeys(context);
+    const isScanInJob = canScan && findJobHandler(command) !== undefined;
     const mustRunAlone = command.kind === 'node' && !command.flags.includes('fast') && !isScanInJob;
     if (forbiddenInMulti === true || hasLargeReply === true || mustRunAlone)
       return this.rejectCommand(command.name, 'ERR Command not allowed inside a transaction');

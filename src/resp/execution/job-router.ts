@@ -23,6 +23,7 @@ import type { TransactionLink } from '../../shard/transactions/calls.js';
 import type { RoundRunner } from '../../shard/transactions/job.js';
 import { noKey } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
+import { createKeyLister, ListingStalled } from './round-listing.js';
 
 type Replies = readonly Reply[];
 
@@ -33,7 +34,7 @@ export interface RoutedJob extends JobRequest<Replies> {
   readonly reach: JobReach;
 }
 
-export interface JobRouterOptions extends RedisRoundExecutorOptions {
+export interface JobRouterOptions extends Omit<RedisRoundExecutorOptions, 'listKeys'> {
   readonly clock: Clock;
   readonly link: TransactionLink;
 }
@@ -46,7 +47,7 @@ export class JobRouter {
 
   constructor(dispatch: Dispatch, options: JobRouterOptions) {
     this.dispatch = dispatch;
-    this.executor = new RedisRoundExecutor(options);
+    this.executor = new RedisRoundExecutor({ ...options, listKeys: createKeyLister(dispatch, options.clock) });
     this.blockedJobs = new BlockedRoundJobs(options.clock, (request) =>
       awaitChangeAtOwner(options.link, request),
     );
@@ -82,7 +83,11 @@ export class JobRouter {
         const roundJob = { keys, ignoresValues, job, call, isReadOnly, growsData, resolve, reject };
         runner.submit<RedisRoundJob>(roundJob, this.executor);
       }) as Promise<T>;
-    return this.blockedJobs.execute(request.job, request.call, runOnce);
+    return this.blockedJobs.execute(request.job, request.call, runOnce).catch(async (cause: unknown) => {
+      if (!(cause instanceof ListingStalled)) throw cause;
+      await cause.waitForPage();
+      return this.runInRound(request, runner);
+    });
   }
 }
 

@@ -295,7 +295,7 @@ function rewriteForLeader(steps: readonly JobCommand[]): readonly Argv[] {
 
 /**
  * Returns the handler with which a transaction's job can execute a command: a slot command, a
- * command that publishes, or one that reads a whole numbered database.
+ * command that publishes, or one that lists the keys of a database.
  */
 export function findJobHandler(command: Command): SlotHandler | undefined {
   if (command.kind === 'slot') return command.execute;

@@ -13,6 +13,7 @@ import { roundNeeded, type WriteOutcome, type WriteResults } from '../../router/
 import { coordinateWrite } from '../../router/round-writes.js';
 import type { CallContext } from '../../router/unary.js';
 import type { KeyValue, WriteOperation } from '../../shard/apply/command.js';
+import type { ScanPageRequest } from '../../shard/shard-scans.js';
 import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { findDatabase } from '../../slots/databases.js';
@@ -183,19 +184,9 @@ export class Store {
    * Reads one page of keys without their values. If `slot` is given, only that slot is scanned.
    * Rejects with KvError.
    */
-  scan({ prefix, slot, cursor, lengthMax }: KeyPageRequest): Promise<ScanPage> {
+  scan(request: KeyPageRequest): Promise<ScanPage> {
     const { dispatch } = this.options;
-    const page = {
-      prefix,
-      slot,
-      cursor,
-      lengthMax,
-      bytesMax: pageBytesMax,
-      afterKey: undefined,
-      keysOnly: true,
-      collections: true,
-      level: { kind: 'linearizable' } as const,
-    };
+    const page = buildKeyScan(request);
     return this.callWithDeadline((call, done, fail) => {
       dispatch.scan({ ...buildRoutingOptions(call, dispatch), page }, (error, result) => {
         if (result === undefined) fail(error ?? missingResultError());
@@ -272,6 +263,11 @@ export class Store {
       );
     });
   }
+}
+
+/** Builds the request for a page of keys of all types, without their values. */
+export function buildKeyScan({ prefix, slot, cursor, lengthMax }: KeyPageRequest): ScanPageRequest {
+  return {prefix, slot, cursor, lengthMax, bytesMax: pageBytesMax, afterKey: undefined, keysOnly: true, collections: true, level: { kind: 'linearizable' }};
 }
 
 function unwrapOutcome(outcome: WriteOutcome | undefined): AppliedOutcome<WriteOutcome> | KvError {

@@ -63,6 +63,13 @@ export interface RoundReader {
   load(keys: readonly Uint8Array[], job: RoundJob): Promise<void>;
   /** Like `load`, but returns the records without their values. `find` does not return them. */
   loadHeads(keys: readonly Uint8Array[], job: RoundJob): Promise<readonly LoadedKey[]>;
+  /**
+   * Like `load`, for keys that the job may not need. They count toward no limit of the job, and the
+   * later ones are left out if the values are large.
+   */
+  prefetch(keys: readonly Uint8Array[], job: RoundJob): Promise<void>;
+  /** Stops counting the answers to earlier queries toward the limits, because their run is discarded. */
+  discardQueries(): void;
 }
 
 /** Ends the execution of a round that has lost a slot, or cannot get one. */

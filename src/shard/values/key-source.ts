@@ -27,13 +27,16 @@ export interface ScannedKey {
 export interface KeyPage {
   /** The keys in byte order. A page may be empty although more follow. */
   readonly keys: readonly ScannedKey[];
-  /** The last key that the page covers, or undefined if it covers all remaining keys. */
+  /**
+   * The last key that the page covers, or undefined if it covers all remaining keys. A page of
+   * database 0 is ordered by hash slot first, and has the next page's scan cursor here.
+   */
   readonly last: Uint8Array | undefined;
 }
 
 export interface KeyPageRange {
   readonly prefix: Uint8Array;
-  /** The `last` key of the previous page, or undefined for the first page. */
+  /** The `last` of the previous page, or undefined for the first page. */
   readonly after: Uint8Array | undefined;
   readonly lengthMax: number;
 }

@@ -17,6 +17,7 @@ import {
   type KeyPage,
   type KeyPageRange,
   type KeySource,
+  type ScannedKey,
 } from './key-source.js';
 import type { KeyspaceEvent } from './keyspace-events.js';
 import { toMapKey } from './packed.js';
@@ -197,12 +198,12 @@ export class TransactionKeyspace {
    * OutsideSlotError, SlotNeededError, or KvError if the job has read too much.
    */
   load(keys: readonly Uint8Array[]): Promise<void> | undefined {
-    const { source, keyStates } = this;
+    const { source } = this;
     for (let index = 0; index < keys.length; index++) {
       const givenKey = keys[index] ?? noKey;
       if (this.findState(givenKey) !== undefined) continue;
       const key = this.toStoredKey(givenKey);
-      if (source === undefined && keyStates.size === 0) throw new SlotNeededError(key);
+      if (this.reach === 'noSlot') throw new SlotNeededError(key);
       if (source?.isInSlot(key) !== true) throw new OutsideSlotError(key);
       const found = source.load(key);
       if (found instanceof Promise) return this.resumeLoad(found, keys.slice(index + 1));
@@ -214,6 +215,11 @@ export class TransactionKeyspace {
   private async resumeLoad(found: Promise<FoundKey>, rest: readonly Uint8Array[]): Promise<void> {
     this.addKey(await found);
     await this.load(rest);
+  }
+
+  /** The slots whose keys `load` can read. A job without keys has no slot yet. */
+  get reach(): 'noSlot' | 'oneSlot' | 'anySlot' {
+    return this.source === undefined && this.keyStates.size === 0 ? 'noSlot' : 'oneSlot';
   }
 
   /** Lists a page of the slot's keys, with the changes made here. Rejects with KvError. */
@@ -229,20 +235,28 @@ export class TransactionKeyspace {
       await this.load([toName(key)]);
       this.touchKey(toName(key));
     }
-    const keys = page.keys.filter(({ key }) => !this.keyStates.has(toMapKey(key)));
     const [start, from, to] = [range.prefix, range.after, page.last].map(
       (key) => key && toMapKey(key),
     );
-    for (const [name, { key, entry }] of this.keyStates) {
-      const isInPage = (from === undefined || name > from) && (to === undefined || name <= to);
-      if (isInPage && name.startsWith(start ?? '') && entry !== undefined && !isEmpty(entry.value))
-        keys.push({ key, type: getEntryType(entry) });
-    }
+    const keys = this.mergeOwnKeys(page.keys, (name) =>
+      (from === undefined || name > from) && (to === undefined || name <= to) && name.startsWith(start ?? ''));
     keys.sort((a, b) => Buffer.compare(a.key, b.key));
     return {
       keys: keys.map(({ key, type }) => ({ key: toName(key), type })),
       last: page.last && toName(page.last),
     };
+  }
+
+  /** Corrects a page of stored keys by the keys held here. `isInPage` also gets a key's `toMapKey`. */
+  protected mergeOwnKeys(
+    listed: readonly ScannedKey[],
+    isInPage: (name: string, key: Uint8Array) => boolean,
+  ): ScannedKey[] {
+    const keys = listed.filter(({ key }) => !this.keyStates.has(toMapKey(key)));
+    for (const [name, { key, entry }] of this.keyStates)
+      if (entry !== undefined && !isEmpty(entry.value) && isInPage(name, key))
+        keys.push({ key, type: getEntryType(entry) });
+    return keys;
   }
 
   get nowMs(): number {

@@ -66,15 +66,38 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
     expect(await clients[0]?.mget(keys)).to.deep.equal(keys.map(() => '60'));
   });
 
-  it('keeps a script of the cluster port in its slot, and refuses KEYS in database 0', async () => {
+  it('keeps a script of the cluster port in its slot, and refuses KEYS there', async () => {
     const [own, other] = createKeys('cluster');
     const leader = await leaderOf(fixture.cluster);
     const cluster = connectRaw(parsePort(fixture.cluster.node(leader).redisAddress ?? ''));
     const script = `EVAL return(redis.call('get',ARGV[1])) 1 ${own} ${other}`;
     expect(await cluster.ask(script)).to.contain('is not in the slot of the other keys');
     expect(await cluster.ask(`MOVE ${own} 1`)).to.equal('-ERR MOVE is not allowed in cluster mode');
-    const keys = connect(leader).eval('return redis.call("keys", "*")', 0);
-    expect(await messageOf(keys)).to.contain('spans all slots of database 0');
+    const listing = `EVAL return(redis.call('keys','*')) 1 ${own}`;
+    expect(await cluster.ask(listing)).to.contain('spans all slots of database 0');
+  });
+
+  it('D185: lists the keys of all shards in scripts and transactions, while others write', async () => {
+    const redis = connect(await followerOf(fixture.cluster));
+    const names = range(2500).map((n) => `listed:${n}`);
+    await redis.mset(names.flatMap((name) => [name, 1]));
+    const [a, b] = createKeys('listed:moving');
+    await redis.set(a, 1);
+    const count = 'return #redis.call("keys", "listed:[0-9]*")';
+    const swap = `redis.call("del", KEYS[1]) redis.call("set", KEYS[2], 1) ${count}`;
+    const work = fixture.cluster.ids.flatMap((node) => [
+      connect(node).eval_ro(count, 0),
+      connect(node).eval(swap, 2, a, b),
+      connect(node).eval(swap, 2, b, a),
+    ]);
+    expect(await Promise.all(work)).to.deep.equal(work.map(() => names.length));
+    const replies = await redis.multi().del(a, b).set('listed:new', 1).keys('listed:[mn]*').exec();
+    expect(replies?.at(-1)).to.deep.equal([null, ['listed:new']]);
+    expect(await redis.multi().dbsize().exec()).to.deep.equal([[null, await redis.dbsize()]]);
+    const clear = `for _, key in ipairs(redis.call("keys", "listed:*")) do redis.call("del", key) end
+      return redis.call("scan", 0, "match", "listed:*")`;
+    expect(await redis.eval(clear, 0)).to.deep.equal(['0', []]);
+    expect(await redis.keys('listed:*')).to.deep.equal([]);
   });
 
   it("D72: answers a read over several shards with the leaders' time, on every node", async () => {
@@ -134,11 +157,13 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
     const [a, b, c] = createKeys('once');
     const single = `{${a}}list`;
     const script = 'for _, key in ipairs(KEYS) do redis.call("rpush", key, 1) end';
+    const listing = `${script} return #redis.call("keys", "once*")`;
     const state = { isDone: false, rounds: 0, pushes: 0 };
     const workers = range(8).map(async (n) => {
       const redis = connect(follower);
       while (!state.isDone)
-        if (n % 2 === 0) await redis.eval(script, 3, a, b, c).then(() => state.rounds++);
+        if (n === 0) expect(await redis.eval(listing, 3, a, b, c).finally(() => state.rounds++)).to.equal(3);
+        else if (n % 2 === 0) await redis.eval(script, 3, a, b, c).then(() => state.rounds++);
         else await redis.rpush(single, 1).then(() => state.pushes++);
     });
     const waitForMore = (count = state.rounds + 20): Promise<unknown> =>

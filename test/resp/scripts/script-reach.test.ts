@@ -117,17 +117,19 @@ describe('what scripts and transactions can reach', () => {
   });
 
   it('names a command that is not available', async () => {
+    server.served.level = 4;
     const redis = connect();
-    expect(await messageOf(redis.eval('redis.call("keys", "*")', 0))).to.match(/'keys'.*numbered/);
+    expect(await messageOf(redis.eval('redis.call("keys", "*")', 0))).to.match(/'keys'.*level 5/);
+    expect(await messageOf(redis.multi().keys('*').exec())).to.include('EXECABORT');
     expect(await messageOf(redis.eval('redis.call("flushall")', 0))).to.include("'flushall'");
   });
 
-  it('answers like redis-server in a numbered database', async function () {
+  for (const database of [0, 1]) it(`answers like redis-server in database ${database}`, async function () {
     if (!isInstalled) this.skip();
     const real = await RealRedis.start();
     const ours = RawConnection.toPort(server.listener.port);
     try {
-      for (const line of comparedCommands) {
+      for (const line of [`select ${database}`, ...comparedCommands]) {
         const argv = (line.startsWith('lua ') ? ['eval', line.slice(4), '0'] : line.split(' ')).map(
           (word) => Buffer.from(word),
         );
@@ -141,7 +143,6 @@ describe('what scripts and transactions can reach', () => {
 });
 
 const comparedCommands = [
-  'select 1',
   'lua return {redis.call("dbsize"), redis.call("randomkey"), redis.call("keys", "*")}',
   'lua redis.call("set", "only", 1) return {redis.call("randomkey"), redis.call("scan", 0)}',
   'lua redis.call("del", "only") return {redis.call("dbsize"), redis.call("scan", 0)}',

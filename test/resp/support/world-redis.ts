@@ -2,6 +2,7 @@
 import { allPermissions, type UserPermissions } from '../../../src/auth/access.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { attachSession } from '../../../src/resp/execution/job-sessions.js';
+import { createKeyLister } from '../../../src/resp/execution/round-listing.js';
 import { buildJobRequest, type SlotJob } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
@@ -10,8 +11,10 @@ import {
   RedisRoundExecutor,
   type RedisRoundJob,
 } from '../../../src/shard/executor/rounds/redis-round-executor.js';
+import type { Dispatch } from '../../../src/router/dispatch.js';
+import { findScanStart } from '../../../src/shard/scan-cursor.js';
 import { noKey } from '../../../src/slots/slot.js';
-import type { World } from '../../shard/transactions/world.js';
+import { findFirstOwner, type World } from '../../shard/transactions/world.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 
 /** A command as its words, or as a line that is split at spaces. */
@@ -31,7 +34,12 @@ export class WorldRedis {
   constructor(world: World) {
     const atEndOfTick = world.clock.atEndOfTick.bind(world.clock);
     this.world = world;
-    this.executor = new RedisRoundExecutor({ random: Math.random, atEndOfTick });
+    const scan: Dispatch['scan'] = ({ page, call }, done) => {
+      const { shard } = world.leader(findFirstOwner(findScanStart(page).slot));
+      shard.scan(page, call, done);
+    };
+    const listKeys = createKeyLister({ scan, mapVersion: () => 1 }, world.clock);
+    this.executor = new RedisRoundExecutor({ random: Math.random, atEndOfTick, listKeys });
     const storeFlags = (): Promise<void> => Promise.resolve();
     this.notifier = new KeyspaceNotifier({ broker: this.broker, atEndOfTick, storeFlags });
   }

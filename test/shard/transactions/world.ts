@@ -33,7 +33,7 @@ export function keyOn(shard: number, name = 'k'): string {
   for (let n = 0; ; n++) if (findFirstOwner(slotOf(bytes(name + n))) === shard) return name + n;
 }
 
-function findFirstOwner(slot: Slot): GroupId {
+export function findFirstOwner(slot: Slot): GroupId {
   return groupId(1 + Math.floor(slot / slotsPerShard));
 }
 

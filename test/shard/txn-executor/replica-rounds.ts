@@ -66,6 +66,8 @@ export class ReplicaRounds implements RoundRunner {
       isFull: false,
       find: (key) => declared.get(text(key)),
       load: () => Promise.reject(new Error('gRPC writes declare the keys whose values they read')),
+      prefetch: () => Promise.resolve(),
+      discardQueries: () => undefined,
       loadHeads: (keys) => Promise.all(keys.map((key) => this.load(key, time))),
     };
   }

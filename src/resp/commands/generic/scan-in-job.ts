@@ -1,11 +1,13 @@
 /**
- * KEYS, SCAN, RANDOMKEY and DBSIZE inside a script or transaction. A numbered database is one slot,
- * so the job's snapshot covers it, and the result includes the job's own writes.
+ * KEYS, SCAN, RANDOMKEY and DBSIZE inside a script or transaction. The result includes the job's own
+ * writes. A numbered database is one slot, so the job's snapshot covers it. Database 0 spans all
+ * shards, so the job runs in a round, and the listing is no snapshot (see round-listing.ts).
  */
 import { LRUCache } from 'lru-cache';
-import type { ScannedKey } from '../../../shard/values/key-source.js';
+import { crossSlotError } from '../../../shard/shard-errors.js';
+import { SlotNeededError, type ScannedKey } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { CommandError, type SlotHandler } from '../../command.js';
+import { CommandError, type JobContext, type SlotHandler } from '../../command.js';
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
 import { emptyBuffer } from '../support/command-builder.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
@@ -21,24 +23,28 @@ export function tooManyKeysError(): CommandError {
 }
 
 /**
- * The last key of each recent SCAN page, by cursor. A scan with an unknown cursor starts again,
+ * The end of each recent SCAN page, by database and cursor. A scan with an unknown cursor starts again,
  * which SCAN's guarantees allow.
  */
-const lastKeyByCursor = new LRUCache<string, Buffer>({ max: 4096 });
+const pageEndByCursor = new LRUCache<string, Buffer>({ max: 4096 });
 
-function checkDatabase(name: string, { database }: TransactionKeyspace): void {
-  if (database === 0)
+/** The leader of this key coordinates the jobs that list database 0 before they use any key. */
+const startKey = Buffer.from('keys');
+
+/** Throws unless the job can list its database. A job that needs a round starts again in one (D177). */
+function requireListing(name: string, keyspace: TransactionKeyspace, job: JobContext | undefined): void {
+  if (keyspace.database !== 0 || keyspace.reach === 'anySlot') return;
+  if (job?.plainPort?.allowsAnyKeys !== true)
     throw new CommandError(
-      `ERR the command '${name}' spans all slots of database 0, so a script cannot call it: use a numbered database (SELECT 1 on the plain port)`,
+      `ERR the command '${name}' spans all slots of database 0, so a script can call it only on the plain port, from cluster level 5`,
     );
+  throw keyspace.reach === 'noSlot' ? new SlotNeededError(startKey) : crossSlotError();
 }
 
 async function* scanPages(
-  name: string,
   keyspace: TransactionKeyspace,
   prefix: Uint8Array = emptyBuffer,
 ): AsyncGenerator<readonly ScannedKey[]> {
-  checkDatabase(name, keyspace);
   let after: Uint8Array | undefined;
   do {
     const { keys, last } = await keyspace.scan({ prefix, after, lengthMax: keysPerPage });
@@ -47,45 +53,48 @@ async function* scanPages(
   } while (after !== undefined);
 }
 
-export const keysInJob: SlotHandler = async ([pattern = emptyBuffer], keyspace) => {
+export const keysInJob: SlotHandler = async ([pattern = emptyBuffer], keyspace, job) => {
+  requireListing('keys', keyspace, job);
   const glob = compileGlob(pattern);
   const found: Uint8Array[] = [];
-  for await (const page of scanPages('keys', keyspace, glob.prefix)) {
+  for await (const page of scanPages(keyspace, glob.prefix)) {
     for (const { key } of page) if (glob.matches(key)) found.push(key);
     if (found.length > keysInReplyMax) throw tooManyKeysError();
   }
   return array(found.map(bulk));
 };
 
-export const dbsizeInJob: SlotHandler = async (_, keyspace) => {
+export const dbsizeInJob: SlotHandler = async (_, keyspace, job) => {
+  requireListing('dbsize', keyspace, job);
   let count = 0;
-  for await (const page of scanPages('dbsize', keyspace)) count += page.length;
+  for await (const page of scanPages(keyspace)) count += page.length;
   return integer(count);
 };
 
 /** Picks a key of the first page, because a fair choice would have to read the whole database. */
-export const randomkeyInJob: SlotHandler = async (_, keyspace) => {
-  for await (const page of scanPages('randomkey', keyspace)) {
+export const randomkeyInJob: SlotHandler = async (_, keyspace, job) => {
+  requireListing('randomkey', keyspace, job);
+  for await (const page of scanPages(keyspace)) {
     const chosen = page[Math.floor(keyspace.random() * page.length)];
     if (chosen !== undefined) return bulk(chosen.key);
   }
   return nil;
 };
 
-export const scanInJob: SlotHandler = async ([cursorArg = emptyBuffer, ...options], keyspace) => {
-  checkDatabase('scan', keyspace);
+export const scanInJob: SlotHandler = async ([cursorArg = emptyBuffer, ...options], keyspace, job) => {
+  requireListing('scan', keyspace, job);
   const cursor = cursorArg.toString('latin1');
   if (!/^\d{1,20}$/.test(cursor)) throw new CommandError('ERR invalid cursor');
   const { glob, count, type } = parseScanOptions(options, true);
   const range = { prefix: glob.prefix, lengthMax: Math.min(count, keysPerPage) };
-  const page = await keyspace.scan({ ...range, after: lastKeyByCursor.get(cursor) });
+  const page = await keyspace.scan({ ...range, after: pageEndByCursor.get(`${keyspace.database}:${cursor}`) });
   // Looking ahead lets a scan that fits in one page end with that page, as scripts often assume.
   const rest = page.last && (await keyspace.scan({ ...range, after: page.last, lengthMax: 1 }));
   const isLast = rest?.last === undefined;
   const keys = isLast ? [...page.keys, ...(rest?.keys ?? [])] : page.keys;
   // A cursor has at most 14 digits, so that it survives Lua's conversion of numbers to strings.
   const next = isLast ? '0' : String(1 + Math.floor(keyspace.random() * 2 ** 46));
-  if (!isLast) lastKeyByCursor.set(next, Buffer.from(page.last ?? emptyBuffer));
+  if (!isLast) pageEndByCursor.set(`${keyspace.database}:${next}`, Buffer.from(page.last ?? emptyBuffer));
   const found = keys.filter(
     (each) => glob.matches(each.key) && (type === undefined || type === each.type),
   );

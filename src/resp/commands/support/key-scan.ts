@@ -33,7 +33,9 @@ export interface KeyScan {
   readonly lengthMax: number;
 }
 
-type ScanContext = Pick<CommandContext, 'store' | 'cluster'>;
+interface ScanContext extends Pick<CommandContext, 'cluster'> {
+  readonly store: Pick<CommandContext['store'], 'scan'>;
+}
 
 const emptyBytes = new Uint8Array();
 

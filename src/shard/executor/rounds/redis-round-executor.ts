@@ -3,7 +3,8 @@
  * `OptimisticExecutor`, the jobs run in order on one keyspace, and each slot takes one change.
  *
  * A job that fails may have changed the keyspace. The jobs before it then run again on a fresh one,
- * and the round ends with its error, which is valid only if the round is.
+ * and the round ends with its error, which is valid only if the round is. A job that waits for many
+ * undeclared keys starts again too, once the round has prefetched them (see reconnaissance.ts).
  */
 import { KeyKind } from '../../../../storage/index.js';
 import { noKey } from '../../../slots/slot.js';
@@ -20,9 +21,10 @@ import {
 import { JobReceipts } from '../job-receipts.js';
 import type { Job } from '../job.js';
 import { asError, elementChangesPerBatchMax } from '../optimistic-executor.js';
+import { PredictionDue, predictKeys } from './reconnaissance.js';
 import { RoundKeyspace } from './round-keyspace.js';
 import { buildParts, type PlacedReceipt } from './round-parts.js';
-import { RoundSource, type RoundEntry } from './round-source.js';
+import { RoundSource, type KeyLister, type RoundEntry } from './round-source.js';
 
 export interface RedisRoundJob extends RoundJob {
   readonly job: Job<unknown>;
@@ -35,7 +37,14 @@ export interface RedisRoundExecutorOptions {
   readonly random: () => number;
   /** Schedules `run` after other pending work, to yield to the event loop. */
   readonly atEndOfTick: (run: () => void) => void;
+  readonly listKeys: KeyLister;
 }
+
+/**
+ * A job's keys are predicted after it has made this many calls for them. The number grows after each
+ * prediction, so a job whose keys cannot be predicted runs only a few times.
+ */
+const [firstFetchesMax, fetchesGrowth] = [32, 8];
 
 interface Failure {
   readonly job: RedisRoundJob;
@@ -55,17 +64,24 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
     jobs: readonly RedisRoundJob[],
     reader: RoundReader,
   ): Promise<Execution<RedisRoundJob>> {
-    const { random, atEndOfTick } = this.options;
     const entries = new Map<string, RoundEntry>();
     const receipts = await readReceipts(jobs, reader);
     let count = jobs.length;
     let failure: Failure | undefined;
+    let fetchesMax = firstFetchesMax;
     for (;;) {
-      const keyspace = new RoundKeyspace(new RoundSource({ reader, entries, atEndOfTick }), random);
+      const keyspace = this.createKeyspace(reader, entries, fetchesMax);
       const batch = new Batch(keyspace, receipts);
       // A failure may depend on all jobs before it, so those must not stop early.
       const failed = await batch.run(jobs.slice(0, count), failure === undefined);
       requireCurrentTime(keyspace, entries.values(), reader);
+      if (failed?.error instanceof PredictionDue) {
+        // The round ends with the jobs before it, or else serves this job alone.
+        [count, failure] = [Math.max(1, batch.results.size), undefined];
+        if (batch.results.size === 0) await this.prefetchKeys(failed.job, reader);
+        fetchesMax *= fetchesGrowth;
+        continue;
+      }
       if (failed !== undefined) {
         [count, failure] = [batch.results.size, failed];
         continue;
@@ -81,6 +97,23 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
         failure = second === undefined ? { job, error: asError(cause) } : undefined;
       }
     }
+  }
+
+  private createKeyspace(reader: RoundReader, entries: Map<string, RoundEntry>, fetchesMax: number): RoundKeyspace {
+    const { random, atEndOfTick, listKeys } = this.options;
+    const source = new RoundSource({ reader, entries, atEndOfTick, listKeys, fetchesMax });
+    return new RoundKeyspace(source, random);
+  }
+
+  private async prefetchKeys(job: RedisRoundJob, reader: RoundReader): Promise<void> {
+    reader.discardQueries();
+    const keys = await predictKeys(reader, job, (guessing) => {
+      const keyspace = this.createKeyspace(guessing, new Map(), Infinity);
+      keyspace.beginRoundJob(job);
+      return job.job.execute(keyspace);
+    });
+    reader.discardQueries();
+    await reader.prefetch(keys, job);
   }
 }
 

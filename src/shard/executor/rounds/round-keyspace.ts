@@ -1,4 +1,9 @@
 /** A keyspace whose keys lie in any slots. The handlers of Redis commands see no difference. */
+import { findDatabase } from '../../../slots/databases.js';
+import { slotOf } from '../../../slots/slot.js';
+import { decodeCursor, type ScanPosition } from '../../scan-cursor.js';
+import type { KeyPage, KeyPageRange } from '../../values/key-source.js';
+import { toMapKey } from '../../values/packed.js';
 import type { Awaitable } from '../../values/awaitable.js';
 import { TransactionKeyspace } from '../../values/keyspace.js';
 import type { RoundJob, SlotSnapshot } from '../../transactions/job.js';
@@ -24,6 +29,24 @@ export class RoundKeyspace extends TransactionKeyspace {
   override load(keys: readonly Uint8Array[]): Promise<void> | undefined {
     const fetching = this.round.fetch(keys.map((key) => this.toStoredKey(key)));
     return fetching?.then(() => super.load(keys)) ?? super.load(keys);
+  }
+
+  override get reach(): 'anySlot' {
+    return 'anySlot';
+  }
+
+  /** A page of database 0 comes from all shards, and includes the changes of this round (rule D185). */
+  override async scan(range: KeyPageRange): Promise<KeyPage> {
+    if (this.database !== 0) return super.scan(range);
+    const { keys, last } = await this.round.listKeys(range);
+    const [start, end] = [range.after, last].map((cursor) => cursor && decodeCursor(cursor));
+    const [prefix, database] = [toMapKey(range.prefix), findDatabase(range.prefix)];
+    const isInPage = (name: string, key: Uint8Array): boolean =>
+      name.startsWith(prefix) &&
+      findDatabase(key) === database &&
+      (start === undefined || !isBefore(key, start)) &&
+      (end === undefined || isBefore(key, end));
+    return { keys: this.mergeOwnKeys(keys, isInPage), last };
   }
 
   /** Returns the slot of a stored key that is declared or loaded. */
@@ -58,4 +81,8 @@ export class RoundKeyspace extends TransactionKeyspace {
     const answer = slot.query({ kind: 'history', key, position, storedRevision });
     return answer.then(({ hadValue }) => hadValue);
   }
+}
+
+function isBefore(key: Uint8Array, { slot, from }: ScanPosition): boolean {
+  return (slotOf(key) - slot || Buffer.compare(key, from)) < 0;
 }

@@ -16,7 +16,9 @@ import type { ReadBudget } from '../../values/keyspace.js';
 import { toMapKey } from '../../values/packed.js';
 import { ElementBudget } from '../../values/stored-elements.js';
 import { toKeyEntry, type SnapshotEntry } from '../key-snapshot.js';
-import { loadedKeysMax, readTooMuchError, scannedKeysMax } from '../snapshot-loader.js';
+import type { JobCall } from '../job.js';
+import { loadedBytesMax, loadedKeysMax, readTooMuchError, scannedKeysMax } from '../snapshot-loader.js';
+import { PredictionDue } from './reconnaissance.js';
 import { RoundElements } from './round-elements.js';
 import { RoundStreamRecords } from './round-stream-records.js';
 
@@ -24,30 +26,36 @@ export interface RoundEntry extends SnapshotEntry {
   readonly slot: SlotSnapshot;
 }
 
+/** Lists a page of database 0 on all shards, without reserving or validating anything. */
+export type KeyLister = (range: KeyPageRange, call: JobCall) => Promise<KeyPage>;
+
 export interface RoundSourceOptions {
   readonly reader: RoundReader;
   /** The keys that the round has read, by `toMapKey`. All executions of one batch add to this map. */
   readonly entries: Map<string, RoundEntry>;
   readonly atEndOfTick: (run: () => void) => void;
+  readonly listKeys: KeyLister;
+  /** A job that needs more calls for its undeclared keys is stopped with `PredictionDue`. */
+  readonly fetchesMax: number;
 }
 
 export class RoundSource implements KeySource, ReadBudget {
   /** The job that is running, which the round leaves out if one of its slots is unavailable. */
   job: RoundJob | undefined;
   readonly reader: RoundReader;
-  private readonly entries: RoundSourceOptions['entries'];
+  private readonly options: RoundSourceOptions;
   private readonly budget: ElementBudget;
-  private used = { keys: 0, scannedKeys: 0 };
+  private used = { keys: 0, bytes: 0, fetches: 0, scannedKeys: 0 };
 
-  constructor({ reader, entries, atEndOfTick }: RoundSourceOptions) {
-    this.reader = reader;
-    this.entries = entries;
-    this.budget = new ElementBudget(atEndOfTick);
+  constructor(options: RoundSourceOptions) {
+    this.reader = options.reader;
+    this.options = options;
+    this.budget = new ElementBudget(options.atEndOfTick);
   }
 
   beginJob(): void {
     this.budget.beginJob();
-    this.used = { keys: 0, scannedKeys: 0 };
+    this.used = { keys: 0, bytes: 0, fetches: 0, scannedKeys: 0 };
   }
 
   get isExhausted(): boolean {
@@ -61,7 +69,7 @@ export class RoundSource implements KeySource, ReadBudget {
   /** Returns a key that the round has fetched, and adds it to the read set. */
   getEntry(key: Uint8Array): RoundEntry {
     const name = toMapKey(key);
-    const known = this.entries.get(name);
+    const known = this.options.entries.get(name);
     if (known !== undefined) return known;
     const found = this.reader.find(key);
     if (found === undefined) throw new RangeError('a key was asked for that is not loaded');
@@ -71,7 +79,7 @@ export class RoundSource implements KeySource, ReadBudget {
       stored !== undefined && isExpired(stored, slot.time.logMs)
         ? { key, slot, stored: undefined, expired: stored }
         : { key, slot, stored };
-    this.entries.set(name, entry);
+    this.options.entries.set(name, entry);
     return entry;
   }
 
@@ -96,6 +104,7 @@ export class RoundSource implements KeySource, ReadBudget {
     if (missing.length === 0 || this.job === undefined) return undefined;
     if (this.used.keys + missing.length > loadedKeysMax)
       throw readTooMuchError('undeclared keys', loadedKeysMax);
+    if (++this.used.fetches > this.options.fetchesMax) throw new PredictionDue();
     return this.reader.load(missing, this.job);
   }
 
@@ -103,7 +112,26 @@ export class RoundSource implements KeySource, ReadBudget {
     const waiting = this.fetch([key]) ?? this.budget.yieldIfDue();
     if (++this.used.keys > loadedKeysMax) throw readTooMuchError('undeclared keys', loadedKeysMax);
     this.budget.countSkipped(1);
-    return waiting?.then(() => this.decode(key)) ?? this.decode(key);
+    const decode = (): FoundKey => {
+      // The reader does not count the keys that it has prefetched.
+      this.used.bytes += this.reader.find(key)?.record?.length ?? 0;
+      if (this.used.bytes > loadedBytesMax) throw readTooMuchError('bytes of undeclared keys', loadedBytesMax);
+      return this.decode(key);
+    };
+    return waiting?.then(decode) ?? decode();
+  }
+
+  async listKeys(range: KeyPageRange): Promise<KeyPage> {
+    if (this.job === undefined) throw new Error('keys were listed outside of a job');
+    const page = await this.options.listKeys(range, this.job.call);
+    this.countScanned(page.keys.length);
+    return page;
+  }
+
+  private countScanned(keys: number): void {
+    this.used.scannedKeys += keys;
+    if (this.used.scannedKeys > scannedKeysMax)
+      throw readTooMuchError('keys in scans', scannedKeysMax);
   }
 
   /** Lists keys of a numbered database, whose prefix determines the slot. */
@@ -116,9 +144,7 @@ export class RoundSource implements KeySource, ReadBudget {
     if (Buffer.compare(start, end) >= 0) return { keys: [], last: undefined };
     const range = { kind: KeyKind.value, start, end, reverse: false, lengthMax };
     const { pairs } = await slot.query({ kind: 'page', range });
-    this.used.scannedKeys += pairs.length;
-    if (this.used.scannedKeys > scannedKeysMax)
-      throw readTooMuchError('keys in scans', scannedKeysMax);
+    this.countScanned(pairs.length);
     const found = pairs.map(({ key, value }) => ({ key, stored: decodeValue(value) }));
     const isGone = ({ stored }: (typeof found)[number]): boolean =>
       isExpired(stored, slot.time.logMs);

@@ -6,6 +6,7 @@
  */
 import type { GroupId } from '../../../../raft/index.js';
 import { MiB } from '../../../bytes.js';
+import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Part, RoundId } from '../../apply/transactions/part.js';
@@ -40,6 +41,8 @@ const executionBytesMax = 8 * MiB;
 const [executionMsBase, keysPerMs, executionMsMax] = [20, 10, 100];
 /** A shard waits up to 200 ms for a slot. It gets another 100 ms to say so. */
 const reserveTicksMax = 3;
+/** Keys are prefetched in steps, which are short enough for that time, until they have this size. */
+const [prefetchStepKeys, prefetchedBytesMax] = [500, 16 * MiB];
 
 export interface SlotReaderOptions {
   readonly clock: Clock;
@@ -70,7 +73,10 @@ export class SlotReader implements RoundReader {
   private readonly keys = new Map<string, LoadedKey>();
   private readonly undeclaredKeys = new Map<RoundJob, Uint8Array[]>();
   private readonly queries = new Map<GroupId, PendingQuery[]>();
+  private readonly predictedKeys = new Map<RoundJob, Uint8Array[]>();
   private bytes = 0;
+  private queriedBytes = 0;
+  private prefetchedBytes = 0;
   /** The time and the bytes read at the start of the execution, and how long it may last. */
   private execution = { ms: 0, msMax: 0, bytes: 0 };
 
@@ -95,7 +101,7 @@ export class SlotReader implements RoundReader {
 
   /** Returns the keys that a job has asked for so far, apart from those that it declares. */
   listUndeclaredKeys(job: RoundJob): readonly Uint8Array[] {
-    return this.undeclaredKeys.get(job) ?? [];
+    return [this.undeclaredKeys, this.predictedKeys].flatMap((keys) => keys.get(job) ?? []);
   }
 
   /** Loads the declared keys. The execution begins when this resolves. */
@@ -118,7 +124,27 @@ export class SlotReader implements RoundReader {
 
   async loadHeads(keys: readonly Uint8Array[], job: RoundJob): Promise<readonly LoadedKey[]> {
     this.admitKeys(keys, job);
-    return this.reserve(keys, true);
+    return this.reserve(keys, 'heads');
+  }
+
+  async prefetch(keys: readonly Uint8Array[], job: RoundJob): Promise<void> {
+    for (let at = 0; at < keys.length && this.prefetchedBytes < prefetchedBytesMax; at += prefetchStepKeys) {
+      const step = this.listMissing(keys.slice(at, at + prefetchStepKeys));
+      for (const key of step) addToGroup(this.predictedKeys, job, key);
+      const blockage = this.options.findBlockage?.(step);
+      if (blockage !== undefined) this.options.calls.fail(blockage);
+      const loaded = await this.reserve(step, 'prefetch');
+      for (const [n, key] of step.entries()) {
+        const each = loaded[n];
+        this.prefetchedBytes += each === undefined ? prefetchedBytesMax : (each.record?.length ?? 0);
+        if (each !== undefined) this.keys.set(toMapKey(key), each);
+      }
+    }
+  }
+
+  discardQueries(): void {
+    this.bytes -= this.queriedBytes;
+    this.queriedBytes = 0;
   }
 
   /** Sorts parts by the shard from which their slots were read. */
@@ -151,12 +177,16 @@ export class SlotReader implements RoundReader {
   }
 
   private async loadValues(keys: readonly Uint8Array[]): Promise<void> {
-    const loaded = await this.reserve(keys, false);
+    const loaded = await this.reserve(keys, 'values');
     for (const [at, key] of keys.entries()) this.keys.set(toMapKey(key), getAt(loaded, at));
   }
 
-  /** Reserves the slots of the keys, on all their shards in parallel. */
-  private async reserve(keys: readonly Uint8Array[], withoutValues: boolean): Promise<LoadedKey[]> {
+  /**
+   * Reserves the slots of the keys, on all their shards in parallel. The result of a prefetch has
+   * holes for the keys of a shard whose reply would be too large.
+   */
+  private async reserve(keys: readonly Uint8Array[], purpose: 'values' | 'heads' | 'prefetch'): Promise<LoadedKey[]> {
+    const withoutValues = purpose === 'heads';
     const { calls, locate, reach, claim } = this.options;
     const indexesByShard = new Map<GroupId, number[]>();
     for (const [at, key] of keys.entries()) {
@@ -166,10 +196,16 @@ export class SlotReader implements RoundReader {
     const loaded = new Array<LoadedKey>(keys.length);
     const reservations = [...indexesByShard].map(async ([shard, indexes]) => {
       const request = { claim, keys: indexes.map((at) => getAt(keys, at)), withoutValues };
-      const send = (): Promise<ReserveReply> => reach(shard).reserve(request);
+      const send = (): Promise<ReserveReply | undefined> => {
+        const reply = reach(shard).reserve(request);
+        return purpose === 'prefetch' ? reply.catch(ignoreTooLarge) : reply;
+      };
       const reply = await calls.ask({ shard, keys: request.keys, ticksMax: reserveTicksMax, send });
-      for (const [n, each] of this.acceptReply(shard, request.keys, reply).entries())
+      if (reply === undefined) return;
+      for (const [n, each] of this.acceptReply(shard, request.keys, reply).entries()) {
+        if (purpose !== 'prefetch') this.countBytes(each.record?.length ?? 0);
         loaded[getAt(indexes, n)] = each;
+      }
     });
     await Promise.all(reservations);
     return loaded;
@@ -190,10 +226,7 @@ export class SlotReader implements RoundReader {
     const state = this.shardStates.get(shard) ?? toShardState(reply);
     this.shardStates.set(shard, state);
     for (const slot of reply.slots) this.addSlot(shard, slot, state);
-    return reply.keys.map(({ slot, record }) => {
-      this.countBytes(record?.length ?? 0);
-      return { slot: this.getSlot(slot).snapshot, record };
-    });
+    return reply.keys.map(({ slot, record }) => ({ slot: this.getSlot(slot).snapshot, record }));
   }
 
   private addSlot(shard: GroupId, reserved: ReservedSlot, state: ShardState): void {
@@ -234,7 +267,9 @@ export class SlotReader implements RoundReader {
     const queries = pending.map(({ request }) => request);
     const reply = await calls.ask({ shard, send: () => reach(shard).read({ claim, queries }) });
     if (reply.kind === 'changed') return calls.fail({ kind: 'conflict' });
-    for (const answer of reply.answers) this.countBytes(measureAnswer(answer));
+    const bytes = reply.answers.reduce((sum, answer) => sum + measureAnswer(answer), 0);
+    this.queriedBytes += bytes;
+    this.countBytes(bytes);
     for (const [at, { resolve }] of pending.entries()) resolve(getAt(reply.answers, at));
   }
 
@@ -255,6 +290,11 @@ export class SlotReader implements RoundReader {
     const error = jobTooLargeError('bytes', this.bytes, readBytesMax);
     this.options.calls.fail({ kind: 'failed', error });
   }
+}
+
+function ignoreTooLarge(error: unknown): undefined {
+  if (error instanceof KvError && error.code === 'KV_TOO_LARGE') return undefined;
+  throw error;
 }
 
 function toShardState(reply: Extract<ReserveReply, { kind: 'granted' }>): ShardState {

@@ -11,6 +11,10 @@ const untilCount = (queue, state, count) =>
   until(async () => (await queue.getJobCountByTypes(state)) === count);
 const listNames = (jobs) => jobs.map(({ name }) => name);
 
+function addManyJobs(queue) {
+  return queue.addBulk(Array.from({ length: 1500 }, (_, n) => ({ name: 'bulk', data: { n } })));
+}
+
 async function orderAndCleanUp() {
   const queue = openQueue('order');
   await queue.pause();
@@ -38,15 +42,16 @@ async function orderAndCleanUp() {
   show('order', order);
   await worker.close();
   show('cleaned', (await queue.clean(0, 3, 'completed')).length);
-  // In database 0, `drain` needs a round trip for each undeclared key, so it clears fewer jobs.
-  const length = url.endsWith('/0') ? 30 : 1500;
-  await queue.addBulk(Array.from({ length }, (_, n) => ({ name: 'bulk', data: { n } })));
+  await addManyJobs(queue);
   show(
     'page',
-    (await queue.getWaiting(length / 2, length / 2 + 2)).map(({ data }) => data),
+    (await queue.getWaiting(700, 702)).map(({ data }) => data),
   );
   await queue.drain();
   show('drained', await queue.getJobCounts());
+  await addManyJobs(queue);
+  show('cleaned all', (await queue.clean(0, 0, 'wait')).length);
+  await addManyJobs(queue);
   await queue.obliterate();
   show('keys left', await (await queue.client).keys('bull:order:*'));
 }

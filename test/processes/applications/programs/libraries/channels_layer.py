@@ -3,7 +3,7 @@ import asyncio
 from channels.exceptions import ChannelFull
 from channels_redis.core import RedisChannelLayer
 
-from transcript import can_list_keys_in_scripts, end, show, url
+from transcript import end, show, url
 
 
 async def main() -> None:
@@ -22,8 +22,6 @@ async def main() -> None:
             await sender.send('worker', {'type': 'job', 'n': n})
     except ChannelFull:
         show('capacity', n, await receiver.receive('worker'))
-    if not can_list_keys_in_scripts:
-        return
     await sender.flush()
     await sender.send('worker', {'type': 'after flush'})
     show('flushed', await receiver.receive('worker'))

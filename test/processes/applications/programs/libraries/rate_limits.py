@@ -1,6 +1,6 @@
 from limits import parse, storage, strategies
 
-from transcript import can_list_keys_in_scripts, end, show, url
+from transcript import end, show, url
 
 store = storage.storage_from_string(url)
 limit = parse('3/hour')
@@ -10,7 +10,5 @@ for name, strategy in sorted(strategies.STRATEGIES.items()):
     show('remaining', limiter.hit(limit, name, 'other', cost=2), limiter.get_window_stats(limit, name, 'other')[1])
     limiter.clear(limit, name)
     show('cleared', limiter.test(limit, name))
-show('check', store.check())
-if can_list_keys_in_scripts:
-    show('reset', store.reset())
+show('reset', store.check(), store.reset())
 end()

@@ -4,8 +4,6 @@ import time
 from typing import Callable
 
 url = os.environ['REDIS_URL']
-# Quorate rejects KEYS inside a script in database 0, which spans all shards.
-can_list_keys_in_scripts = not url.endswith('/0')
 
 
 def show(label: str, *values: object) -> None:

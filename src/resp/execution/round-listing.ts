@@ -1,0 +1,85 @@
+/**
+ * Lists the keys of database 0 for a job in a round, with the scan that serves KEYS outside of jobs.
+ *
+ * That scan ignores reservations and waits only for locks. A round has no locks while it executes,
+ * and a round with locks waits for no slot, so there is no deadlock.
+ */
+import { KvError } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
+import type { Dispatch } from '../../router/dispatch.js';
+import type { JobCall } from '../../shard/executor/job.js';
+import type { KeyLister } from '../../shard/executor/rounds/round-source.js';
+import type { ScanPage } from '../../shard/shard.js';
+import type { ScannedKey } from '../../shard/values/key-source.js';
+import { allSlots, readKeyPage } from '../commands/support/key-scan.js';
+import { buildKeyScan, type KeyPageRequest } from './store.js';
+
+/** How long to wait for a page, and for how much of that time to retry after an error. */
+interface Patience {
+  readonly timeoutMs: number;
+  readonly retryTimeoutMs: number;
+}
+
+/** A round gives up soon, because the coordinator's other jobs wait too. */
+const inRound: Patience = { timeoutMs: 1000, retryTimeoutMs: 100 };
+const outsideRound: Patience = { timeoutMs: 10_000, retryTimeoutMs: 10_000 };
+
+/** Takes a job out of its round. It should run again once `waitForPage` has resolved. */
+export class ListingStalled extends Error {
+  override readonly name = 'ListingStalled';
+  /** Reads the page again, and waits for a leader or a lock if need be. Rejects with KvError. */
+  readonly waitForPage: () => Promise<unknown>;
+
+  constructor(waitForPage: () => Promise<unknown>) {
+    super('a shard has not listed its keys in time');
+    this.waitForPage = waitForPage;
+  }
+}
+
+export function createKeyLister(dispatch: Pick<Dispatch, 'scan' | 'mapVersion'>, clock: Clock): KeyLister {
+  const scanWithin = (request: KeyPageRequest, patience: Patience): Promise<ScanPage> =>
+    new Promise((resolve, reject) => {
+      const { timeoutMs, retryTimeoutMs } = patience;
+      const deadlineMs = clock.monotonicMs() + timeoutMs;
+      const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+      const cancel = clock.after(timeoutMs, () => {
+        call.ended = true;
+        reject(noAnswerError());
+      });
+      const routing = { redirect: false, mapVersion: dispatch.mapVersion(), wantPositions: false };
+      const page = buildKeyScan(request);
+      dispatch.scan({ ...routing, call, page, retryTimeoutMs }, (error, result) => {
+        cancel();
+        if (result === undefined) reject(error ?? noAnswerError());
+        else resolve(result);
+      });
+    });
+
+  const scanInRound = async (request: KeyPageRequest, call: JobCall): Promise<ScanPage> => {
+    if (call.ended === true) throw noAnswerError();
+    return scanWithin(request, inRound).catch(() => {
+      throw new ListingStalled(() => scanWithin(request, outsideRound));
+    });
+  };
+
+  return async ({ prefix, after, lengthMax }, call) => {
+    const store = { scan: (request: KeyPageRequest) => scanInRound(request, call) };
+    const keys: ScannedKey[] = [];
+    let cursor = after;
+    // The page is filled across shards, because scripts often assume that a large COUNT finds all keys.
+    do {
+      const range = { prefix, cursor, lengthMax: lengthMax - keys.length };
+      const page = await readKeyPage({ store }, { ...range, slots: allSlots, database: 0 });
+      for (const { key, type } of page.kvs) keys.push({ key, type: (type || 'string') as ScannedKey['type'] });
+      cursor = page.done ? undefined : page.cursor;
+    } while (cursor !== undefined && keys.length < lengthMax);
+    return { keys, last: cursor };
+  };
+}
+
+function noAnswerError(): KvError {
+  return new KvError('a shard has not listed its keys in time: try again', {
+    code: 'KV_UNAVAILABLE',
+    outcome: 'notApplied',
+  });
+}
