@@ -47,7 +47,10 @@ export class JobRouter {
 
   constructor(dispatch: Dispatch, options: JobRouterOptions) {
     this.dispatch = dispatch;
-    this.executor = new RedisRoundExecutor({ ...options, listKeys: createKeyLister(dispatch, options.clock) });
+    this.executor = new RedisRoundExecutor({
+      ...options,
+      listKeys: createKeyLister(dispatch, options.clock),
+    });
     this.blockedJobs = new BlockedRoundJobs(options.clock, (request) =>
       awaitChangeAtOwner(options.link, request),
     );
@@ -83,11 +86,13 @@ export class JobRouter {
         const roundJob = { keys, ignoresValues, job, call, isReadOnly, growsData, resolve, reject };
         runner.submit<RedisRoundJob>(roundJob, this.executor);
       }) as Promise<T>;
-    return this.blockedJobs.execute(request.job, request.call, runOnce).catch(async (cause: unknown) => {
-      if (!(cause instanceof ListingStalled)) throw cause;
-      await cause.waitForPage();
-      return this.runInRound(request, runner);
-    });
+    return this.blockedJobs
+      .execute(request.job, request.call, runOnce)
+      .catch(async (cause: unknown) => {
+        if (!(cause instanceof ListingStalled)) throw cause;
+        await cause.waitForPage();
+        return this.runInRound(request, runner);
+      });
   }
 }
 

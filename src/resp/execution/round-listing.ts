@@ -11,8 +11,12 @@ import type { JobCall } from '../../shard/executor/job.js';
 import type { KeyLister } from '../../shard/executor/rounds/round-source.js';
 import type { ScanPage } from '../../shard/shard.js';
 import type { ScannedKey } from '../../shard/values/key-source.js';
-import { allSlots, readKeyPage } from '../commands/support/key-scan.js';
-import { buildKeyScan, type KeyPageRequest } from './store.js';
+import {
+  allSlots,
+  buildKeyScan,
+  readKeyPage,
+  type KeyPageRequest,
+} from '../commands/support/key-scan.js';
 
 /** How long to wait for a page, and for how much of that time to retry after an error. */
 interface Patience {
@@ -36,7 +40,10 @@ export class ListingStalled extends Error {
   }
 }
 
-export function createKeyLister(dispatch: Pick<Dispatch, 'scan' | 'mapVersion'>, clock: Clock): KeyLister {
+export function createKeyLister(
+  dispatch: Pick<Dispatch, 'scan' | 'mapVersion'>,
+  clock: Clock,
+): KeyLister {
   const scanWithin = (request: KeyPageRequest, patience: Patience): Promise<ScanPage> =>
     new Promise((resolve, reject) => {
       const { timeoutMs, retryTimeoutMs } = patience;
@@ -70,7 +77,8 @@ export function createKeyLister(dispatch: Pick<Dispatch, 'scan' | 'mapVersion'>,
     do {
       const range = { prefix, cursor, lengthMax: lengthMax - keys.length };
       const page = await readKeyPage({ store }, { ...range, slots: allSlots, database: 0 });
-      for (const { key, type } of page.kvs) keys.push({ key, type: (type || 'string') as ScannedKey['type'] });
+      for (const { key, type } of page.kvs)
+        keys.push({ key, type: (type || 'string') as ScannedKey['type'] });
       cursor = page.done ? undefined : page.cursor;
     } while (cursor !== undefined && keys.length < lengthMax);
     return { keys, last: cursor };

@@ -202,7 +202,8 @@ export function buildJobRequest(
   let appendReport: (() => void) | undefined;
   return {
     job: {
-      keys: reach === 'oneSlot' || steps.length < longJobCommandsMin ? keys : leadWithLowestSlot(keys),
+      keys:
+        reach === 'oneSlot' || steps.length < longJobCommandsMin ? keys : leadWithLowestSlot(keys),
       loadsKeys,
       ignoresValues: steps.every(({ command }) => command.kind === 'slot' && command.ignoresValues),
       execute: async (keyspace) => {

@@ -2,7 +2,6 @@
  * Connects Redis commands to the router. Their reads and writes take the same path as those of gRPC
  * clients: to this node's replica, or to the leader of the key's shard.
  */
-import { MiB } from '../../bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
@@ -13,12 +12,12 @@ import { roundNeeded, type WriteOutcome, type WriteResults } from '../../router/
 import { coordinateWrite } from '../../router/round-writes.js';
 import type { CallContext } from '../../router/unary.js';
 import type { KeyValue, WriteOperation } from '../../shard/apply/command.js';
-import type { ScanPageRequest } from '../../shard/shard-scans.js';
 import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { findDatabase } from '../../slots/databases.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
+import { buildKeyScan, type KeyPageRequest } from '../commands/support/key-scan.js';
 import type { JobRouter, RoutedJob } from './job-router.js';
 import { RequestBatcher } from './request-batcher.js';
 
@@ -34,17 +33,6 @@ export interface StoreOptions {
   readonly deadlines: Deadlines;
   /** Calls `run` after all input of the current event-loop tick has been read. */
   readonly atEndOfTick: (run: () => void) => void;
-}
-
-export interface KeyPageRequest {
-  /** Only keys that start with these bytes are returned. */
-  readonly prefix: Uint8Array;
-  /** The only slot to scan, or undefined to scan all slots. */
-  readonly slot: Slot | undefined;
-  /** The cursor that the previous page returned, or undefined to start at the beginning. */
-  readonly cursor: Uint8Array | undefined;
-  /** The most keys in the page. */
-  readonly lengthMax: number;
 }
 
 export type RedisJobRequest = Pick<
@@ -65,8 +53,6 @@ export const leaderWaitMs = 1500;
  * clients do, and an RQ worker even quits, so a slow reply serves them better.
  */
 const plainLeaderWaitMs = 10_000;
-/** The most bytes of keys in one scan page. */
-const pageBytesMax = MiB;
 
 type AppliedOutcome<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
 
@@ -263,11 +249,6 @@ export class Store {
       );
     });
   }
-}
-
-/** Builds the request for a page of keys of all types, without their values. */
-export function buildKeyScan({ prefix, slot, cursor, lengthMax }: KeyPageRequest): ScanPageRequest {
-  return {prefix, slot, cursor, lengthMax, bytesMax: pageBytesMax, afterKey: undefined, keysOnly: true, collections: true, level: { kind: 'linearizable' }};
 }
 
 function unwrapOutcome(outcome: WriteOutcome | undefined): AppliedOutcome<WriteOutcome> | KvError {

@@ -238,8 +238,13 @@ export class TransactionKeyspace {
     const [start, from, to] = [range.prefix, range.after, page.last].map(
       (key) => key && toMapKey(key),
     );
-    const keys = this.mergeOwnKeys(page.keys, (name) =>
-      (from === undefined || name > from) && (to === undefined || name <= to) && name.startsWith(start ?? ''));
+    const keys = this.mergeOwnKeys(
+      page.keys,
+      (name) =>
+        (from === undefined || name > from) &&
+        (to === undefined || name <= to) &&
+        name.startsWith(start ?? ''),
+    );
     keys.sort((a, b) => Buffer.compare(a.key, b.key));
     return {
       keys: keys.map(({ key, type }) => ({ key: toName(key), type })),

@@ -75,26 +75,28 @@ const killEntryNode: Fault = (fixture, slot) => killLeader(fixture, slot, [entry
  * Returns a fault that moves the block of `size` slots around the queue's slot, each to the next
  * shard. It causes `meanwhile` once the migrations have started.
  */
-const moveSlots = (size: number, meanwhile?: Fault): Fault => async (fixture, slot) => {
-  const { client } = fixture;
-  const start = slot - (slot % size);
-  const moves = (await client.topology()).slots
-    .map(({ first, last, shardId }) => ({
-      first: Math.max(first, start),
-      last: Math.min(last, start + size - 1),
-      source: shardId,
-      target: (shardId % shardCount) + 1,
-    }))
-    .filter(({ first, last }) => first <= last);
-  const started = await Promise.all(
-    moves.map(async (move) => ({ ...move, id: await migrate(client, move) })),
-  );
-  await meanwhile?.(fixture, slot);
-  for (const { id, last, target } of started) {
-    const migration = await ended(fixture, id);
-    expect(await ownerOf(client, last), JSON.stringify(migration)).to.equal(target);
-  }
-};
+const moveSlots =
+  (size: number, meanwhile?: Fault): Fault =>
+  async (fixture, slot) => {
+    const { client } = fixture;
+    const start = slot - (slot % size);
+    const moves = (await client.topology()).slots
+      .map(({ first, last, shardId }) => ({
+        first: Math.max(first, start),
+        last: Math.min(last, start + size - 1),
+        source: shardId,
+        target: (shardId % shardCount) + 1,
+      }))
+      .filter(({ first, last }) => first <= last);
+    const started = await Promise.all(
+      moves.map(async (move) => ({ ...move, id: await migrate(client, move) })),
+    );
+    await meanwhile?.(fixture, slot);
+    for (const { id, last, target } of started) {
+      const migration = await ended(fixture, id);
+      expect(await ownerOf(client, last), JSON.stringify(migration)).to.equal(target);
+    }
+  };
 
 /** Causes the faults in turn. The queue is busy throughout, and must progress after each. */
 async function runWithFaults(

@@ -13,7 +13,6 @@ import {
 import { QuorateCommand } from '../support/quorate-command.js';
 
 const range = (length: number): number[] => Array.from({ length }, (_, n) => n);
-const messageOf = (work: Promise<unknown>): Promise<string> => work.then(String, String);
 
 /** Returns four keys, one in each quarter of the slots, and so in each shard. */
 function createKeys(name: string): [string, string, string, string] {
@@ -162,7 +161,8 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
     const workers = range(8).map(async (n) => {
       const redis = connect(follower);
       while (!state.isDone)
-        if (n === 0) expect(await redis.eval(listing, 3, a, b, c).finally(() => state.rounds++)).to.equal(3);
+        if (n === 0)
+          expect(await redis.eval(listing, 3, a, b, c).finally(() => state.rounds++)).to.equal(3);
         else if (n % 2 === 0) await redis.eval(script, 3, a, b, c).then(() => state.rounds++);
         else await redis.rpush(single, 1).then(() => state.pushes++);
     });

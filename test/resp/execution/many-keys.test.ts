@@ -40,7 +40,11 @@ describe('jobs that list or visit many keys of three shards', function () {
       return {found, redis.call('keys', '*'), redis.call('keys', '{redis.db1}*')}`);
     await earlier;
     const expected = [a, ...numbers(40).map((n) => `${n < 10 ? 'new' : 'old'}${n}`)].sort();
-    expect((found as RedisValue[]).map(sorted)).to.deep.equal([expected, expected, ['{redis.db1}hidden']]);
+    expect((found as RedisValue[]).map(sorted)).to.deep.equal([
+      expected,
+      expected,
+      ['{redis.db1}hidden'],
+    ]);
   });
 
   it('D185: wait for the lock of a committed round, and leave their round if it lasts', async () => {
@@ -59,8 +63,12 @@ describe('jobs that list or visit many keys of three shards', function () {
 
   it('list only the prefixes that the user may read', async () => {
     await redis.run('MSET own:1 1 own:2 2 other 3');
-    redis.permissions = new UserPermissions({ user: 'ann', read: [bytes('own:'), bytes(a)], write: [bytes(a)] });
-    expect(sorted(await evaluate('return redis.call("keys", "own:*")'))).to.deep.equal(['own:1', 'own:2']);
+    const grant = { user: 'ann', read: [bytes('own:'), bytes(a)], write: [bytes(a)] };
+    redis.permissions = UserPermissions.fromGrant(grant, () => undefined);
+    expect(sorted(await evaluate('return redis.call("keys", "own:*")'))).to.deep.equal([
+      'own:1',
+      'own:2',
+    ]);
     for (const call of ['"keys", "o*"', '"scan", 0', '"dbsize"', '"randomkey"'])
       expect(await evaluate(`return redis.pcall(${call})`), call).to.match(/^-NOPERM/);
   });
@@ -78,15 +86,19 @@ describe('jobs that list or visit many keys of three shards', function () {
     expect(redis.messages).to.deep.equal(['news 1']);
     expect(countReserves() - reserves, 'calls for 800 keys').to.be.below(350);
     const before = countReserves();
-    const remove = 'local sum = 0 for n = 0, 399 do sum = sum + redis.call("del", "job" .. n) end return sum';
-    const replies = [`INCR ${a}`, ['EVAL', remove, 1, a], `INCR ${a}`].map((each) => redis.submit([each]));
+    const remove =
+      'local sum = 0 for n = 0, 399 do sum = sum + redis.call("del", "job" .. n) end return sum';
+    const replies = [`INCR ${a}`, ['EVAL', remove, 1, a], `INCR ${a}`].map((each) =>
+      redis.submit([each]),
+    );
     expect(await world.resolve(Promise.all(replies))).to.deep.equal([[2], [400], [3]]);
     expect(countReserves() - before, 'calls for 400 keys').to.be.below(100);
   });
 
   it('follow a chain of keys that cannot be predicted', async () => {
     await redis.run(['MSET', ...numbers(300).flatMap((n) => [`link${n}`, n + 1])]);
-    const script = 'local at = 0 while at < 300 do at = redis.call("get", "link" .. at) + 0 end return at';
+    const script =
+      'local at = 0 while at < 300 do at = redis.call("get", "link" .. at) + 0 end return at';
     expect(await evaluate(script)).to.equal(300);
   });
 

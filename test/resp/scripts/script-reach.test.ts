@@ -124,22 +124,23 @@ describe('what scripts and transactions can reach', () => {
     expect(await messageOf(redis.eval('redis.call("flushall")', 0))).to.include("'flushall'");
   });
 
-  for (const database of [0, 1]) it(`answers like redis-server in database ${database}`, async function () {
-    if (!isInstalled) this.skip();
-    const real = await RealRedis.start();
-    const ours = RawConnection.toPort(server.listener.port);
-    try {
-      for (const line of [`select ${database}`, ...comparedCommands]) {
-        const argv = (line.startsWith('lua ') ? ['eval', line.slice(4), '0'] : line.split(' ')).map(
-          (word) => Buffer.from(word),
-        );
-        expect(String(await ours.send(argv)), line).to.equal(String(await real.send(argv)));
+  for (const database of [0, 1])
+    it(`answers like redis-server in database ${database}`, async function () {
+      if (!isInstalled) this.skip();
+      const real = await RealRedis.start();
+      const ours = RawConnection.toPort(server.listener.port);
+      try {
+        for (const line of [`select ${database}`, ...comparedCommands]) {
+          const argv = (
+            line.startsWith('lua ') ? ['eval', line.slice(4), '0'] : line.split(' ')
+          ).map((word) => Buffer.from(word));
+          expect(String(await ours.send(argv)), line).to.equal(String(await real.send(argv)));
+        }
+      } finally {
+        ours.close();
+        real.close();
       }
-    } finally {
-      ours.close();
-      real.close();
-    }
-  });
+    });
 });
 
 const comparedCommands = [

@@ -14,7 +14,11 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { parse } from '../../support/redis-client.js';
 import { bytes, text } from '../support/command-texts.js';
 
-const executor = new RedisRoundExecutor({ random: Math.random, atEndOfTick: setImmediate, listKeys: () => expect.fail('a listing') });
+const executor = new RedisRoundExecutor({
+  random: Math.random,
+  atEndOfTick: setImmediate,
+  listKeys: () => expect.fail('a listing'),
+});
 
 function at(wallMs: number, logMs = wallMs): ShardTime {
   return { wallMs, logMs, scale: new TimeScale(wallMs, logMs) };
@@ -44,7 +48,15 @@ function createReader(setups: Readonly<Record<string, KeySetup>>): RoundReader {
     return { slot, record: value === undefined ? undefined : Buffer.from(encodeValue(stored)) };
   };
   const load = (): never => expect.fail('a load');
-  const reader = { time: at(1000), isFull: false, find, load, loadHeads: load, prefetch: load, discardQueries: load };
+  const reader = {
+    time: at(1000),
+    isFull: false,
+    find,
+    load,
+    loadHeads: load,
+    prefetch: load,
+    discardQueries: load,
+  };
   return reader;
 }
 

@@ -32,7 +32,11 @@ const pageEndByCursor = new LRUCache<string, Buffer>({ max: 4096 });
 const startKey = Buffer.from('keys');
 
 /** Throws unless the job can list its database. A job that needs a round starts again in one (D177). */
-function requireListing(name: string, keyspace: TransactionKeyspace, job: JobContext | undefined): void {
+function requireListing(
+  name: string,
+  keyspace: TransactionKeyspace,
+  job: JobContext | undefined,
+): void {
   if (keyspace.database !== 0 || keyspace.reach === 'anySlot') return;
   if (job?.plainPort?.allowsAnyKeys !== true)
     throw new CommandError(
@@ -81,20 +85,28 @@ export const randomkeyInJob: SlotHandler = async (_, keyspace, job) => {
   return nil;
 };
 
-export const scanInJob: SlotHandler = async ([cursorArg = emptyBuffer, ...options], keyspace, job) => {
+export const scanInJob: SlotHandler = async (
+  [cursorArg = emptyBuffer, ...options],
+  keyspace,
+  job,
+) => {
   requireListing('scan', keyspace, job);
   const cursor = cursorArg.toString('latin1');
   if (!/^\d{1,20}$/.test(cursor)) throw new CommandError('ERR invalid cursor');
   const { glob, count, type } = parseScanOptions(options, true);
   const range = { prefix: glob.prefix, lengthMax: Math.min(count, keysPerPage) };
-  const page = await keyspace.scan({ ...range, after: pageEndByCursor.get(`${keyspace.database}:${cursor}`) });
+  const page = await keyspace.scan({
+    ...range,
+    after: pageEndByCursor.get(`${keyspace.database}:${cursor}`),
+  });
   // Looking ahead lets a scan that fits in one page end with that page, as scripts often assume.
   const rest = page.last && (await keyspace.scan({ ...range, after: page.last, lengthMax: 1 }));
   const isLast = rest?.last === undefined;
   const keys = isLast ? [...page.keys, ...(rest?.keys ?? [])] : page.keys;
   // A cursor has at most 14 digits, so that it survives Lua's conversion of numbers to strings.
   const next = isLast ? '0' : String(1 + Math.floor(keyspace.random() * 2 ** 46));
-  if (!isLast) pageEndByCursor.set(`${keyspace.database}:${next}`, Buffer.from(page.last ?? emptyBuffer));
+  if (!isLast)
+    pageEndByCursor.set(`${keyspace.database}:${next}`, Buffer.from(page.last ?? emptyBuffer));
   const found = keys.filter(
     (each) => glob.matches(each.key) && (type === undefined || type === each.type),
   );

@@ -5,7 +5,9 @@
  * only this node's slots, because cluster clients scan every master. A scan finishes the slots that
  * it started with, even if another node leads them by then (rule D68).
  */
+import { MiB } from '../../../bytes.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';
+import type { ScanPageRequest } from '../../../shard/shard-scans.js';
 import type { ScanPage } from '../../../shard/shard.js';
 import {
   findDatabase,
@@ -14,9 +16,8 @@ import {
   toStoredKey,
 } from '../../../slots/databases.js';
 import { prefixSuccessor } from '../../../slots/pins.js';
-import { slot as slotNumber, slotCount } from '../../../slots/slot.js';
+import { slot as slotNumber, slotCount, type Slot } from '../../../slots/slot.js';
 import type { SlotSpan } from '../../../slots/slot-spans.js';
-import type { CommandContext } from '../../command.js';
 
 export interface KeyScan {
   readonly slots: readonly SlotSpan[];
@@ -33,13 +34,41 @@ export interface KeyScan {
   readonly lengthMax: number;
 }
 
-interface ScanContext extends Pick<CommandContext, 'cluster'> {
-  readonly store: Pick<CommandContext['store'], 'scan'>;
+export interface KeyPageRequest {
+  /** Only keys that start with these bytes are returned. */
+  readonly prefix: Uint8Array;
+  /** The only slot to scan, or undefined to scan all slots. */
+  readonly slot: Slot | undefined;
+  /** The cursor that the previous page returned, or undefined to start at the beginning. */
+  readonly cursor: Uint8Array | undefined;
+  /** The most keys in the page. */
+  readonly lengthMax: number;
+}
+
+interface ScanContext {
+  readonly store: { scan(request: KeyPageRequest): Promise<ScanPage> };
+  /** Undefined unless the client uses cluster mode. */
+  readonly cluster?: { listOwnSlots(): readonly SlotSpan[] } | undefined;
 }
 
 const emptyBytes = new Uint8Array();
 
 export const allSlots: readonly SlotSpan[] = [{ first: 0, last: slotCount - 1 }];
+
+/** Builds the request for a page of keys of all types, without their values. */
+export function buildKeyScan({ prefix, slot, cursor, lengthMax }: KeyPageRequest): ScanPageRequest {
+  return {
+    prefix,
+    slot,
+    cursor,
+    lengthMax,
+    bytesMax: MiB,
+    afterKey: undefined,
+    keysOnly: true,
+    collections: true,
+    level: { kind: 'linearizable' },
+  };
+}
 
 /** Returns the slots that a scan covers if it starts now. */
 export function listSlotsToScan({ cluster }: ScanContext): readonly SlotSpan[] {

@@ -20,7 +20,13 @@ import {
   type StoredValue,
 } from '../value-codec.js';
 import type { WorkingState } from '../working-state.js';
-import { listMutations, listWrittenKeys, type Part, type PartChange, type SessionResult } from './part.js';
+import {
+  listMutations,
+  listWrittenKeys,
+  type Part,
+  type PartChange,
+  type SessionResult,
+} from './part.js';
 
 interface RecordName {
   readonly kind: RecordKind;

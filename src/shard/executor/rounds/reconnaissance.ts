@@ -33,8 +33,12 @@ export async function predictKeys(
   const refuse = (): Promise<never> => Promise.reject(new Error('a prediction loads no keys'));
   const loads = { load: refuse, loadHeads: refuse, prefetch: refuse };
   // A failure may stem from a key that is not absent. Any other one recurs in the real run.
-  await run({ time: reader.time, isFull: false, find, discardQueries: () => undefined, ...loads }).catch(
-    () => undefined,
-  );
+  await run({
+    time: reader.time,
+    isFull: false,
+    find,
+    discardQueries: () => undefined,
+    ...loads,
+  }).catch(() => undefined);
   return [...missing.values()];
 }

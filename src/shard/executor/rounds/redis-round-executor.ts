@@ -99,7 +99,11 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
     }
   }
 
-  private createKeyspace(reader: RoundReader, entries: Map<string, RoundEntry>, fetchesMax: number): RoundKeyspace {
+  private createKeyspace(
+    reader: RoundReader,
+    entries: Map<string, RoundEntry>,
+    fetchesMax: number,
+  ): RoundKeyspace {
     const { random, atEndOfTick, listKeys } = this.options;
     const source = new RoundSource({ reader, entries, atEndOfTick, listKeys, fetchesMax });
     return new RoundKeyspace(source, random);

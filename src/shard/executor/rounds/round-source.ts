@@ -17,7 +17,12 @@ import { toMapKey } from '../../values/packed.js';
 import { ElementBudget } from '../../values/stored-elements.js';
 import { toKeyEntry, type SnapshotEntry } from '../key-snapshot.js';
 import type { JobCall } from '../job.js';
-import { loadedBytesMax, loadedKeysMax, readTooMuchError, scannedKeysMax } from '../snapshot-loader.js';
+import {
+  loadedBytesMax,
+  loadedKeysMax,
+  readTooMuchError,
+  scannedKeysMax,
+} from '../snapshot-loader.js';
 import { PredictionDue } from './reconnaissance.js';
 import { RoundElements } from './round-elements.js';
 import { RoundStreamRecords } from './round-stream-records.js';
@@ -115,7 +120,8 @@ export class RoundSource implements KeySource, ReadBudget {
     const decode = (): FoundKey => {
       // The reader does not count the keys that it has prefetched.
       this.used.bytes += this.reader.find(key)?.record?.length ?? 0;
-      if (this.used.bytes > loadedBytesMax) throw readTooMuchError('bytes of undeclared keys', loadedBytesMax);
+      if (this.used.bytes > loadedBytesMax)
+        throw readTooMuchError('bytes of undeclared keys', loadedBytesMax);
       return this.decode(key);
     };
     return waiting?.then(decode) ?? decode();

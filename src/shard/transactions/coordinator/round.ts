@@ -18,7 +18,14 @@ import type { ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../observe/clock.js';
 import { noKey } from '../../../slots/slot.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
-import { listMutations, type Commit, type Decision, type Part, type RoundId, type Vote } from '../../apply/transactions/part.js';
+import {
+  listMutations,
+  type Commit,
+  type Decision,
+  type Part,
+  type RoundId,
+  type Vote,
+} from '../../apply/transactions/part.js';
 import { asError } from '../../executor/optimistic-executor.js';
 import { checkWriteSetSize } from '../../executor/write-set.js';
 import { writeError } from '../../shard-errors.js';

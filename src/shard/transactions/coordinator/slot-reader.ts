@@ -108,11 +108,14 @@ export class SlotReader implements RoundReader {
   async loadDeclared(jobs: readonly RoundJob[]): Promise<void> {
     const keys = this.listMissing(jobs.flatMap(listDeclaredKeys));
     if (jobs.every((job) => job.ignoresValues === true))
-      for (const [at, { slot, record }] of (await this.reserve(keys, true)).entries())
+      for (const [at, { slot, record }] of (await this.reserve(keys, 'heads')).entries())
         this.keys.set(toMapKey(getAt(keys, at)), { slot, record, isHead: true });
     else await this.loadValues(keys);
     this.time = this.options.now();
-    const msMax = Math.min(executionMsBase + Math.floor(this.keys.size / keysPerMs), executionMsMax);
+    const msMax = Math.min(
+      executionMsBase + Math.floor(this.keys.size / keysPerMs),
+      executionMsMax,
+    );
     this.execution = { ms: this.options.clock.monotonicMs(), msMax, bytes: this.bytes };
   }
 
@@ -128,7 +131,11 @@ export class SlotReader implements RoundReader {
   }
 
   async prefetch(keys: readonly Uint8Array[], job: RoundJob): Promise<void> {
-    for (let at = 0; at < keys.length && this.prefetchedBytes < prefetchedBytesMax; at += prefetchStepKeys) {
+    for (
+      let at = 0;
+      at < keys.length && this.prefetchedBytes < prefetchedBytesMax;
+      at += prefetchStepKeys
+    ) {
       const step = this.listMissing(keys.slice(at, at + prefetchStepKeys));
       for (const key of step) addToGroup(this.predictedKeys, job, key);
       const blockage = this.options.findBlockage?.(step);
@@ -136,7 +143,8 @@ export class SlotReader implements RoundReader {
       const loaded = await this.reserve(step, 'prefetch');
       for (const [n, key] of step.entries()) {
         const each = loaded[n];
-        this.prefetchedBytes += each === undefined ? prefetchedBytesMax : (each.record?.length ?? 0);
+        this.prefetchedBytes +=
+          each === undefined ? prefetchedBytesMax : (each.record?.length ?? 0);
         if (each !== undefined) this.keys.set(toMapKey(key), each);
       }
     }
@@ -185,7 +193,10 @@ export class SlotReader implements RoundReader {
    * Reserves the slots of the keys, on all their shards in parallel. The result of a prefetch has
    * holes for the keys of a shard whose reply would be too large.
    */
-  private async reserve(keys: readonly Uint8Array[], purpose: 'values' | 'heads' | 'prefetch'): Promise<LoadedKey[]> {
+  private async reserve(
+    keys: readonly Uint8Array[],
+    purpose: 'values' | 'heads' | 'prefetch',
+  ): Promise<LoadedKey[]> {
     const withoutValues = purpose === 'heads';
     const { calls, locate, reach, claim } = this.options;
     const indexesByShard = new Map<GroupId, number[]>();
@@ -237,7 +248,17 @@ export class SlotReader implements RoundReader {
       const query = ((query: SlotQuery) =>
         this.query(shard, { slot, change, query })) as SlotSnapshot['query'];
       // Spreading the two objects would take several microseconds for each slot.
-      const snapshot = { slot, epoch, change, historyPosition, pinStart, time, isTimeCurrent, isDiskFull, query };
+      const snapshot = {
+        slot,
+        epoch,
+        change,
+        historyPosition,
+        pinStart,
+        time,
+        isTimeCurrent,
+        isDiskFull,
+        query,
+      };
       this.slots.set(slot, { shard, snapshot });
     } else if (known.shard !== shard || known.snapshot.change !== change)
       this.options.calls.fail({ kind: 'conflict' });
