@@ -112,7 +112,7 @@ describe('a Redis MULTI transaction', () => {
       ['EXEC', spoilt],
       ['LLEN a', 0],
       ['MULTI', 'OK'],
-      ['KEYS *', '-ERR Command not allowed inside a transaction'],
+      ['FLUSHALL', '-ERR Command not allowed inside a transaction'],
       ['EXEC', spoilt],
       ['EXEC', '-ERR EXEC without MULTI'],
     ]));

@@ -47,18 +47,22 @@ describe('jobs that list or visit many keys of three shards', function () {
     ]);
   });
 
-  it('D185: wait for the lock of a committed round, and leave their round if it lasts', async () => {
+  it('D185: wait for the lock of a committed round', async () => {
     const trap = world.link.hold('finish', 3);
     await redis.run(`MSET ${b} 1 ${c} 1`);
-    const listing = redis.submit([`SET ${a} 1`, 'KEYS *']).catch((error: unknown) => error);
-    world.link.hold('status');
-    const stalled = await world.resolve(listing);
-    expect(stalled).to.be.instanceOf(ListingStalled);
-    expect(await redis.run(`EXISTS ${a} ${b}`)).to.deep.equal([1]);
     const waiting = redis.submit([`EXISTS ${a}`, 'KEYS *']);
     await world.pass(100);
     trap.release();
     expect(sorted((await world.resolve(waiting))[1])).to.deep.equal([b, c].sort());
+  });
+
+  it('leave their round without any effect if a lock lasts', async () => {
+    world.link.hold('finish', 3);
+    world.link.hold('status');
+    await redis.run(`MSET ${b} 1 ${c} 1`);
+    const listing = redis.submit([`SET ${a} 1`, 'KEYS *']).catch((error: unknown) => error);
+    expect(await world.resolve(listing)).to.be.instanceOf(ListingStalled);
+    expect(await redis.run(`EXISTS ${a} ${b}`)).to.deep.equal([1]);
   });
 
   it('list only the prefixes that the user may read', async () => {
