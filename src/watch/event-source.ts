@@ -1,7 +1,7 @@
 /**
- * Reads the event histories of this node's replicas, for its own watchers and, through KV.ReadEvents,
- * for those of other nodes. Events are filtered here, so a read that waits returns only when someone
- * wants an event.
+ * Reads the event histories of this node's replicas, for its own watchers and, through
+ * KV.ReadEvents, for those of other nodes. Events are filtered here, so a long poll is not woken by
+ * events that no watcher wants.
  */
 import type {
   ReadEventsReply,
@@ -41,7 +41,7 @@ export interface EventPage {
 export interface Gap {
   readonly kind: 'gap';
   /**
-   * All positions below this one have a gap too. If it is not above the requested position, that
+   * The oldest position that the replica can serve. If it is not above the requested position, that
    * position lies beyond the end of the log, so no other replica can have it.
    */
   readonly floor: number;
@@ -63,7 +63,7 @@ export interface EventSourceOptions {
   readonly findReplica: (shard: number) => Replica | undefined;
 }
 
-/** What is known of one node's reads of one history. */
+/** The state of one node's long polls of one shard's history. */
 interface Poller {
   /** The version of the filter in the node's latest read. */
   filterVersion: number;
@@ -120,7 +120,7 @@ export class EventSource {
     const { history } = replica.shard;
     const { generation } = replica.group;
     if (!history.isEnabled) throw unavailableError('its replica runs with --watch-history-mib 0');
-    // A poll waits only with the node's newest filter, because new watchers cannot use its result.
+    // A poll with an outdated filter returns at once, because it would miss the events of new watchers.
     const poller = this.getPoller(history, node);
     const isOutdated = filter.version < poller.filterVersion;
     if (filter.version !== poller.filterVersion) poller.endWait?.();
@@ -160,7 +160,7 @@ export class EventSource {
     });
   }
 
-  /** Answers the waiting reads and rejects new ones, so that other nodes change their replica. */
+  /** Answers the waiting reads and rejects new ones, so that other nodes switch to another replica. */
   close(): void {
     this.isClosed = true;
     for (const finish of this.waits) finish();
@@ -174,7 +174,7 @@ export class EventSource {
   }
 }
 
-/** Returns an empty page that ends at the entry in which a slot arrived. */
+/** Returns an empty page that ends at the log entry in which this shard activated the slot. */
 async function findActivation(replica: Replica, query: SlotActivation): Promise<SourceResult> {
   const { shard, group } = replica;
   const slot = toSlotOrPin(query.slot);

@@ -30,7 +30,7 @@ interface EncodedEvents {
   readonly bytes: Uint8Array;
 }
 
-/** The latest encoded list that begins with each event. */
+/** Caches the latest encoded list of events, by its first event. */
 const encodedLists = new WeakMap<KeyEvent, EncodedEvents>();
 
 function encodeEvents(events: readonly KeyEvent[]): Uint8Array {
@@ -45,8 +45,8 @@ function encodeEvents(events: readonly KeyEvent[]): Uint8Array {
 }
 
 /**
- * Encodes a reply's events and its token. The concatenation of two protobuf messages is their union,
- * so the events are encoded once for all watchers that receive the same ones.
+ * Encodes a reply's events and its token separately. Concatenated protobuf messages decode as one
+ * merged message, so the events are encoded once for all watchers that receive the same ones.
  */
 export function encodeWatchReply(reply: WatchReply): readonly [Uint8Array, Uint8Array] {
   const { events, resumeToken } = reply;

@@ -16,7 +16,7 @@ const filterKeyBytesMax = 128;
 /** Selects the events that one node wants. */
 export interface EventFilter {
   readonly tree: Pick<PrefixTree<Pick<WatchedKeys, 'keysOnly'>>, 'matches' | 'some'>;
-  /** Increases whenever the filter begins to match more. */
+  /** Increases whenever keys are added to the filter. */
   readonly version: number;
 }
 
@@ -31,7 +31,7 @@ export class KeyFilter {
   private id: number;
   private list: WatchedKeys[] = [];
   private readonly items = new Map<string, FilterItem>();
-  /** The length of the list that each other node has been sent. */
+  /** For each other node, the number of list items that it has been sent. */
   private readonly sent = new Map<number, { length: number }>();
 
   /** `firstId` must exceed the ids that the node used before it restarted. */
@@ -39,7 +39,7 @@ export class KeyFilter {
     this.id = firstId;
   }
 
-  /** Adds a subscription's keys, and returns the first version that matches them. */
+  /** Adds a subscription's keys, and returns the first filter version that includes them. */
   add(watched: WatchedKeys): number {
     const keys = shorten(watched);
     const name = formatKeys(keys);
@@ -79,7 +79,7 @@ export class KeyFilter {
     return {
       update: { id: this.id, version: this.version, offset, added: this.list.slice(offset) },
       onRefused: () => {
-        // Another refused read may have started the list anew already.
+        // Resend the whole list next time, unless another refused read has already caused that.
         if (this.sent.get(node) === sent) this.sent.delete(node);
       },
     };

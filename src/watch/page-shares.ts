@@ -9,7 +9,7 @@ import { measureEvent, toKeyEvent } from './key-events.js';
 import type { PrefixTree } from './prefix-tree.js';
 import type { Subscription } from './subscriptions.js';
 
-/** One subscription's events of one log entry, with all the entry's marks. */
+/** One subscription's events of one log entry, with the entry's marks (slot moves, pins and flushes). */
 export interface TrackEntry {
   readonly index: number;
   readonly events: KeyEvent[];
@@ -17,13 +17,13 @@ export interface TrackEntry {
   bytes: number;
 }
 
-/** One watcher's share of a page. It can be dropped at any time, and read again. */
+/** One watcher's part of a page. It can be dropped at any time, and read again. */
 export interface TrackPage {
   readonly entries: readonly TrackEntry[];
   /** The number of entries that have been delivered. */
   delivered: number;
   readonly through: number;
-  /** Set if the page reaches a read index: the track's `round` when that was requested. */
+  /** If the page reaches a read index, this is the track's `round` at the time of the request. */
   readonly confirmedRound: number | undefined;
 }
 
@@ -38,7 +38,7 @@ export class PageShares<T> {
     for (const { index, events } of entries) {
       const marks = events.filter((event): event is Mark => !isKeyChange(event));
       for (const change of events.filter(isKeyChange)) {
-        // All watchers get the same two objects, so that each is encoded only once.
+        // All watchers share one event object with the value and one without, so each is encoded only once.
         const variants: KeyEvent[] = [];
         tree.some(change.key, (subscription) => {
           const { keysOnly } = subscription;

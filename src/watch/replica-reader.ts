@@ -1,7 +1,7 @@
 /**
- * Reads a shard's events from whichever replica has them, preferring the one on this node. All
- * replicas derive the same events at the same log index, so each read may use another one. A gap is
- * final only after the other replicas were asked too.
+ * Reads a shard's events from whichever replica has them, preferring the one on this node. All replicas
+ * derive the same events at the same log index, so each read may use a different replica. A gap (events
+ * missing from a replica's history) is final only after the other replicas were asked too.
  */
 import { messageOf } from '../errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
@@ -18,10 +18,10 @@ import {
 } from './event-source.js';
 import type { EventFilter, KeyFilter } from './key-filter.js';
 
-/** A read fails if no replica has answered for this long, which outlasts an election. */
+/** A read fails if no replica has answered for this long, which is longer than an election. */
 const retryTimeoutMs = 5000;
 const retryDelayMs = 50;
-/** The time that one replica gets to answer, in addition to the time that it may wait. */
+/** The timeout for one replica, in addition to the long poll's `waitMs`. */
 const attemptTimeoutMs = 2000;
 
 export type ReadEffort = 'quick' | 'thorough';

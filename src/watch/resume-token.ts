@@ -20,10 +20,10 @@ import type { WatchedKeys } from './watch-types.js';
 const formatVersion = 1;
 const allSlots = 0xffff;
 const checksumBytes = 4;
-/** A token may name this many shards and pins that are newer than this node's topology. */
+/** A token's shard and pin ids may exceed those that this node's topology knows by this much. */
 const unknownIdsMax = 16;
 
-/** The ids that the next shard and the next pin will get. They bound the cost of a token. */
+/** The ids that the next shard and the next pin will get. They limit the ids that a token may name. */
 type NextIds = Pick<Topology['next'], 'shard' | 'pin'>;
 
 export interface ShardPosition {

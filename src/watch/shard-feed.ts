@@ -1,8 +1,8 @@
 /**
- * Reads the events of one shard for all watchers of this node, and hands each watcher its share.
+ * Reads the events of one shard for all watchers of this node, and gives each watcher those it wants.
  *
- * A watcher that is up to date is *live*: its position is that of the feed, so an entry that it does
- * not want costs it nothing. A watcher that cannot take its events keeps only its log index (rule
+ * A watcher that is up to date is *live*: its position is that of the feed, so an entry that it
+ * does not want costs it nothing. A watcher whose client is too slow keeps only its log index (rule
  * W4). It later catches up from the shard's history, with reads that all such watchers share, and
  * then becomes live again. A watcher whose events the first replica lacks moves to a second queue,
  * because asking all replicas may take seconds.
@@ -16,7 +16,7 @@ import { PageShares, type TrackPage } from './page-shares.js';
 import type { ReadEffort, ReplicaReader } from './replica-reader.js';
 import type { Subscription, Subscriptions } from './subscriptions.js';
 
-/** A feed proves this often, with a read index, that its replica is not cut off from the shard. */
+/** At this interval, a feed checks with a read index that its replica is not partitioned from the shard. */
 const confirmIntervalMs = 5000;
 /** The longest time for which a read waits for an event. */
 const pollWaitMs = 1000;
@@ -42,7 +42,7 @@ export class Track {
   index: number;
   isLive = false;
   page: TrackPage | undefined;
-  /** True once the track has reached a read index that was requested in this round. */
+  /** True once the track has reached a read index that was requested since `round` last increased. */
   isConfirmed = false;
   round = 0;
   /** The index of the latest entry at which the track had to wait for another shard. */
@@ -58,7 +58,7 @@ export class Track {
     return this.isLive ? Math.max(this.index, this.feed.index) : this.index;
   }
 
-  /** Stops moving with the feed. */
+  /** Ends the live state, so that the track's position no longer advances with the feed. */
   detach(): void {
     this.index = this.position;
     this.isLive = false;
@@ -130,7 +130,7 @@ export class ShardFeed {
     if (this.tracks.size === 0) this.options.onUnused();
   }
 
-  /** Makes a track live, or else arranges its next page. Called when it has nothing to deliver. */
+  /** Makes a track live, or else requests its next page. Called when it has nothing to deliver. */
   request(track: Track): void {
     if (this.lagging.tracks.has(track) || this.searching.tracks.has(track)) return;
     this.joining.delete(track);
@@ -194,7 +194,7 @@ export class ShardFeed {
     return this.wake(live);
   }
 
-  /** Reads for the track that has waited longest, and serves all others that the page helps. */
+  /** Reads a page for the track that has waited longest, and gives it to all queued tracks that it covers. */
   private async catchUp(queue: ReadQueue): Promise<void> {
     const { shard, generation, clock, reader } = this.options;
     queue.isRunning = true;

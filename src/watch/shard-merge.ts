@@ -1,10 +1,11 @@
 /**
- * Merges the shards of one watch into its replies, from a position until a gap.
+ * Merges the events of one watch's shards into its replies, from a start position until a gap.
  *
- * Invariant (W1): a token covers exactly the events that were sent before it, and a key's events from
- * its old shard precede those from its new one. A watch of several shards waits at an `activate` for
- * the `handover` (slots-in-transit.ts). A watch of one slot follows one shard, and jumps from the
- * `handover` to the `activate`.
+ * Invariant (W1): a resume token covers exactly the events that were sent before it, and a key's
+ * events from its old shard precede those from its new one. When a slot migrates, its source logs a
+ * `handover` and its target an `activate`. A watch of several shards pauses at the `activate` until
+ * it has seen the `handover` (slots-in-transit.ts). A watch of one slot follows one shard, and jumps
+ * from the `handover` to the `activate`.
  */
 import type { KeyEvent } from '../../proto/coordination-messages.js';
 import { KiB } from '../bytes.js';
@@ -19,15 +20,16 @@ import type { ShardFeed, Subscriber, Track } from './shard-feed.js';
 import { passMarks, type SlotsInTransit } from './slots-in-transit.js';
 import { followSlot, isFlushed } from './watch-scope.js';
 
-/** The size of a reply, unless a single event is larger. */
+/** The size limit of a reply, unless a single event is larger. */
 export const replyBytesMax = 64 * KiB;
 
 /** The node's services that a merge needs. */
 export interface MergeHost {
   readonly reader: Pick<ReplicaReader, 'read'>;
   /**
-   * Returns false for a shard that a watch cannot have missed: one that was removed, or that began
-   * with slots. A token lacks it only because another node knew of its removal.
+   * Returns whether a shard that a token does not name may have been created since. That is false
+   * for a shard that was removed, or that owned slots from its creation: a token omits such a shard
+   * only because the issuing node knew of its removal.
    */
   mayBeNewShard(shard: number): boolean;
   getFeed(shard: number, generation: number): ShardFeed;
@@ -37,7 +39,7 @@ export interface MergeHost {
 export interface MergeOwner extends Subscriber {
   /** The hash slot of all watched keys, or undefined for a prefix without a hash tag. */
   readonly hashSlot: Slot | undefined;
-  /** True while the watcher can take no reply. */
+  /** True while the client is too slow to accept another reply. */
   readonly isStalled: boolean;
   /** Sends events. A fragment of a log entry has no position. */
   sendChanges(events: readonly KeyEvent[], position: WatchPosition | undefined): void;
@@ -53,7 +55,7 @@ export class ShardMerge {
   private inTransit: SlotsInTransit;
   /** The track whose next entry is being sent in fragments, and the number of events sent. */
   private fragmented: { readonly track: Track; readonly sent: number } | undefined;
-  /** For a one-slot watch at a handover, the position of the activation. */
+  /** While a one-slot watch is at a handover, the position at which the target shard activated the slot. */
   private arrival: ShardPosition | 'searching' | undefined;
   private knownShards: unknown;
   private isClosed = false;
@@ -77,7 +79,7 @@ export class ShardMerge {
     return { slot: this.slot, shards, inTransit: this.inTransit };
   }
 
-  /** Follows new shards before they have slots, so that their histories need not reach far back. */
+  /** Follows new shards before they get slots, while their histories still reach back to the first entry. */
   followNewShards(shards: readonly { readonly id: number }[]): void {
     if (shards !== this.knownShards) for (const { id } of shards) this.followShard(id);
     this.knownShards = shards;
@@ -102,7 +104,7 @@ export class ShardMerge {
       );
   }
 
-  /** Frees the events that a stalled watcher has not taken (W4). */
+  /** Frees the events that a stalled watcher has not received yet (W4). */
   dropPages(): void {
     for (const track of this.tracks) track.page = undefined;
   }
@@ -113,7 +115,7 @@ export class ShardMerge {
     this.tracks = [];
   }
 
-  /** Sends what can be sent, and requests what is missing. */
+  /** Sends the buffered events as far as possible, and requests the next pages. */
   advance(): void {
     for (let hasProgressed = true; hasProgressed;) {
       hasProgressed = false;
@@ -196,7 +198,7 @@ export class ShardMerge {
     const source = this.followShard(passage.source);
     if (source === undefined) return this.reset(`shard ${passage.source} was removed`);
     if (track.blockedIndex === index) return source;
-    // The handover precedes any read index that the source is asked for from now on.
+    // The handover is already committed, so the source's track sees it by the next read index.
     track.blockedIndex = index;
     source.requireConfirmation();
     return 'progress';
@@ -266,9 +268,9 @@ function takeSmallEntries(track: Track, page: TrackPage, events: KeyEvent[], byt
 }
 
 /**
- * Returns true if a track waits for a handover that will never come: its source has been read to the
- * end, or the tracks wait in a circle. That needs a lost history, or a start during two migrations
- * of one slot.
+ * Returns true if a track waits for a handover that will never come: its source has been read to
+ * the end, or the tracks wait for each other in a cycle. This happens only if history was lost, or
+ * if the watch started during two migrations of one slot.
  */
 function isStuck(waits: ReadonlyMap<Track, Track>): boolean {
   return [...waits.values()].some((source) => {

@@ -16,8 +16,8 @@ export interface TransitRun {
 }
 
 /**
- * The runs in slot order, as in a token, so that a short token cannot take much memory. The lists
- * are immutable, so that watchers share them.
+ * The runs in slot order. They stay run-length encoded as in a token, so that a short token cannot
+ * expand to much memory. The lists are immutable, so that watchers share them.
  */
 export type SlotsInTransit = readonly TransitRun[];
 
@@ -32,7 +32,7 @@ export type Passage =
   /** The handover on shard `source` must be delivered first. */
   | { readonly kind: 'blocked'; readonly source: number };
 
-/** Thousands of watchers usually pass the same marks with the same slots in transit. */
+/** Caches `passMarks`, because thousands of watchers usually call it with the same arguments. */
 const knownPassages = new WeakMap<readonly Mark[], Map<SlotsInTransit, Passage>>();
 
 /** Returns the effect of the marks of one log entry of `shard`. */

@@ -1,4 +1,4 @@
-/** Decides what the marks in a shard's history mean for the keys of one watch. */
+/** Decides how the marks in a shard's history (slot moves, pins and flushes) affect the keys of one watch. */
 import type { FlushMark, Mark, TransferMark } from '../shard/watch/shard-event.js';
 import { getDatabasePrefix } from '../slots/databases.js';
 import { pinCoversKey, pinsOverlap, type PinRule } from '../slots/pins.js';

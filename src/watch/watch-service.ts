@@ -1,6 +1,6 @@
 /**
- * Serves the watches that enter the cluster at this node. It admits them, shares one feed per shard
- * among them, and sends their heartbeats.
+ * Serves the watches of the clients that are connected to this node. It admits them, shares one
+ * feed per shard among them, and sends their heartbeats.
  */
 import type { KeyWatchRequest } from '../../proto/coordination-messages.js';
 import { MiB } from '../bytes.js';
@@ -25,7 +25,7 @@ export const keyWatchersMax = 10_000;
 const heartbeatIntervalMs = 5000;
 /** Heartbeats are sent to this many groups of watchers in turn, to keep the event loop responsive. */
 const heartbeatGroups = 20;
-/** The most memory that the unread replies of watchers may hold for longer than a heartbeat. */
+/** Limits the memory of replies that clients have left unread for longer than a heartbeat interval. */
 const unreadBytesMax = 128 * MiB;
 
 export interface WatchServiceOptions extends ReplicaReaderOptions {

@@ -150,11 +150,11 @@ export class Watcher implements Watch, MergeOwner {
     if (from === 'now') return this.host.starts.locate(this.subscription);
     if (from !== 'current') return from;
     if (!(await this.waitForSink())) return undefined;
-    // Heartbeats start now, because the listing may have to wait for others.
+    // Heartbeats start now, because the listing may have to wait for a view permit.
     this.isListing = true;
     const listing = await this.host.starts.list(this.subscription, this);
     try {
-      // The listing stays open until its last keys have left, so that open listings bound the memory.
+      // Keep the listing open until its last keys are sent, so that its permit also covers their memory.
       for (let isDone = false; (await this.waitForSink()) && !isDone;)
         isDone = await this.sendExistingKeys(listing);
     } catch (error) {

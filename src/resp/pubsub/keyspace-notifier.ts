@@ -1,11 +1,11 @@
 /**
  * Publishes Redis' keyspace notifications for the writes that this node commits as a leader.
  *
- * The log holds effects but no command names, so the events have two sources. The handlers of a job
- * name their events, which wait in the job's outbox. The events of direct writes and of expiry come
- * from `apply`, which runs before the jobs of the same batch learn of their commit. These events are
- * therefore held until the end of the tick, or until a later job of their slot publishes, so that a
- * key's events keep the order of the log.
+ * The log holds effects but no command names, so the events have two sources. A job's handlers emit
+ * their own events, which wait in the job's outbox until it commits. The events of direct writes
+ * and of expiry come from `apply`, which runs before the jobs of the same batch learn of their
+ * commit. These events are therefore held until the end of the tick, or until a later job of their
+ * slot publishes, so that a key's events keep the order of the log.
  */
 import { keyspaceCounts } from '../../observe/keyspace-counts.js';
 import type { CommitPosition } from '../../shard/executor/job.js';
@@ -71,8 +71,8 @@ export class KeyspaceNotifier {
   }
 
   /**
-   * Called with the entries that a local replica has applied. Only the leader of an entry's term
-   * publishes it, because a later leader may apply the entry after its predecessor has (rule D166).
+   * Called with the entries that a local replica has applied. Only the leader of an entry's term publishes
+   * its events, because a later leader could otherwise publish them a second time (rule D166).
    */
   onApplied(
     entries: readonly (EntryEvents & { readonly term: number })[],

@@ -20,7 +20,7 @@ const shardPageBytesMin = 8 * KiB;
 
 interface ShardSource {
   readonly view: ShardView;
-  /** The next key is the last element. */
+  /** The buffered keys in reverse order, so that the next key is the last element. */
   buffer: KeyValue[];
   isDone: boolean;
 }
@@ -113,7 +113,7 @@ export class RangeView {
       const kv = source?.buffer.pop();
       if (source === undefined || kv === undefined) break;
       kvs.push(kv);
-      // The next key of a shard without a buffer is unknown, and may precede all others.
+      // Stop if this shard's buffer is empty, because its next key is unknown and may precede all others.
       bytes = needsPage(source) ? Infinity : bytes + countPageBytes(kv);
       this.enqueue(source);
     }

@@ -1,7 +1,7 @@
 /**
  * Opens views of all shards that hold an interval of keys, for ranges and watches. Each shard is read
- * at one moment, but the cluster is not. The routing table only suggests the shards: their own logs
- * say which slots they own, and the opening is repeated until each slot has one owner (D155).
+ * at one moment, but the cluster is not. The routing table is only a hint: each shard's own log says
+ * which slots it owns, and the views are reopened until each slot has exactly one owner (D155).
  */
 import { KiB } from '../../bytes.js';
 import { KvError, noClusterMessage } from '../../errors.js';
@@ -31,7 +31,7 @@ import {
   type ViewCall,
 } from './view-permits.js';
 
-/** A tagged interval of up to this size, such as the queue of a lock, needs no permit. */
+/** An interval within one hash tag, such as the queue of a lock, needs no permit up to this size. */
 const smallRangeBytesMax = 64 * KiB;
 const retryDelayMs = 15;
 const retryTimeoutMs = 5000;
@@ -52,7 +52,7 @@ export interface RangeViewsOptions {
   readonly findAddress: (node: number) => string | undefined;
 }
 
-/** What the failed attempts of one opening have found out. */
+/** The routing hints that earlier, failed attempts to open a view have gathered. */
 interface Hints {
   isRetry: boolean;
   /** True if the interval is untagged, or pins divide it. */

@@ -15,9 +15,12 @@ import type { UnaryMethod } from '../unary.js';
 import { pageBytesMax, viewLostError } from './range-view.js';
 import { viewIdleMsMax } from './view-permits.js';
 
-/** The views that a node keeps for all others. One call can need as many as there are shards. */
+/** Limits the views that a node keeps open for other nodes. One call may need a view of every shard. */
 export const servedViewsMax = 1024;
-/** A page ends after 100 ms of work. This leaves time to ask another replica before the client gives up. */
+/**
+ * The timeout of a page read. A page takes at most 100 ms of work, and the client's timeout must
+ * leave time to ask another replica.
+ */
 const pageTimeoutMs = 4000;
 
 export interface RemoteViewTarget {
@@ -41,7 +44,7 @@ export async function openRemoteView(
       { viewId, ...request },
       request.open ? {} : { withinMs: pageTimeoutMs },
     );
-  // If such a request is lost, the view idles out or its next read fails.
+  // A lost close or keep-alive is harmless: the view times out, or its next read fails.
   const notify = (close: boolean): void => void send({ close }).catch(() => undefined);
   const open = { shardId: shard, ...range, ...flags, ...(Number.isFinite(limit) && { limit }) };
   const first = await send({ open, pageBytes: readsAhead ? pageBytesMax : 0 }).catch(
@@ -53,7 +56,7 @@ export async function openRemoteView(
   const { position } = first;
   if (!position) throw viewLostError(`the node at ${address} sent no position`);
   let unread = readsAhead || first.done ? first : undefined;
-  // While the caller reads other shards, this view must not idle out.
+  // Keep-alives stop this view from timing out while the caller reads other shards.
   let cancelKeepAlive = first.done
     ? undefined
     : clock.every(viewIdleMsMax / 3, () => {

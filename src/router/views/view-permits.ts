@@ -1,7 +1,7 @@
 /**
  * Limits the calls that hold views, because a view keeps old data from being compacted and takes
- * memory. A call needs one permit, from the node that it entered, however many shards it reads. So
- * no call waits while it holds something, and calls cannot deadlock.
+ * memory. A call needs one permit, from the node that received it, however many shards it reads. So
+ * no call waits while it holds a permit, and calls cannot deadlock.
  *
  * A permit is revoked when its holder leaves it idle for 30 s. While other calls wait, it is revoked
  * after one idle second, or 30 s after it was granted, so that slow clients cannot starve them. A

@@ -36,8 +36,9 @@ const retryDelayMs = 100;
  */
 const keysInFlightMax = 2000;
 /**
- * A lease with keys in other slots ends in a round, which waits while one of their shards is
- * unavailable. Such expiries take turns apart from the others, and never fill the coordinator's queue.
+ * Limits the expiries that run in rounds, so that they cannot fill the coordinator's queue. A lease
+ * with keys in other slots needs a round, which waits while one of their shards is unavailable.
+ * Such expiries therefore have their own queue, and do not delay the others.
  */
 export const expiriesInRoundsMax = 512;
 
@@ -134,7 +135,7 @@ export class LeaseTimers {
     else this.startTimer(slot, { key, lease });
   }
 
-  /** A slot that does not serve takes no renewals, so its TTLs start anew when it serves again. */
+  /** A slot accepts no renewals while it is not served, so its TTLs restart when it is served again. */
   private onSlotsMoved(slots: readonly Slot[]): void {
     const { live } = this.options.machine;
     const stopped = new Set(slots.filter((slot) => !isServing(live.slotState(slot))));
@@ -177,7 +178,7 @@ export class LeaseTimers {
     };
     try {
       for (const slot of this.unreadSlots) {
-        // The slots of a later leadership need a read that this one's `pause` does not end.
+        // Leadership has changed, so `pause` would throw. The `finally` block starts a new read.
         if (resetCount !== this.resetCount) break;
         this.unreadSlots.delete(slot);
         for await (const stored of readLeases(machine, slot, pause))
@@ -193,7 +194,7 @@ export class LeaseTimers {
     const name = toMapKey(key);
     const { grant, renewal, ttlMs } = lease;
     const known = this.timers.get(name);
-    // A read of the stored leases may be overtaken by a renewal, or find one that is timed already.
+    // A read of the stored leases may be older than a renewal, or find a lease that already has a timer.
     if (known !== undefined && known.renewal > renewal) return;
     const keyCount = 1 + lease.memberCount;
     if (known?.renewal === renewal && known.slot === slot) {
@@ -235,7 +236,7 @@ export class LeaseTimers {
   }
 
   private proposeQueuedExpiries(): void {
-    // A rejected expiry calls back at once, which must not nest a call for each queued one.
+    // A rejected expiry may call back synchronously, so guard against recursion.
     if (this.isProposing) return;
     this.isProposing = true;
     for (const timer of this.overdue) {
@@ -252,7 +253,10 @@ export class LeaseTimers {
     this.isProposing = false;
   }
 
-  /** An expiry waits for a round here, because in flight it would hold up those of other slots. */
+  /**
+   * Returns true if an expiry must wait for a round that holds its slot. It waits in the queue, because
+   * in flight it would count toward `keysInFlightMax` and delay the expiries of other slots.
+   */
   private waitIfBlocked(slot: Slot): boolean {
     const { turns } = this.options;
     if (turns.findCoordinator(slot) === undefined) return false;
