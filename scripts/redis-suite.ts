@@ -1,7 +1,7 @@
 /**
- * `npm run redis-suite` runs the unmodified tests of Redis 7.0 against Quorate, except those listed
- * in test/resp/redis-suite-skips.txt. They run in cluster mode, in database 9 of the plain port,
- * and in its database 0 with keys on four shards. It prints one line per unit, and finally `N passed, N failed`.
+ * `npm run redis-suite` runs the unmodified tests of Redis 7.0 against Quorate, except those listed in
+ * test/resp/redis-suite-skips.txt. They run in cluster mode, in database 9 of the plain port, and in its
+ * database 0 with keys on four shards. It prints one line per unit, and finally `N passed, N failed`.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

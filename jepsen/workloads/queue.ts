@@ -53,7 +53,7 @@ export class QueueWorkload implements Workload {
   }
 }
 
-/** Half of the workers also wait for an empty list in another slot, whose shard then coordinates. */
+/** Half of the time, adds an empty list of another slot as the first key, so that its shard coordinates. */
 function chooseBlockingKeys({ random }: Actor, key: string): string {
   return random.chance(0.5) ? key : `empty-${random.integer(0, 9)} ${key}`;
 }

@@ -1,4 +1,4 @@
-/** Mutants of the coordinator of transactions. Those named `txn-no-...` remove a rule of the model. */
+/** Mutants of the coordinator of transactions. Those named `txn-no-...` remove a rule of the protocol. */
 import { tests, type Mutant, type TestCheck } from './mutant.js';
 
 const directory = 'src/shard/transactions/coordinator';

@@ -103,7 +103,7 @@ export class Attempts {
     const waitMs = this.waitMs(error);
     const nowMs = this.nowMs();
     this.firstFailureMs ??= nowMs;
-    // An attempt that the deadline cuts off would turn a node's refusal into an unknown outcome.
+    // Stop retrying early: an attempt cut off by the deadline would turn a refusal into an unknown outcome.
     const isRefused = !this.maybeApplied && (error.fields.retryAfterMs ?? 0) > 0;
     const untilMs = isRefused ? findGiveUpMs(this.firstFailureMs, deadline) : deadline;
     return isTransientError(error) && !isPermanent && nowMs + waitMs < untilMs ? waitMs : undefined;

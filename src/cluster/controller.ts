@@ -223,8 +223,8 @@ export class Controller {
   }
 
   /**
-   * A removal asks the shard's leader first (T6). It runs beside the rounds, so that a shard without
-   * a leader does not hold up repairs.
+   * Removes a shard, which first requires asking its leader (T6). This runs in the background of
+   * the controller's rounds, so that a shard without a leader does not hold up repairs.
    */
   private async removeShard(command: CommandOf<'removeShard'>): Promise<void> {
     if (this.shardsInRemoval.has(command.shard)) return;

@@ -12,7 +12,7 @@ import { applyCommand } from '../meta/commands/apply-command.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import type { Topology } from '../meta/topology/topology.js';
 
-/** Asks a shard's leader, with a linearizable read. Rejects with KvError. */
+/** Reads a shard's slot and decision record counts linearizably from its leader. Rejects with KvError. */
 export type ReadShardUsage = (shard: number) => Promise<ShardUsage | null | undefined>;
 
 /**

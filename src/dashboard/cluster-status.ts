@@ -145,7 +145,7 @@ function summarizeGroups(
   problems: readonly Problem[],
 ): GroupSummary[] {
   const problemByGroup = new Map<number, Problem>();
-  // The most severe problem comes first, and so is set last.
+  // The problems are sorted most severe first, so in reverse order the most severe one wins.
   for (const each of problems.toReversed())
     if (each.subject.kind === 'group') problemByGroup.set(each.subject.id, each);
   const slots = sumById(

@@ -335,9 +335,9 @@ export interface SlotCommand extends CommandDefinition {
   readonly loadsKeys: boolean;
   /** True if the handler asks only whether its keys exist, or deletes them, as DEL does. */
   readonly ignoresValues: boolean;
-  /** Predicts that the handler will load a key of another slot, which saves an attempt in one slot. */
+  /** Predicts whether the handler will load a key of another slot. If so, the job starts in a round. */
   readonly leavesSlot: ((argv: Argv, database: number) => boolean) | undefined;
-  /** Finds the keys that need a permission, if the handler checks one of them in another database. */
+  /** Lists the keys whose permissions are checked up front. The handler checks any in another database. */
   readonly findCheckedKeys: ((argv: Argv, database: number) => readonly Buffer[]) | undefined;
   /** True if the command only returns the string at its key, so that a plain read can answer it (the fast path of GET). */
   readonly isPointRead: boolean;

@@ -296,8 +296,8 @@ export class Dispatch {
   }
 
   /**
-   * Executes a job over any keys at its coordinator, which leads the shard of its first key. The
-   * node that a read-only job enters first tries it itself (rule T8).
+   * Executes a job over any keys at its coordinator, which leads the shard of its first key. A
+   * read-only job is first tried on the node that received it (rule T8).
    */
   coordinate<T>(request: RoundRequest<T>, done: Done<T>): void {
     const { readOnlyRunner, clusterLevel } = this.options;

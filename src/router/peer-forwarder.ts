@@ -28,7 +28,7 @@ import {
 } from './forwarder.js';
 import type { UnaryDone } from './unary.js';
 
-/** The calls of transactions, which only a call channel carries; see transactions/messages.ts. */
+/** The transaction calls, which are sent only over a call channel; see transactions/messages.ts. */
 export const transactionPaths = {
   reserve: '/quorate.v1.Transactions/Reserve',
   read: '/quorate.v1.Transactions/Read',
@@ -61,8 +61,8 @@ export const peerMethodPaths: readonly string[] = [
 export const unsentBytesMax = 256 * KiB;
 
 /**
- * The same limit for a call that has no other way, such as a prepare. It delays heartbeats no more
- * than the log entry that it becomes.
+ * Replaces `unsentBytesMax` for calls that cannot fall back to gRPC, such as a prepare. Such a call
+ * delays heartbeats no more than the log entry that it becomes.
  */
 export const unsentPeerCallBytesMax = 16 * MiB;
 

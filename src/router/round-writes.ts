@@ -14,7 +14,7 @@ import { toWriteResults, type WriteResults } from './outcomes.js';
 /** Returns whether this node knows that the keys of a write are in several slots. */
 export function isKnownToSpanSlots(dispatch: Dispatch, { operation }: Write): boolean {
   if (operation.kind !== 'transaction' && findLease(operation) === undefined) return false;
-  // Without rounds, only the shard can answer the retry of a write that a pin has split since.
+  // Without rounds, ignore pins: the write may be a retry from before a pin split its keys.
   const findSlot: (key: Uint8Array) => Slot = dispatch.hasTransactions
     ? (key) => dispatch.findSlot(key)
     : slotOf;

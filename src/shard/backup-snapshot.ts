@@ -21,8 +21,8 @@ import { slotLockedError } from './shard-errors.js';
 import type { Exclusion, Reservations } from './transactions/participant/reservations.js';
 
 /**
- * The maximum duration of draining and the write barrier together. After that, writes resume and the backup must start
- * again.
+ * The maximum duration of draining and the write barrier together. After that, writes resume and
+ * the backup must start again.
  */
 const barrierMsMax = 1000;
 
@@ -37,8 +37,8 @@ export interface BackupSource {
 }
 
 /**
- * Keeps rounds away from a shard, and then all writes. Prepares stay refused during the barrier: a
- * deferred one would keep its round open, and with it the locks for which other shards are waiting.
+ * Drains a shard's rounds, and then opens a write barrier. Prepares are refused during the barrier,
+ * not deferred: a deferred one would keep its round's locks on other shards, which wait to drain.
  */
 class Hold {
   readonly sinceMs: number;

@@ -232,7 +232,7 @@ export class ExpirySweep {
     return hasBacklog;
   }
 
-  /** Removes the records of a slot that a round has reserved or locked, before the next round. */
+  /** Waits until the round that holds a slot ends, and removes the slot's records before the next round. */
   private async removeInTurn(slot: Slot, records: readonly DueRecord[]): Promise<void> {
     const { turns, nowMs } = this.options;
     const due = records.filter((each) => each.slot === slot);

@@ -132,8 +132,8 @@ export class ReadGate {
   }
 
   /**
-   * Returns true if the token is ahead even after a ReadIndex round. A locked slot may be behind,
-   * because a transaction is acknowledged before it is finished. Reads of that slot wait for it.
+   * Returns true if the token is ahead even after a ReadIndex round. A locked slot does not count: it
+   * may lag because a transaction is acknowledged before its `finish`, and reads of it wait for that.
    */
   private hasLostSessionWrites(level: ReadLevel): boolean {
     if (level.kind !== 'atLeast') return false;

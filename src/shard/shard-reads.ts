@@ -242,8 +242,8 @@ export class ShardReads {
   }
 
   /**
-   * Fetches as many values as `bytesPerTick` allows, and at least one. Sets aside the keys of locked
-   * slots, and returns false if there certainly were none.
+   * Fetches as many values as `bytesPerTick` allows, and at least one. Keys of locked slots are
+   * marked as waiting instead. Returns false if the shard had no locks.
    */
   private async fetchValues(due: readonly KeyLookup[]): Promise<boolean> {
     const { machine } = this;

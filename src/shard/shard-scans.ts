@@ -171,7 +171,7 @@ export class ShardScans {
     let prefetchedSlot = -1;
     const filter = this.openFilter(request);
     for (let slotsVisited = 0; end === undefined; slotsVisited++) {
-      // A slot's snapshot and log time are taken at once, so a later lock does not matter (T2).
+      // A slot's snapshot and log time are taken together, so a later lock does not matter (T2).
       while (this.machine.locks.size > 0 && this.isSegmentLocked(home, from, request.prefix)) {
         const error = await this.gate.waitForUnlock(this.machine.findSegment(home, from).slot);
         if (error !== undefined) return error;
@@ -227,7 +227,7 @@ export class ShardScans {
     return { kvs, cursor, done: end === undefined, positions, leftOut };
   }
 
-  /** Even an empty slot counts, because its transaction may insert keys. */
+  /** Returns whether the scan must wait for a lock. An empty slot counts too, as its round may add keys. */
   private isSegmentLocked(home: Slot, from: Uint8Array, prefix: Uint8Array): boolean {
     const { slot } = this.machine.findSegment(home, from);
     return this.gate.isLocked(slot) && (findPrefixSlot(prefix) ?? home) === home;

@@ -339,8 +339,9 @@ export class Shard {
   }
 
   /**
-   * A flush of only some slots skips those with leases, whose keys may lie elsewhere and would
-   * become permanent. The caller deletes the keys of skipped slots one by one, and revokes the leases.
+   * Deletes the keys of these slots. A partial flush skips slots that have leases with attached
+   * keys, because those keys may lie in other slots and would become permanent. The caller deletes
+   * the keys of skipped slots one by one, and revokes the leases.
    */
   flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
     if (countSlots(slots) === slotCount) return this.commands.flush(slots, scope);
@@ -394,13 +395,13 @@ export class Shard {
     this.scans.scan(request, done);
   }
 
-  /** Waits for the present locks first, so that the counts include acknowledged transactions. */
+  /** Waits for the current locks first, so that the counts include acknowledged transactions. */
   async countDatabaseKeys(): Promise<DatabaseKeyCount[]> {
     await this.gate.lockWaits.waitForAll();
     return countDatabaseKeys(this.machine, this.clock);
   }
 
-  /** Reads linearizably what keeps the shard from being removed (T6). Rejects with KvError. */
+  /** Counts, linearizably, the slots and decision records that prevent removal (T6). Rejects with KvError. */
   async readUsage(): Promise<ShardUsage> {
     await this.readOnlyExecutor.whenReadable();
     const { machine } = this;

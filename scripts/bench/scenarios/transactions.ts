@@ -25,7 +25,7 @@ const shardCount = 8;
 const keyCount = 10_000;
 const transferClientCount = 64;
 
-/** Runs one side of a case for the given time, and returns its figure. */
+/** Runs one side of a comparison for the given time, and returns its measurement. */
 type Side = (seconds: number) => Promise<number>;
 type Compare = (
   ratioCase: RatioCase,

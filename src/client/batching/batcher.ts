@@ -315,7 +315,7 @@ export class Batcher {
       operation.sendAlone = true;
       return 0;
     }
-    // In a batch, the write would wait for its slot until the latest deadline of any operation (D190).
+    // Retry the write alone. In a batch, it would wait for its slot until the batch's latest deadline (D190).
     if (error.code === 'KV_MOVING' && operation.deadline - Date.now() < attemptMsMax)
       operation.sendAlone ||= operation.isWrite;
     const { routes } = this.options;

@@ -23,11 +23,13 @@ import { encodeKey, recoverWriteResult, toOperationOptions, type Scope } from '.
 export interface CommitResult {
   /** False if a check failed. Nothing was written in that case. */
   readonly succeeded: boolean;
-  /** The revision of the keys that it wrote in the slot of its first check or write, or 0 if it wrote none there. */
+  /**
+   * The new revision of the slot of the first check or write, or 0 if the transaction wrote nothing there.
+   */
   readonly revision: number;
   /**
-   * The new revision of each key that was put or incremented, because revisions count per slot. It is empty if a retry
-   * found that a transaction of several hundred writes had been applied.
+   * The new revision of each key that was put or incremented, because revisions count per slot. It
+   * is empty if a transaction of several hundred writes was retried, and had already been applied.
    */
   readonly revisions: ReadonlyMap<string, number>;
 }

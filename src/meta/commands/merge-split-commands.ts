@@ -20,7 +20,7 @@ import { countSlots, splitSlotsEvenly } from '../../slots/slot-spans.js';
 import type { OperationRecord, Topology } from '../topology/topology.js';
 
 const splitShardsMax = 64;
-/** Applies below the level of transactions, which need the id of every removed shard (T6). */
+/** Applies only below cluster level 5, because transactions need the id of every removed shard (T6). */
 const removedShardHistoryMax = 1000;
 
 /**

@@ -1,7 +1,7 @@
 /**
- * The scripting commands EVAL, EVALSHA, SCRIPT and FUNCTION. A script executes as a slot command, and
- * can use keys that it has not declared. Each node caches the scripts that it has seen, so that clients can
- * refer to them by their SHA-1 hash.
+ * The scripting commands EVAL, EVALSHA, SCRIPT and FUNCTION. A script executes as a slot command,
+ * and can use keys that it has not declared. Each node caches the scripts that it has seen, so that
+ * clients can refer to them by their SHA-1 hash.
  */
 import { LRUCache } from 'lru-cache';
 import { MiB } from '../../bytes.js';
@@ -41,8 +41,8 @@ const scriptCache = new LRUCache<string, Script>({
 const scriptsBySource = new WeakMap<Buffer, Script>();
 
 /**
- * The hashes of the scripts that have left their slot in database 0. They start in a round at once,
- * because each failed attempt in one slot makes the other jobs of its batch run again.
+ * The hashes of the scripts that have accessed a key of another slot in database 0. They start in a
+ * round at once, because each failed attempt in one slot makes the other jobs of its batch run again.
  */
 const leavingScripts = new LRUCache<string, true>({ max: 4096 });
 

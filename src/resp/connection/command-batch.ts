@@ -39,7 +39,7 @@ const singleCommandErrorCodes: ReadonlySet<string> = new Set([
   'KV_DISK_FULL',
   'KV_UNIMPLEMENTED',
 ]);
-/** WATCH reads a key of any type, and counts as neither a hit nor a miss. */
+/** Slots are probed with WATCH, because it accepts a key of any type, and counts as no hit or miss. */
 const probeCommand = Buffer.from('watch');
 /** The batch has already waited for its slots, so a probe must not take as long again. */
 const probeTimeoutMs = 2000;
@@ -91,8 +91,8 @@ export class CommandBatch {
 type Replies = ReadonlyMap<BatchedCommand, Reply>;
 
 /**
- * Executes the commands as one job, and returns their replies. Those without a reply must execute
- * one by one. Never rejects.
+ * Executes the commands as one job, and returns their replies. The caller must execute any command
+ * without a reply on its own. Never rejects.
  */
 async function executeBatch(
   entries: readonly BatchedCommand[],
@@ -140,7 +140,7 @@ async function tryJob(
 
 /**
  * Probes all slots of a failed batch at once, fails the commands whose slots do not answer, and
- * executes the others. One by one, each of those commands would wait for its slot in turn.
+ * executes the others. Without the probe, each failing command would wait out its own timeout in turn.
  */
 async function executeAroundUnavailableSlots(
   entries: readonly BatchedCommand[],

@@ -439,7 +439,7 @@ export class RespConnection implements ConnectedClient {
     this.replyQueue.add(pending);
     trackCommand(this.tracking, command, argv, readKeys);
     const { publishes } = command;
-    // After an upgrade, the first ordered command waits for those that started by slot (D178).
+    // After an upgrade, the first ordered command waits for all that were ordered only by slot (D178).
     const startsOrder = !this.isOrdered && keys.length > 0 && keepsConnectionOrder(this.context);
     this.isOrdered ||= startsOrder;
     const isOrdered = this.isOrdered || this.database !== 0;

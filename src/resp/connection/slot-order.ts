@@ -14,8 +14,8 @@ const publishSlot = -1 as Slot;
 const connectionSlot = -2 as Slot;
 
 /**
- * Returns the slots that a command occupies. If the connection's commands are ordered across slots,
- * that includes those that publish, so that no later write overtakes a message.
+ * Returns the slots that a command occupies. On a connection that is ordered across slots, commands
+ * that publish occupy `connectionSlot` too, so that no later write overtakes a message.
  */
 export function listOrderedSlots(
   keys: readonly Buffer[],

@@ -320,7 +320,7 @@ async function readWatchedRevisions(
   return [reply, slots];
 }
 
-/** Returns one WATCH command for each slot, if EXEC will be able to compare them all. */
+/** Splits a WATCH into one command per slot, if this port allows transactions across slots. */
 function splitWatch(argv: Argv, context: CommandContext): readonly Argv[] {
   if (!allowsAnyKeys(context)) return [argv];
   const parts = new Map<Slot, Buffer[]>();

@@ -44,7 +44,7 @@ export function decodeTicket(request: CommandRequest): SessionTicket | undefined
   const { session, database = 0, plainPort } = request;
   if (!session) return undefined;
   const { id, sequence = 0, isInquiry = false } = session;
-  // Each of these implies the cluster level that receipts need.
+  // Either condition implies cluster level 5, which receipts need.
   const hasLevel = database > 0 || plainPort?.allowsAnyKeys === true;
   if (id?.length !== sessionIdBytes || !Number.isSafeInteger(sequence) || !hasLevel)
     throw invalid(

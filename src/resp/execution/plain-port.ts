@@ -1,4 +1,4 @@
-/** Decides how much of one Redis server a connection gets, from its port and the cluster level. */
+/** Decides which guarantees of a single Redis server a connection gets, by its port and the cluster level. */
 import { transactionLevel } from '../../config/level.js';
 import type { CommandContext } from '../command.js';
 

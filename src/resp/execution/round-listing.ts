@@ -24,7 +24,7 @@ interface Patience {
   readonly retryTimeoutMs: number;
 }
 
-/** A round gives up soon, because the coordinator's other jobs wait too. */
+/** The timeouts in a round are short, because the coordinator's other jobs wait meanwhile. */
 const inRound: Patience = { timeoutMs: 1000, retryTimeoutMs: 100 };
 const outsideRound: Patience = { timeoutMs: 10_000, retryTimeoutMs: 10_000 };
 

@@ -248,9 +248,9 @@ export function buildJobRequest(
 }
 
 /**
- * Moves the key with the lowest hash slot to the front, where it chooses the coordinator. Long
- * pipelines then mostly share a coordinator and its rounds. Spread over all shards, their rounds
- * would nearly always conflict. The choice ignores the slot map, so a retry finds its receipt.
+ * Rotates the keys so that the one with the lowest hash slot comes first, and so picks the coordinator.
+ * Long pipelines then mostly share a coordinator and its rounds. With different coordinators, their
+ * rounds would nearly always conflict. The choice ignores the slot map, so a retry finds its receipt.
  */
 function leadWithLowestSlot(keys: readonly Buffer[]): readonly Buffer[] {
   const slots = keys.map((key) => slotOf(key));
@@ -390,7 +390,7 @@ async function executeJobCommands(
   let bytes = 0;
   const startMs = steps.length > 1 ? stopwatch.monotonicMs() : 0;
   for (const [index, step] of steps.entries()) {
-    // Each script has its own time limit, but its slots and its coordinator wait for the whole job.
+    // Limit the total time of a job's scripts too, because its slots and coordinator wait for all of them.
     if (index > 0 && step.command.kind === 'slot' && step.command.loadsKeys)
       checkSize(
         'time of a transaction in ms',

@@ -49,8 +49,8 @@ export type RedisJobRequest = Pick<
  */
 export const leaderWaitMs = 1500;
 /**
- * The same time on the plain port. Its clients do not retry CLUSTERDOWN or TRYAGAIN as cluster
- * clients do, and an RQ worker even quits, so a slow reply serves them better.
+ * Replaces `leaderWaitMs` on the plain port. Its clients do not retry CLUSTERDOWN or TRYAGAIN as
+ * cluster clients do, and an RQ worker even quits, so a slow reply serves them better.
  */
 const plainLeaderWaitMs = 10_000;
 

@@ -16,7 +16,7 @@ export const f64: Format<number> = { write: (w, v) => w.f64(v), read: (r) => r.f
 export const text: Format<string> = { write: (w, v) => w.text(v), read: (r) => r.text() };
 export const nothing: Format<void> = { write: () => undefined, read: () => undefined };
 
-/** The bytes that are read alias the input. */
+/** A byte string. The decoded bytes alias the input. */
 export const bytes: Format<Uint8Array> = {
   write: (writer, value) => writer.lengthPrefixed(value),
   read: (reader) => reader.lengthPrefixed(),

@@ -32,7 +32,7 @@ interface Call<Q, R> {
   readonly definition: CallDefinition<Q, R>;
   readonly request: Q;
   readonly deadlineMs: number;
-  /** Records that the node which has the call is silent. */
+  /** Called on timeout, so that later calls avoid the node that did not answer. */
   onTimeout: (() => void) | undefined;
 }
 
@@ -123,7 +123,7 @@ export class NodeTransactionLink implements TransactionLink {
     try {
       return await this.send(call, node, replicas);
     } catch (error) {
-      // A node that does not lead has done nothing, so the call may follow its hint.
+      // A node that is not the leader has done nothing, so it is safe to retry at the leader that it names.
       const leader = findLeaderHint(error);
       if (leader === undefined || leader === node) throw error;
       return this.send(call, leader, replicas);

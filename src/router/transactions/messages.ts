@@ -36,7 +36,7 @@ export interface CallDefinition<Q, R> {
   readonly listKeys?: (request: Q) => readonly Uint8Array[];
 }
 
-/** Other jobs wait for these calls, so they give up soon on a leader that has gone silent. */
+/** The timeout of calls that other jobs wait for. It is short, in case the leader is unresponsive. */
 const shortTimeoutMs = 2000;
 /** The timeout of calls that may carry megabytes or wait for the log. */
 const longTimeoutMs = 5000;

@@ -102,7 +102,7 @@ function applyExportBegin(target: StepContext): undefined {
 }
 
 function applyFreeze(target: StepContext): undefined {
-  // Locks never move (T2). The steps before a freeze change no data, and need not wait.
+  // A locked slot must not migrate (T2). The steps before a freeze change no data, so they ignore locks.
   if (target.state.locks.has(target.slot)) return;
   const found = editIfInMigration(target, SlotOwnership.exporting);
   if (found === undefined) return;

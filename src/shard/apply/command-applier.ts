@@ -138,7 +138,7 @@ export class CommandApplier {
     const isAcrossPin =
       routingRejection?.refusal === 'tooManySlots' && findHashSlot(write) === slot;
     if (routingRejection !== undefined && !isAcrossPin) return routingRejection;
-    // A prepared round has locked the slot, and has named its next revisions (rule T2).
+    // A prepared round has locked the slot, and has already assigned its next revisions (rule T2).
     if (this.state.locks.has(slot)) return refuseInSlot(slot, 'moving');
     // A write without keys has no slot and was rejected above, so `noKey` is never used.
     const [key = noKey] = listWriteKeys(operation);
@@ -159,7 +159,7 @@ export class CommandApplier {
     // its keys were split across slots.
     if (routingRejection !== undefined) return routingRejection;
     const result = yield* evaluateWrite(store, operation, reserveBytes);
-    // A lease has keys in other slots, so the write is tried again as a round, with this session.
+    // The lease has keys in other slots. Store no result, because a round retries with this session.
     if (spansSlots(result)) return result;
     yield key;
     const change = store.ensureChangeNumber();

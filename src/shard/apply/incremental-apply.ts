@@ -18,7 +18,7 @@ interface ApplySources {
   readonly prefetch: PrefetchPlanner;
 }
 
-/** The commands that yield each record before they read it. */
+/** The commands that are applied in steps: they yield each record's key before they read the record. */
 const stepwiseKinds = new Set<Command['kind']>(['writes', 'runs', 'prepare', 'commit', 'finish']);
 
 /** Returns false if some records of a command are known only once others have been read. */

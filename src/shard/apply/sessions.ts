@@ -150,9 +150,9 @@ export function answerRetry(operation: Write['operation'], stored: WriteResult):
 }
 
 /**
- * Returns what a session record keeps of a result that spans slots. Of a large transaction that is
- * only a summary: its results cannot be rebuilt from one revision, and that revision does not tell
- * whether it wrote.
+ * Returns what a session record keeps of a result that spans slots. A large transaction is reduced
+ * to a summary, because its results cannot be rebuilt from one revision. The summary includes
+ * `hasWritten`, which that revision does not reveal.
  */
 export function trimRoundResult(result: WriteResult, hasWritten: boolean): WriteResult {
   if (countValueBytes(result) <= resultBytesMax && encodeResult(result).length <= resultBytesMax)

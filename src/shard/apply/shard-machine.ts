@@ -183,7 +183,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.decisions = this.rounds.decisions;
   }
 
-  /** Adds a listener, which every replica calls once readers see the event's whole batch. */
+  /** Adds a listener. Every replica calls it once the event's whole batch is visible to readers. */
   onRoundEvent(listener: (event: RoundEvent) => void): Cancel {
     this.roundListeners.add(listener);
     return () => {

@@ -53,7 +53,7 @@ export function* evaluateWrite(
   return result;
 }
 
-/** Evaluates an operation that needs no record but that of its key. */
+/** Evaluates an operation that needs only the record of its own key. */
 export function evaluateOperation(store: WriteStore, operation: WriteOperation): WriteResult {
   if (operation.kind === 'grant') return new LeaseApplier(store).grant(operation);
   if (operation.kind === 'renew') return new LeaseApplier(store).renew(operation);

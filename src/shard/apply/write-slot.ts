@@ -80,7 +80,7 @@ export function refused(refusal: RejectionReason): RejectedWrite {
   return { kind: 'refused', refusal };
 }
 
-/** Returns whether a write was rejected because it needs several slots, and so a round. */
+/** Returns whether a write was rejected because it needs several slots. It must then run in a round. */
 export function spansSlots(result: WriteResult | undefined): boolean {
   return result?.kind === 'refused' && result.refusal === 'tooManySlots';
 }
@@ -103,7 +103,7 @@ export function listWriteKeys(operation: WriteOperation | Transaction): readonly
   return [...operation.compare, ...operations, ...leases].map((each) => each.key);
 }
 
-/** Lists the keys that a write may change, without those of leases. */
+/** Lists the keys that a write may change, except the key of the lease that a put names. */
 export function listChangedKeys(operation: Write['operation']): readonly Uint8Array[] {
   if (operation.kind !== 'transaction') return [operation.key];
   const writes = [...operation.then, ...operation.else].filter(({ kind }) => kind !== 'get');

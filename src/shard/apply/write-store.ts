@@ -14,7 +14,7 @@ import type { WorkingState } from './working-state.js';
 
 export type StoreCause = 'set' | 'incrby';
 
-/** Each method works on the slot of its key. The caller must have yielded that key. */
+/** Each method works on the slot of its key. The caller must first yield that key, so that it is loaded. */
 export interface WriteStore {
   /** Returns false for a key whose slot this store does not hold. */
   canReach(key: Uint8Array): boolean;
@@ -30,7 +30,7 @@ export interface WriteStore {
   ensureChangeNumber(key: Uint8Array): number;
   /** Returns the write's change number, or 0 if it has not changed the slot. */
   getRevision(key: Uint8Array): number;
-  /** Numbers the values that the write stores, because those of one slot share a revision. */
+  /** Returns the next ordinal. Ordinals order the values of one write, which share a revision per slot. */
   takeOrdinal(): number;
   storeValue(key: Uint8Array, value: StoredValue, cause: StoreCause): void;
   removeValue(key: Uint8Array): void;
@@ -41,7 +41,7 @@ export interface WriteStore {
   storeBucket(leaseKey: Uint8Array, bucketKey: Uint8Array, stored: Uint8Array | undefined): void;
 }
 
-/** One slot during `apply`, for one write. */
+/** The `WriteStore` with which `apply` evaluates one write on one slot. */
 export class SlotStore implements WriteStore {
   private revision = 0;
   private nextOrdinal = 0;

@@ -84,7 +84,8 @@ export class BlockedJobs<J extends BlockableJob> {
         this.delete(job);
         job.resolve(entry.result);
       };
-      // Retries may have used up most of the request's time. Its node then resends the command.
+      // The wait ends before the request's deadline, which retries may have brought close. The
+      // client's node then resends the command.
       const giveUpMs = findGiveUpMs(job.startedAtMs, job.call.deadlineMs);
       const endMs = Math.min(job.startedAtMs + (job.blocking?.timeoutMs ?? 0), giveUpMs);
       const remainingMs = endMs - this.clock.monotonicMs();

@@ -10,7 +10,7 @@ export interface Job<T> {
   readonly keys: readonly Uint8Array[];
   /** True if the job may also load other keys of that slot, or scan it. */
   readonly loadsKeys?: boolean;
-  /** True if the job neither reads nor keeps a value, so that a round need not load any. */
+  /** True if the job neither reads nor rewrites a value, so that a round need not load any. */
   readonly ignoresValues?: boolean;
   /**
    * Runs the job. It may be retried, and only the last run counts. If it rejects, its writes are

@@ -152,8 +152,8 @@ export class OptimisticExecutor {
   }
 
   /**
-   * Serves the jobs that are blocked on a key before the slot's queued jobs. If that fails, they find
-   * the new value when their nodes resend them.
+   * Queues a job at the front of the key's slot, so that the jobs blocked on the key run first. If
+   * it fails, they find the new value when their nodes resend them.
    */
   private wake(key: Uint8Array): void {
     const job = { keys: [key], execute: () => Promise.resolve(), isWakeup: true };
@@ -173,7 +173,7 @@ export class OptimisticExecutor {
     if (this.options.turns.findCoordinator(slot) !== undefined) this.limitWait(slot, queue, job);
   }
 
-  /** Rejects a queued job if the slot's next turn does not come within the job's own time. */
+  /** Rejects a queued job if a round still holds its slot shortly before the job's deadline. */
   private limitWait(slot: Slot, queue: QueuedJob[], job: QueuedJob): void {
     this.options.turns.waitForTurn(slot, job.call.deadlineMs ?? Infinity, (error) => {
       if (error === undefined || !queue.includes(job)) return;
@@ -364,7 +364,7 @@ export class OptimisticExecutor {
     }
     const { routingVersion } = this;
     const { loadCount } = machine;
-    // An earlier leader's round may lock the slot only now, and create keys when it finishes (T2).
+    // A round of an earlier leader may have locked the slot meanwhile, and may yet create keys (T2).
     const isLocked = machine.locks.has(slot);
     const declaredKeys = jobs.flatMap((job) => job.keys);
     await yieldIfManyKeys(machine, declaredKeys);

@@ -12,11 +12,11 @@ import type {
 } from '../apply/transactions/part.js';
 import type { SlotPosition } from '../slot-position.js';
 
-// The link encodes these, and may reach Raft and storage only through this layer.
+// Re-exported for router/transactions/, which encodes these types but may not import raft/ or storage/.
 export { groupId, type GroupId } from '../../../raft/index.js';
 export { KeyKind } from '../../../storage/index.js';
 
-/** Decides which of two rounds gets a slot. The earlier arrival wins, and then the lower shard id. */
+/** A round's priority in wound-wait. The earlier arrival wins a slot, and then the lower shard id. */
 export interface Claim {
   readonly round: RoundId;
   /** The wall-clock time at which the round's oldest job arrived. It is kept across retries. */
@@ -39,7 +39,7 @@ export interface ReservedSlot {
   readonly change: number;
   /** The slot's position for WATCH (see slot-history.ts). */
   readonly historyPosition: string;
-  /** For a pin, its hash slot's position when it was created, which session tokens need. */
+  /** For a pin, the position of its hash slot when the pin was created. Session tokens need it. */
   readonly pinStart?: SlotPosition | undefined;
 }
 
@@ -144,9 +144,9 @@ export interface TransactionCalls {
   finish(request: Finish): Promise<void>;
   /** Asks a round's coordinator for its decision (T5). */
   status(round: RoundId): Promise<Decision | 'pending'>;
-  /** Validates reads behind a new read index (T8). */
+  /** Waits for a new read index, and then checks that the reads are still valid (T8). */
   check(request: CheckRequest): Promise<Vote>;
-  /** Resolves when the key's revision differs, its leader or owner changes, or the time is over. */
+  /** Resolves when the key's revision, leader or owner changes, or when the timeout expires. */
   awaitChange(request: AwaitRequest): Promise<'changed' | 'timedOut'>;
 }
 

@@ -1,6 +1,6 @@
 /**
- * What a round executes. The protocol knows slots and parts, but no commands: an executor turns jobs
- * into parts. There is one executor for gRPC transactions, and one for Redis commands.
+ * Defines the jobs that a round executes. The commit protocol knows only slots and parts, so an executor
+ * turns jobs into parts. There is one executor for gRPC transactions, and one for Redis commands.
  */
 import type { LogIndex } from '../../../raft/index.js';
 import { noKey } from '../../slots/slot.js';
@@ -14,13 +14,13 @@ export interface RoundJob {
   /** The declared keys, which the round loads before it executes the job. */
   readonly keys: readonly Uint8Array[];
   readonly call: JobCall;
-  /** True if the job cannot write, so that the entry node tries it once without reservations (T8). */
+  /** True if the job cannot write. The receiving node then tries it once without reservations (T8). */
   readonly isReadOnly: boolean;
-  /** True if the job needs only the heads of its keys' records, and loads no other key. */
+  /** True if the job needs only the *heads* of its keys (records without values), and loads no other key. */
   readonly ignoresValues?: boolean;
   /** How long the job has waited before it was submitted, which raises its priority. */
   readonly waitedMs?: number;
-  /** Fails the job for a reason of the protocol, such as a shard without a leader. */
+  /** Fails the job with an error of the commit protocol, such as a shard without a leader. */
   readonly reject: (error: Error) => void;
 }
 
@@ -33,7 +33,10 @@ export function listDeclaredKeys({ keys }: RoundJob): readonly Uint8Array[] {
 export interface SlotSnapshot extends ReservedSlot {
   /** The time of the slot's own shard, which decides what has expired. It is fixed for the round. */
   readonly time: ShardTime;
-  /** False if a follower was read, whose `time` trails. A job that uses it needs a round (D72). */
+  /**
+   * False if the slot was read from a follower, whose `time` lags. A job that depends on the time
+   * must then run in a round (D72).
+   */
   readonly isTimeCurrent: boolean;
   readonly isDiskFull: boolean;
   /** The queries of one event-loop tick share a call. Rejects like `RoundReader.load`. */
@@ -64,11 +67,11 @@ export interface RoundReader {
   /** Like `load`, but returns the records without their values. `find` does not return them. */
   loadHeads(keys: readonly Uint8Array[], job: RoundJob): Promise<readonly LoadedKey[]>;
   /**
-   * Like `load`, for keys that the job may not need. They count toward no limit of the job, and the
-   * later ones are left out if the values are large.
+   * Like `load`, for keys that the job may not need. They do not count toward the job's limits, and
+   * the later ones are skipped if the values are large.
    */
   prefetch(keys: readonly Uint8Array[], job: RoundJob): Promise<void>;
-  /** Stops counting the answers to earlier queries toward the limits, because their run is discarded. */
+  /** Stops counting earlier queries toward the read limits, because that execution was discarded. */
   discardQueries(): void;
 }
 

@@ -1,9 +1,9 @@
 /**
  * Lets reads wait for the locks of prepared transactions (T2).
  *
- * Invariant: a caller waits for the rounds that hold its slots now, and never for a later round
- * (D172). For example, a range over a shard that always has some locked slot still opens. A read of
- * a busy slot gets its turn too, because the next round needs a log commit to lock the slot again.
+ * Invariant: a caller waits for the rounds that hold its slots now, and never for a later round (D172).
+ * For example, a range over a shard that always has some locked slot still opens. Reads of a busy slot
+ * do not starve either, because the next round needs a log commit to lock the slot again.
  */
 import type { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
@@ -17,7 +17,7 @@ export const lockWaitMsMax = 1000;
 
 interface RoundWait {
   readonly round: RoundId;
-  /** Stays resolved with its error while the lock is overdue, so that later readers fail at once. */
+  /** Resolves when the lock ends, or with an error on timeout. Later readers then fail at once. */
   readonly ended: Promise<KvError | undefined>;
   readonly end: () => void;
 }
@@ -35,13 +35,13 @@ export class LockWaits {
     });
   }
 
-  /** Resolves once the slot's present lock is gone, or with KV_MOVING if that takes too long. */
+  /** Resolves once the slot's current lock is released, or with KV_MOVING if that takes too long. */
   waitForSlot(slot: Slot): Promise<KvError | undefined> {
     const prepared = this.machine.locks.get(slot);
     return prepared === undefined ? Promise.resolve(undefined) : this.waitForRound(prepared.round);
   }
 
-  /** Waits for the present locks of all slots, or of those that match. Rejects with KV_MOVING. */
+  /** Waits for the current locks of all slots, or of those that match. Rejects with KV_MOVING. */
   async waitForAll(matches: (slot: Slot) => boolean = () => true): Promise<void> {
     const waits = [...this.machine.locks.rounds()]
       .filter(({ parts }) => parts.some(({ slot }) => matches(slot)))

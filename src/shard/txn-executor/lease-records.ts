@@ -20,7 +20,7 @@ export interface LeaseContents {
   readonly keys: readonly Uint8Array[];
 }
 
-/** Loads all that the evaluation of `operation` may read of its leases. */
+/** Loads all lease records that evaluating `operation` may read. */
 export async function loadLeases(
   records: RoundRecords,
   operation: Write['operation'],
@@ -61,7 +61,7 @@ export async function readLeaseContents(
   return { ttlMs: lease.ttlMs, keys };
 }
 
-/** Omits the members' contents, so that a lease of large values does not exceed the read limit. */
+/** Loads a lease's members without their values, so that large values do not exceed the read limit. */
 async function loadMembers(
   records: RoundRecords,
   leaseKey: Uint8Array,
@@ -77,7 +77,7 @@ async function loadMembers(
   return members;
 }
 
-/** Returns the keys of the buckets. */
+/** Loads the buckets, and returns their keys. */
 async function loadBuckets(
   records: RoundRecords,
   leaseKey: Uint8Array,

@@ -17,7 +17,7 @@ export interface SlotChange {
   sessionResult?: SessionResult;
 }
 
-/** The kinds of records that are found through a key, but are not its value. */
+/** The kinds of records other than values that a write may read from a key's slot. */
 type OtherKind = typeof KeyKind.element | typeof KeyKind.session;
 
 interface SlotRecords {
@@ -68,7 +68,7 @@ export class RoundRecords {
   getRecord(key: Uint8Array, kind: OtherKind, recordKey: Uint8Array): Uint8Array | undefined {
     const name = this.nameRecord(key, kind, recordKey);
     if (!this.otherRecords.has(name)) throw new Error('a write reads a record that is not loaded');
-    // The slot's change number covers the record, so the slot needs a part.
+    // The record is validated through its slot's change number, so the slot needs a part.
     this.read(key);
     return this.otherRecords.get(name);
   }
@@ -106,7 +106,7 @@ export class RoundRecords {
     this.values.set(toMapKey(key), value);
   }
 
-  /** Takes the next change number of a key's slot. The caller must put something into the change. */
+  /** Allocates the next change number of a key's slot. The caller must not leave the change empty. */
   beginChange(key: Uint8Array): SlotChange {
     const change = { writeSet: [] };
     this.enlist(this.getSlot(key)).changes.push(change);
@@ -147,7 +147,7 @@ export class RoundRecords {
     return found;
   }
 
-  /** Gives the slot a part. */
+  /** Returns the slot's records. The first call adds the slot to the round's parts. */
   private enlist(snapshot: SlotSnapshot): SlotRecords {
     let records = this.slots.get(snapshot.slot);
     if (records === undefined) {

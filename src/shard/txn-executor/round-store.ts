@@ -15,7 +15,7 @@ import type { RoundRecords, SlotChange } from './round-records.js';
 export class RoundStore implements WriteStore {
   private readonly records: RoundRecords;
   private readonly changes = new Map<Slot, { readonly key: Uint8Array; change: SlotChange }>();
-  /** The place of each lease record and bucket in its write set. */
+  /** The index of each lease record and bucket in its write set. */
   private readonly leaseIndexes = new Map<string, number>();
   private nextOrdinal = 0;
 

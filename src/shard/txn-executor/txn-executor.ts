@@ -1,6 +1,6 @@
 /**
  * Executes gRPC writes that span slots as jobs of a round: a Txn, a put with a lease of another slot,
- * and the end of such a lease. The code that `apply` runs on one slot evaluates them.
+ * and the end of such a lease. They are evaluated by the same code that `apply` uses for one slot.
  *
  * Invariant (T7): a write with a session takes effect once. Its session record is in the slot of its
  * first key, as if all its keys were there. So a retry finds the result even after a pin has split or
@@ -48,7 +48,7 @@ interface TxnJob extends RoundJob {
   readonly execute: (records: RoundRecords) => Promise<Deliver>;
 }
 
-/** A round takes no further job once it ends or shows leases with this many keys. */
+/** A round takes no further job once the leases that it revokes or shows have this many keys in total. */
 const leaseMembersMax = 10_000;
 
 const txnExecutor: RoundExecutor<TxnJob> = {
@@ -61,7 +61,7 @@ const txnExecutor: RoundExecutor<TxnJob> = {
       members += job.lease === undefined ? 0 : countMembers(records, job.lease);
       jobs.push(job);
     }
-    // The jobs share their calls, and all learn together that a shard is unavailable.
+    // Load concurrently, so that the jobs share calls, and all find out at once if a shard is unavailable.
     await Promise.all(jobs.map((job) => job.load(records)));
     const finished = new Map<TxnJob, Deliver>();
     for (const job of jobs) finished.set(job, await job.execute(records));
@@ -70,8 +70,8 @@ const txnExecutor: RoundExecutor<TxnJob> = {
 };
 
 /**
- * Runs a write in a round, and rejects with KvError. `getPositions` returns the positions of all its
- * slots, whatever the key.
+ * Runs a write in a round, and rejects with KvError. The result's `getPositions` ignores its
+ * argument, and returns the positions of all the write's slots.
  */
 export function writeInRound(
   runner: RoundRunner,
@@ -80,7 +80,7 @@ export function writeInRound(
 ): Promise<AppliedWrites> {
   const keys = listWriteKeys(operation);
   const isReadOnly = listChangedKeys(operation).length === 0;
-  // A read can simply be repeated.
+  // A read needs no session, because it can safely be repeated.
   const session = isReadOnly ? undefined : given;
   return new Promise((resolve, reject) => {
     const load = (records: RoundRecords): Promise<unknown> =>

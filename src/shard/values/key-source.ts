@@ -28,8 +28,8 @@ export interface KeyPage {
   /** The keys in byte order. A page may be empty although more follow. */
   readonly keys: readonly ScannedKey[];
   /**
-   * The last key that the page covers, or undefined if it covers all remaining keys. A page of
-   * database 0 is ordered by hash slot first, and has the next page's scan cursor here.
+   * The last key that the page covers, or undefined if it covers all remaining keys. In database 0,
+   * whose keys are ordered by hash slot first, this is the scan cursor of the next page instead.
    */
   readonly last: Uint8Array | undefined;
 }

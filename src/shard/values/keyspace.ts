@@ -252,7 +252,7 @@ export class TransactionKeyspace {
     };
   }
 
-  /** Corrects a page of stored keys by the keys held here. `isInPage` also gets a key's `toMapKey`. */
+  /** Merges this keyspace's changes into a page of stored keys. `isInPage` gets `toMapKey(key)` as `name`. */
   protected mergeOwnKeys(
     listed: readonly ScannedKey[],
     isInPage: (name: string, key: Uint8Array) => boolean,

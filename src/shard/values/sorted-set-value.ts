@@ -83,7 +83,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     return first && last && { first, last };
   }
 
-  /** Reads what `findScoreBounds` needs, if the elements are on another node. No change may follow. */
+  /** Preloads what `findScoreBounds` needs from another node. The set must not change afterwards. */
   async loadScoreBounds(): Promise<void> {
     await this.scoreIndex?.loadBounds();
   }

@@ -154,7 +154,7 @@ interface ElementPage extends SnapshotPageOptions {
 export interface StoredElements {
   readonly collectionId: Buffer;
   readonly cleanup: CleanupBudget;
-  /** Announces the next calls of `get`. Only a source that gains by reading them together has this. */
+  /** Announces the ids that `get` will be asked for next. Only a source that batches its reads has this. */
   expect?(ids: Iterator<ElementId>): void;
   /** Waits until an element can be read without delay, or yields to the event loop if that is due. */
   prepareGet(getId: () => ElementId): Promise<void> | undefined;
@@ -172,7 +172,7 @@ export interface StoredElements {
   readScorePage(range: ElementRange): readonly StoredElement[];
   /** Charges bytes and records that stay in memory. Throws KvError if the budget is exceeded. */
   chargeRetained(bytes: number, records?: number): void;
-  /** Throws KvError now if a read of at least this size would exceed the budget, which takes seconds. */
+  /** Throws KvError if reading this many bytes would exceed the budget, before seconds are spent on it. */
   requireRoom(bytes: number): void;
 }
 

@@ -3,8 +3,8 @@
  * index. Keys are stored slot by slot, so the view merges the slots with a heap.
  *
  * Invariant: a view's position, slot states and engine snapshot are taken together between two apply
- * batches, after a read index and the locks found there (D156). For example, it holds every write that was acknowledged before
- * it was opened, and no part of a later entry.
+ * batches, after waiting for a read index and for the locks held at that point (D156). For example, it
+ * holds every write that was acknowledged before it was opened, and no part of a later entry.
  */
 import { EngineClosed, type EngineSnapshot } from '../../../storage/index.js';
 import { MiB } from '../../bytes.js';
@@ -102,7 +102,7 @@ export class ShardViews {
       });
     });
     const { loadCount } = machine;
-    // A transaction that locks a slot after the read index was not acknowledged before this call.
+    // Only the current locks matter: a round that locks later was not acknowledged before this call.
     if (machine.locks.size > 0) await this.waitForLocks(query.range);
     return group.runBetweenBatches(async () => {
       // Listing all slots takes a millisecond, and the opens of many calls run back to back.
@@ -144,7 +144,7 @@ export class ShardViews {
         const { keys, instance, ownership, migration, change, pins } = machine.live.slotState(slot);
         // The target of a migration continues at the time of the freeze, not at this shard's time.
         const frozenAtMs = ownership === SlotOwnership.frozen ? migration?.logTimeMs : undefined;
-        // A prepared transaction may remove an expiry that log time has passed since (D173).
+        // A locked slot uses the time of its prepare, because the round may remove a TTL (D173).
         const logTimeMs = frozenAtMs ?? machine.locks.get(slot)?.preparedAtMs ?? machine.logTimeMs;
         // Keys move into a pin without a new change number.
         if (keys > 0)

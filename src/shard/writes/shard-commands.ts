@@ -75,14 +75,14 @@ export class ShardCommands {
     return rule === undefined ? step.pin : slotOf(rule.key);
   }
 
-  /** Takes the slots from all rounds first, because `apply` ignores a step on a locked slot (T2). */
+  /** Excludes rounds from the slots first, because `apply` ignores a step on a locked slot (T2). */
   private async proposeWhenUnlocked(
     slots: ReadonlySet<Slot>,
     encode: (logTimeMs: number) => Uint8Array,
   ): Promise<CommandResult> {
     const { lockWaits, reservations } = this.options;
     const covers = (slot: Slot): boolean => slots.has(slot);
-    // One lock of an unavailable coordinator must not keep rounds away from all the other slots.
+    // Wait for locks before excluding, so that one stuck lock does not block rounds on the other slots.
     if (this.machine.locks.size > 0) await lockWaits.waitForAll(covers);
     const exclusion = reservations.exclude(covers);
     try {

@@ -172,7 +172,7 @@ export class ShardWrites {
       const { slot, rejection } = resolveWriteSlot(write, this.machine.live);
       this.slotLoad.count(slot);
       this.turns.noteWrite(slot);
-      // Without rounds, only `apply` can answer the retry of a write that a pin has split since.
+      // Without rounds, log the write anyway: it may be a retry from before a pin split its keys.
       if (
         rejection === undefined ||
         (spansSlots(rejection) && this.options.level() < transactionLevel)

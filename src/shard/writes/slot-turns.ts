@@ -1,6 +1,6 @@
 /**
- * Decides on the leader when single-slot work may change a slot. Writes, jobs and expiry wait while
- * a round has reserved or locked it. Writes also wait while a batch of jobs needs it to itself.
+ * Schedules single-slot work on the leader. Writes, jobs and expiry wait while a round has reserved
+ * or locked their slot. Writes also wait while a batch of jobs has exclusive access to it.
  *
  * Invariant (D171): whatever waits for a slot gets one turn between two rounds. For example, when a
  * round finishes, the waiting puts are proposed at once. The next round reserves the slot behind
@@ -15,7 +15,7 @@ import { findGiveUpMs } from '../../wire/give-up-time.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { slotLockedError, writeError } from '../shard-errors.js';
 
-/** The usual wait of a request for its slot, as during a migration. */
+/** The longest wait of a request for its slot. It is the same as during a migration. */
 export const slotWaitMsMax = 5000;
 const waitersMax = 100_000;
 
@@ -41,15 +41,15 @@ export class SlotTurns {
   private readonly options: SlotTurnsOptions;
   /** The coordinator that has reserved each slot. */
   private readonly reserved = new Map<Slot, GroupId>();
-  /** The slots that a batch of jobs keeps to itself. */
+  /** The slots to which a batch of jobs has exclusive access. */
   private readonly exclusive = new Set<Slot>();
   private readonly waitersBySlot = new Map<Slot, Set<Waiter>>();
   private waiterCount = 0;
   /** The number of job batches and expiry entries that are under way for each slot. */
   private readonly workCounts = new Map<Slot, number>();
   /**
-   * The number of each slot's latest write request. Requests are answered in order, so that no write
-   * needs a record of its own.
+   * The sequence number of each slot's latest write request. Requests are answered in order, so
+   * comparing it with `answeredWrites` shows whether the slot has writes in flight.
    */
   private readonly lastWrites = new SlotTable<number>();
   private proposedWrites = 0;
@@ -59,7 +59,7 @@ export class SlotTurns {
     this.options = options;
   }
 
-  /** False if no write needs to wait, which spares the usual write any further test. */
+  /** False if no slot is reserved, locked or exclusive, so that writes can skip all further checks. */
   get hasBlockedSlots(): boolean {
     return this.reserved.size + this.exclusive.size + this.options.machine.locks.size > 0;
   }
@@ -120,7 +120,7 @@ export class SlotTurns {
 
   // ---- Jobs and expiry
 
-  /** Keeps rounds from reading the slot until `endWork` (D170). No round may have it now. */
+  /** Keeps rounds from reading the slot until `endWork` (D170). No round may hold the slot at this point. */
   beginWork(slot: Slot): void {
     this.workCounts.set(slot, (this.workCounts.get(slot) ?? 0) + 1);
   }
@@ -156,7 +156,7 @@ export class SlotTurns {
 
   // ---- Rounds
 
-  /** Makes new work wait. The work under way continues until the slot `isIdle`. */
+  /** Makes new work on the slot wait. Work in flight continues, and `isIdle` tells when it has ended. */
   reserve(slot: Slot, coordinator: GroupId): void {
     this.reserved.set(slot, coordinator);
     if (this.hasWritesInFlight(slot)) this.options.flushWrites();

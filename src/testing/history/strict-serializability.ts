@@ -15,7 +15,7 @@ export type TxnStep =
 /** What the history tells about one list. Transactions are named by their index. */
 interface ListHistory {
   readonly key: string;
-  /** Maps each element to the transaction that appended it, in the order of that one's steps. */
+  /** Maps each element to the transaction that appended it, in the order of that transaction's steps. */
   readonly writers: Map<number, number>;
   /** For each read, `length` counts the elements before those of its own transaction. */
   readonly reads: { readonly txn: number; readonly list: readonly number[]; length: number }[];
@@ -35,7 +35,7 @@ class ListAppendCheck {
   private readonly txns: readonly Operation[];
   private readonly findings: Findings;
   private readonly lists = new Map<string, ListHistory>();
-  /** The transactions known to have committed: acknowledged ones, and those whose append was read. */
+  /** The transactions known to have committed: each was acknowledged, or one of its appends was read. */
   private readonly committed = new Set<number>();
   private readonly graph = new DependencyGraph();
 

@@ -28,7 +28,7 @@ export function tooManyKeysError(): CommandError {
  */
 const pageEndByCursor = new LRUCache<string, Buffer>({ max: 4096 });
 
-/** The leader of this key coordinates the jobs that list database 0 before they use any key. */
+/** The placeholder key that picks the coordinator of a job that lists database 0 before it uses any key. */
 const startKey = Buffer.from('keys');
 
 /** Throws unless the job can list its database. A job that needs a round starts again in one (D177). */

@@ -1,4 +1,4 @@
-/** RENAME, COPY and MOVE, which take a value to another key or database. */
+/** RENAME, COPY and MOVE, which move or copy a value to another key or database. */
 import { KvError } from '../../../errors.js';
 import { checkKey } from '../../../router/convert.js';
 import { changedElementsMax } from '../../../shard/values/collection-value.js';
@@ -25,13 +25,13 @@ const define = createCommandBuilder('generic');
 
 const sameObjectError = 'ERR source and destination objects are the same';
 
-/** The key to which a command takes a value. */
+/** The destination key of RENAME, COPY or MOVE, with its database. */
 interface Target {
   readonly database: number;
   readonly key: Buffer;
 }
 
-/** Runs `use` while the keyspace names the keys of another database. */
+/** Runs `use` with the keyspace temporarily switched to another database. */
 function inDatabase<T>(keyspace: TransactionKeyspace, database: number, use: () => T): T {
   const own = keyspace.database;
   keyspace.database = database;
@@ -138,7 +138,7 @@ async function loadTarget(
   } catch (cause) {
     rethrowForClient(cause);
   }
-  // The keyspace may go on loading after a wait, so it stays in database 0 until then.
+  // A stored key already has its database prefix, so stay in database 0 until the load has ended.
   const own = keyspace.database;
   keyspace.database = 0;
   try {

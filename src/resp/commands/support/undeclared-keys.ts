@@ -6,8 +6,8 @@ import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { CommandError, type JobContext } from '../../command.js';
 
 /**
- * Calls `keyspace.load`. If the job runs in one slot, a key of another slot is a CommandError, or
- * else stops the job so that it starts again in a round.
+ * Calls `keyspace.load`. In a single-slot job, a key of another slot restarts the job in a round if
+ * the client may use any keys, and is a CommandError otherwise.
  */
 export function loadKeys(
   keys: readonly Uint8Array[],

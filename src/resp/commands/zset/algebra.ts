@@ -70,7 +70,7 @@ async function listWeightedMembers({
   return members.map(({ member, score }) => ({ member, score: nanToZero(score * weight) }));
 }
 
-/** Lists the members of one input, and announces their lookups to the others. */
+/** Lists the members of one input, and lets the other inputs prefetch them. */
 async function listCandidates(
   input: WeightedInput | undefined,
   others: readonly WeightedInput[],

@@ -1,6 +1,6 @@
 /**
- * Evaluates the operations on leases. `apply` never times a lease: the leader does,
- * and proposes its expiry as a conditional revoke (leases/lease-timers.ts).
+ * Evaluates the operations on leases. `apply` runs no timers: the leader times each lease, and
+ * proposes its expiry as a conditional revoke (leases/lease-timers.ts).
  *
  * A lease lists its keys, but a key does not name its lease. A key is attached while it has the
  * revision that the lease lists, so any other write detaches it at no cost. For example, after
@@ -186,13 +186,13 @@ export class LeaseApplier {
   }
 }
 
-/** Returns the lease in a key's value, unless the lease with that grant has ended. */
+/** Decodes the lease in a key's value. Returns undefined if the lease granted at `grant` has ended. */
 export function findLeaseIn(value: StoredValue | undefined, grant: number): Lease | undefined {
   const lease = value?.type === 'lease' ? decodeLease(value) : undefined;
   return lease?.grant === grant ? lease : undefined;
 }
 
-/** Returns whether attaching `keys` needs the values of all members, to find the detached ones. */
+/** Returns whether `keys` may exceed the lease's limits. Detached members must then be found by reading. */
 export function mayOverflow(lease: Lease, keys: ReadonlySet<string>): boolean {
   return !fits(lease.memberCount + keys.size, lease.memberBytes + sumLengths(keys));
 }

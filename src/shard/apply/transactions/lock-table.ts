@@ -9,7 +9,7 @@ export interface PreparedRound extends Prepare {
   readonly bytes: number;
 }
 
-/** A lock table that cannot be changed. */
+/** A read-only view of a lock table. */
 export type Locks = Readonly<Omit<LockTable, 'lock' | 'unlock' | 'clear'>>;
 
 export class LockTable {

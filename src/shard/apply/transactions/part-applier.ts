@@ -81,7 +81,7 @@ export function* isPartValid(state: WorkingState, part: Part): ApplySteps<boolea
   return yield* areRequestsNew(state, part);
 }
 
-/** Returns whether each request with a session is here once, and has not taken effect before (T7). */
+/** Returns whether each request with a session occurs once in the part, and was not applied before (T7). */
 function* areRequestsNew(state: WorkingState, { slot, changes }: Part): ApplySteps<boolean> {
   const requests: string[] = [];
   for (const { receipts = [], sessionResult } of changes) {
@@ -110,9 +110,9 @@ function* readSession(
 }
 
 /**
- * The values of a slot as a part's round has seen them: nothing expires after the validation (T4).
- * For example, a PERSIST takes effect even if its key becomes due before the finish, and watchers see
- * no expiry.
+ * The values of a slot as the part's round saw them: nothing expires after the validation (T4). For
+ * example, a PERSIST takes effect even if its key's TTL runs out before the finish, and watchers
+ * see no expiry.
  */
 class ValidatedValues extends StoredValues {
   private readonly change: number;

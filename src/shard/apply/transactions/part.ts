@@ -26,7 +26,7 @@ export interface SlotRead {
   readonly slot: Slot;
   /** The slot's change number when it was read. */
   readonly change: number;
-  /** The revisions reveal keys that have expired, which takes no change number. */
+  /** The keys read, with their revisions. They reveal an expiry, which leaves the change number as it is. */
   readonly readSet: OptimisticCommit['readSet'];
 }
 
@@ -40,7 +40,7 @@ export interface SessionResult {
 
 /** A mutation, with what a gRPC transaction adds to it. */
 export type PartMutation = Mutation & {
-  /** The operation that keyspace notifications name. A Redis job has none: it sends its own. */
+  /** The event name for keyspace notifications. A Redis job leaves it out, and publishes its own events. */
   readonly cause?: 'set' | 'del' | 'incrby' | undefined;
   /** Orders the values of one change. The default is the mutation's index in its write set. */
   readonly ordinal?: number | undefined;
@@ -55,7 +55,7 @@ export interface PartChange extends Pick<OptimisticCommit, 'receipts'> {
 
 /** What a round has read from a slot, and what it writes there. */
 export interface Part extends SlotRead {
-  /** The first of these gets the change number `change + 1`. Empty if the slot was only read. */
+  /** The changes, numbered from `change + 1`. The list is empty if the slot was only read. */
   readonly changes: readonly PartChange[];
 }
 
@@ -66,7 +66,7 @@ export function listWrittenKeys(parts: readonly Part[]): readonly Uint8Array[] {
     .map(({ key }) => key);
 }
 
-/** Lists the mutations of parts. Every replica does so for every slot, and `flatMap` is slow. */
+/** Lists the mutations of parts. It avoids the slow `flatMap`, because every replica calls it per slot. */
 export function listMutations(parts: readonly Part[]): readonly PartMutation[] {
   const mutations: PartMutation[] = [];
   for (const { changes } of parts)

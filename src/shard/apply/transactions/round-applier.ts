@@ -41,7 +41,7 @@ function* applyPrepare(state: WorkingState, prepare: DecodedPrepare): ApplySteps
 }
 
 function* applyCommit(state: WorkingState, commit: Commit): ApplySteps<Vote> {
-  // The leader of a term in between may have told a participant that the round is aborted (T3).
+  // A leader of an intervening term may have told a participant that the round is aborted (T3).
   if (commit.round.term !== state.entryTerm) return 'changed';
   // A shard without slots may be removed at any time, so it must not gain a decision record (T6).
   if (commit.parts.length === 0) return 'changed';

@@ -54,7 +54,7 @@ export class RoundRecords {
   /** The locks as readers see them. */
   readonly locks = new LockTable();
   readonly decisions = new Map<string, DecisionRecord>();
-  /** What the current batch has done. */
+  /** The events of the current batch, which readers do not see yet. */
   private unpublished: RoundEvent[] = [];
   private readonly prefix: Uint8Array;
 
@@ -113,7 +113,7 @@ export class RoundRecords {
     this.unpublished.push({ kind: 'forgotten', round });
   }
 
-  /** Shows readers the changes of the batch that has just been written, and returns them. */
+  /** Makes the changes of the batch just written visible to readers, and returns them. */
   publish(): readonly RoundEvent[] {
     const events = this.unpublished;
     if (events.length > 0) this.unpublished = [];

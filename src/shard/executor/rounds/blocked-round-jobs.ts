@@ -2,10 +2,9 @@
  * Blocking commands whose keys lie in several slots.
  *
  * Such a job runs once in a round. If it finds nothing, it waits at its coordinator without any
- * reservation, and one `Await` call per key reports a change. That wakes only the key's first
- * waiter. Each run then looks at what it leaves behind, and wakes as many further waiters as there
- * are elements. For example, if 50 workers wait and three elements are pushed, one worker runs in the
- * next round, and two in the round after it.
+ * reservation, and one `Await` call per key reports a change. That wakes only the key's first waiter.
+ * Each run then wakes one further waiter for each element that remains. For example, if 50 workers wait
+ * and three elements are pushed, one worker runs in the next round, and two in the round after it.
  *
  * Only a round removes elements, so a lost or spurious wakeup costs time, but never an element.
  */
@@ -39,7 +38,7 @@ interface Waiter extends Job<unknown> {
   hasYielded?: boolean;
 }
 
-/** One of a waiter's keys, as the waiter's run has left it. */
+/** The state of one of a waiter's keys after the waiter has run. */
 interface Observation {
   readonly key: Uint8Array;
   /** The key's revision: 0 if it is absent, or -1 if the round has changed it. */
@@ -59,7 +58,7 @@ export class BlockedRoundJobs {
   private readonly blocked: BlockedJobs<Waiter>;
   /** The waiters that were blocked, and now run or are queued for a round. */
   private readonly woken = new Set<Waiter>();
-  /** The revisions and keys of the `Await` calls in flight. */
+  /** Has `revision:key` for each `Await` call in flight, so that the same call is not sent twice. */
   private readonly awaited = new Set<string>();
 
   /** `awaitChange` calls the leader of the key's shard. */
@@ -85,7 +84,7 @@ export class BlockedRoundJobs {
     const isEmpty = (result: unknown): boolean => result === undefined || blocking.isEmpty(result);
     let observations: readonly Observation[] | undefined;
     let mayRun = false;
-    // If the last attempt skips the command, the messages are those of an aborted one (rule D112).
+    // If the last attempt skipped the command, its messages are from an aborted attempt (rule D112).
     const onCommitted: Waiter['onCommitted'] = (position) => {
       if (mayRun) waiter.onCommitted?.(position);
     };
@@ -106,7 +105,7 @@ export class BlockedRoundJobs {
       waiter.reject(asError(error));
     }
     this.woken.delete(waiter);
-    // A waiter that has seen nothing passes its wakeup on.
+    // A waiter that failed or never ran passes its wakeup on to the next one.
     if (observations === undefined) for (const key of blocking.keys) this.wakeFirst(key);
     else for (const observation of observations) this.wakeOrAwait(observation);
     if (mustRunAgain) void this.run(waiter);
@@ -128,8 +127,8 @@ export class BlockedRoundJobs {
   }
 
   /**
-   * A new waiter does not take an element from under an earlier one whose wakeup is on its way. A
-   * woken waiter ignores a value of another type, for which its command would fail.
+   * Returns whether a waiter's command should run. A new waiter must not take an element that is due to
+   * an earlier one. A woken waiter ignores a value of another type, for which its command would fail.
    */
   private async shouldExecute(waiter: Waiter, keyspace: TransactionKeyspace): Promise<boolean> {
     const isWoken = waiter.emptyResult !== undefined;
@@ -201,7 +200,7 @@ export class BlockedRoundJobs {
       while (this.blocked.listBlockedOn(key).length > 0)
         if ((await this.awaitChange(request)) === 'changed') break;
     } catch {
-      // The waiter's round runs into the same failure if it lasts, and reports it.
+      // If the failure persists, the waiter's round meets it too, and reports it.
       await new Promise<void>((resolve) => this.clock.after(awaitRetryMs, resolve));
     }
     this.awaited.delete(name);

@@ -1,8 +1,8 @@
 /**
  * Predicts a job's undeclared keys with a reconnaissance run, as Calvin does, so that a round reads
- * them in a few calls instead of one by one. That run takes every key that is not loaded as absent,
- * and its result is discarded. For example, a script that deletes the jobs of a list still names
- * them all.
+ * them in a few calls instead of one by one. That run treats every key that is not loaded as
+ * absent, and its result is discarded. For example, a script that deletes every key named in a list
+ * still asks for all of them.
  *
  * Invariant (D186): a wrong prediction costs only time, because the real run loads whatever it lacks.
  */
@@ -10,7 +10,7 @@ import { noKey } from '../../../slots/slot.js';
 import type { LoadedKey, RoundJob, RoundReader } from '../../transactions/job.js';
 import { toMapKey } from '../../values/packed.js';
 
-/** Stops a run that has waited for so many keys, one after another, that prediction should pay. */
+/** Stops a run that has fetched so many keys one by one that predicting the rest should be faster. */
 export class PredictionDue extends Error {
   override readonly name = 'PredictionDue';
 }
@@ -32,7 +32,7 @@ export async function predictKeys(
   };
   const refuse = (): Promise<never> => Promise.reject(new Error('a prediction loads no keys'));
   const loads = { load: refuse, loadHeads: refuse, prefetch: refuse };
-  // A failure may stem from a key that is not absent. Any other one recurs in the real run.
+  // Ignore errors: they come from a key wrongly treated as absent, or else recur in the real run.
   await run({
     time: reader.time,
     isFull: false,

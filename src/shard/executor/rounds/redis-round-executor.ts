@@ -3,8 +3,8 @@
  * `OptimisticExecutor`, the jobs run in order on one keyspace, and each slot takes one change.
  *
  * A job that fails may have changed the keyspace. The jobs before it then run again on a fresh one,
- * and the round ends with its error, which is valid only if the round is. A job that waits for many
- * undeclared keys starts again too, once the round has prefetched them (see reconnaissance.ts).
+ * and the error is delivered only once the round is validated. A job that waits for many undeclared
+ * keys starts again too, once the round has prefetched them (see reconnaissance.ts).
  */
 import { KeyKind } from '../../../../storage/index.js';
 import { noKey } from '../../../slots/slot.js';
@@ -76,7 +76,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
       const failed = await batch.run(jobs.slice(0, count), failure === undefined);
       requireCurrentTime(keyspace, entries.values(), reader);
       if (failed?.error instanceof PredictionDue) {
-        // The round ends with the jobs before it, or else serves this job alone.
+        // End the round before this job. If it is the first, prefetch its keys and run it alone.
         [count, failure] = [Math.max(1, batch.results.size), undefined];
         if (batch.results.size === 0) await this.prefetchKeys(failed.job, reader);
         fetchesMax *= fetchesGrowth;
@@ -154,7 +154,7 @@ class Batch {
     return undefined;
   }
 
-  /** Builds the receipts of the jobs, except of those that go on waiting. Throws like `JobReceipts`. */
+  /** Builds the receipts of all jobs except those that stay blocked. Throws like `JobReceipts`. */
   buildReceipts(): readonly PlacedReceipt[] {
     const done = [...this.results].flatMap(([{ job }, result]) =>
       job.blocking?.isEmpty(result) === true ? [] : [[job, result] as const],

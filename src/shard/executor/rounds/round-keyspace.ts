@@ -1,4 +1,4 @@
-/** A keyspace whose keys lie in any slots. The handlers of Redis commands see no difference. */
+/** A keyspace whose keys may lie in any slots. Redis command handlers use it like a single-slot one. */
 import { findDatabase } from '../../../slots/databases.js';
 import { slotOf } from '../../../slots/slot.js';
 import { decodeCursor, type ScanPosition } from '../../scan-cursor.js';
@@ -54,7 +54,9 @@ export class RoundKeyspace extends TransactionKeyspace {
     return this.round.getEntry(key).slot;
   }
 
-  /** A command without keys, such as TIME, gets the coordinator's time. */
+  /**
+   * Switches to the time of the key's shard. A command without keys, such as TIME, uses the coordinator's.
+   */
   override useTimeOf(key: Uint8Array | undefined): void {
     const { time } = key === undefined ? this.round.reader : this.findSlot(this.toStoredKey(key));
     this.wallClockMs = time.wallMs;

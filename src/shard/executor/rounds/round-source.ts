@@ -1,7 +1,7 @@
 /**
  * Gives a keyspace the keys of a round, which may lie in any slots, and remembers what it has read.
  *
- * Invariant: a key is judged by the time of its own shard (rule D176). For example, a key that has
+ * Invariant: a key expires by the time of its own shard (rule D176). For example, a key that has
  * expired on the coordinator's clock is still visible if its shard's clock is behind.
  */
 import { KeyKind, prefixUpperBound } from '../../../../storage/index.js';
@@ -88,7 +88,7 @@ export class RoundSource implements KeySource, ReadBudget {
     return entry;
   }
 
-  /** Decodes a key that the round has fetched. Each call returns a collection object of its own. */
+  /** Decodes a key that the round has fetched. Each call returns a new collection object. */
   decode(name: Uint8Array): FoundKey {
     const { key, slot, stored, expired } = this.getEntry(name);
     const { budget } = this;
@@ -154,7 +154,7 @@ export class RoundSource implements KeySource, ReadBudget {
     const found = pairs.map(({ key, value }) => ({ key, stored: decodeValue(value) }));
     const isGone = ({ stored }: (typeof found)[number]): boolean =>
       isExpired(stored, slot.time.logMs);
-    // The key that expired last joins the read set, so that the log's time passes them all (D22).
+    // Add the key that expired last to the read set, so that log time passes all these expiries (D22).
     const [latest] = found
       .filter(isGone)
       .sort((a, b) => b.stored.expiresAtMs - a.stored.expiresAtMs);
@@ -170,7 +170,7 @@ export class RoundSource implements KeySource, ReadBudget {
   }
 }
 
-/** A value without its content stands in as an empty string. A lease must stay one, to be protected. */
+/** Decodes a record without its value as an empty string. A lease keeps its type, so it stays protected. */
 function decodeHead(record: Uint8Array): StoredValue {
   const head = decodeValue(record);
   const { revision, ordinal, expiresAtMs } = head;

@@ -17,7 +17,7 @@ import { findIdPrefix } from '../../values/stream/stream-codec.js';
 import { measurePage, RoundElements } from './round-elements.js';
 
 const [windowLengthMax, windowBytesMax] = [128, 32 * KiB];
-/** A page with fewer bytes has not ended early, even if the size of its engine keys is added. */
+/** A page below this size was not cut short by the byte limit, even allowing for its engine keys. */
 const wholePageBytes = 128 * KiB;
 
 /** All records from `from` up to, but not including, `to`. */
@@ -55,7 +55,7 @@ export class RoundStreamRecords extends RoundElements {
     const { records = [], to: end = from } = this.findWindow(from) ?? {};
     const found = records.filter(({ id }) => id.compare(from) >= 0 && id.compare(to) < 0);
     this.budget.countSkipped(1);
-    // An empty page says that no record remains, which only a window that reaches `to` can tell.
+    // An empty page means that no record remains, which is known only if the window reaches `to`.
     if (found.length === 0 && end.compare(to) < 0) return super.skimPage(range);
     return found.slice(0, lengthMax);
   }

@@ -37,7 +37,7 @@ export interface CoordinatorOptions extends RoundOptions {
 
 const waitingJobsMax = 10_000;
 const decisionRecordsMax = 10_000;
-/** After a round with this many slots, the next one waits this long at most; see `awaitClients`. */
+/** After a round with at least 64 slots, the next one is delayed by up to 10 ms; see `awaitClients`. */
 const [wideRoundSlotsMin, clientWaitMsMax] = [64, 10];
 
 export class Coordinator implements RoundRunner {
@@ -131,7 +131,7 @@ export class Coordinator implements RoundRunner {
     this.isScheduled = true;
     this.options.clock.atEndOfTick(() => {
       this.isScheduled = false;
-      // Only the leader of a term may name rounds after it, or two rounds could share an id.
+      // A round's id includes the term, so only that term's leader may start one, or ids could collide.
       if (this.isLeading && this.options.group.isLeader) void this.runRound();
       else this.queue.rejectWaiting(notLeadingError(), []);
     });
@@ -162,8 +162,8 @@ export class Coordinator implements RoundRunner {
   }
 
   /**
-   * Lets the clients that are about to be answered join the next round, which would probably wait for
-   * this round's locks anyway. Otherwise they would split into two groups that take turns.
+   * Delays the next round so that the clients about to be answered can join it. It would probably wait
+   * for this round's locks anyway. Otherwise the clients would split into two alternating groups.
    */
   private awaitClients(): void {
     const cancel = this.options.clock.after(clientWaitMsMax, () => {

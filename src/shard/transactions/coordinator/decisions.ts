@@ -43,7 +43,7 @@ export class Decisions {
     this.options = options;
     options.machine.onRoundEvent((event) => {
       if (!this.isLeading) return;
-      // The entry may be one of an earlier leader.
+      // The commit may have been proposed by an earlier leader.
       if (event.kind === 'committed' && event.decided !== undefined) this.add(event.decided);
       else if (event.kind === 'forgotten') this.remove(formatRoundId(event.round));
       else if (event.kind === 'loaded') this.setLeading(true);
@@ -86,7 +86,7 @@ export class Decisions {
     }
   }
 
-  /** Deletes the records of all finished rounds with one entry. If it is lost, the next tick does. */
+  /** Deletes the records of all finished rounds in one log entry. If that is lost, the next tick retries. */
   private forget(): void {
     const { group, now } = this.options;
     const finished = [...this.deliveries.values()].filter(

@@ -18,10 +18,13 @@ export interface QueuedJob {
   readonly arrivedAtMs: number;
   /** Limits the jobs of a round that begins with this one. It shrinks when a round is too large. */
   roundLengthMax: number;
-  /** True once a silent shard has restarted the job. That happens only once, as it may be slow. */
+  /**
+   * True once the job's round was aborted because a shard did not answer in time. Its later rounds
+   * wait for the full call timeout, because the shard may only be slow.
+   */
   isPatient: boolean;
   obstacle: Obstacle | undefined;
-  /** The monotonic time at which the job stops waiting for obstacles, once it has met one. */
+  /** The monotonic time at which the job stops waiting for obstacles. It is set at the first obstacle. */
   giveUpMs: number | undefined;
 }
 

@@ -1,6 +1,6 @@
 /**
- * Remembers the slots and shards that rounds could not reach, and probes them until they answer.
- * The jobs that need one stay in the queue meanwhile, so that a dead shard stops no other job.
+ * Tracks *obstacles*, the slots and shards that rounds could not reach, and probes them until they
+ * answer. Only the jobs that need one wait in the queue, so a dead shard delays no other job.
  */
 import type { KvError } from '../../../errors.js';
 import type { Cancel, Clock } from '../../../observe/clock.js';
@@ -8,7 +8,7 @@ import type { TransactionLink } from '../calls.js';
 import { toSetback, type Blockage } from './round-calls.js';
 
 export interface Obstacle {
-  /** Such as `slot 4711` or `shard 3`. */
+  /** The obstacle's name, such as `slot 4711` or `shard 3`. */
   readonly name: string;
   readonly scope: Blockage['scope'];
   /** A key with which to probe it. */
@@ -25,7 +25,7 @@ export interface ObstaclesOptions {
 }
 
 const probeIntervalMs = 20;
-/** An obstacle outlasts its jobs by this time, because their callers usually send them again. */
+/** An obstacle is kept this long after a job last needed it, because callers usually retry. */
 const unneededMsMax = 500;
 
 export class Obstacles {

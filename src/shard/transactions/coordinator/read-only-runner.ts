@@ -24,7 +24,7 @@ export class ReadOnlyRunner implements RoundRunner {
   }
 
   submit<J extends RoundJob>(job: J, executor: RoundExecutor<J>): void {
-    // An error that was not validated may stem from inconsistent reads, so the coordinator decides.
+    // An error may stem from inconsistent reads that were never validated, so the coordinator retries.
     this.run(job, executor).catch((cause: unknown) => {
       job.reject(new RoundInterrupted('the job needs a round', { cause }));
     });

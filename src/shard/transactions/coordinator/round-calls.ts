@@ -12,7 +12,7 @@ import { participantUnavailableError, toJobError } from './round-errors.js';
 
 /** The reason why a round did not commit. */
 export type Setback =
-  /** A read is no longer valid, or a job has left. The jobs run again at once. */
+  /** A read is no longer valid, or a job's request has ended. The jobs run again at once. */
   | { readonly kind: 'conflict' }
   /** An older round has taken a reservation. The jobs run again at once. */
   | { readonly kind: 'wounded' }
@@ -36,7 +36,7 @@ export interface ShardRequest<T> {
   readonly shard: GroupId;
   /** The keys that are out of reach if the call fails. The default is any key of that shard. */
   readonly keys?: readonly Uint8Array[];
-  /** The number of calls of `tick` after which the shard counts as silent. */
+  /** The number of ticks (see `tick`) after which the call times out. */
   readonly ticksMax?: number;
   readonly send: () => Promise<T>;
 }
@@ -84,7 +84,7 @@ export class RoundCalls {
       this.pending.add(call);
       send().then(
         (reply) => {
-          // The first release may have overtaken this call.
+          // The round was interrupted, and its release may have arrived before this call, so release again.
           if (!this.pending.delete(call)) this.release(shard);
           resolve(reply);
         },
@@ -95,7 +95,7 @@ export class RoundCalls {
     });
   }
 
-  /** Interrupts the round if a shard has been silent for too long. Call it every `roundTickMs`. */
+  /** Interrupts the round if a call has timed out. Call it every `roundTickMs`. */
   tick(): void {
     for (const call of this.pending) {
       if (call.ticksLeft-- > 0) continue;

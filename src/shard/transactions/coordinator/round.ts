@@ -51,7 +51,7 @@ export interface Batch {
   readonly claim: Claim;
   readonly jobs: readonly RoundJob[];
   readonly executor: RoundExecutor<RoundJob>;
-  /** True if the round waits for a silent shard until the call fails by itself. */
+  /** True if the round waits for each call's own timeout, instead of giving up early on a slow shard. */
   readonly isPatient: boolean;
   readonly findBlockage: (keys: readonly Uint8Array[]) => Blockage | undefined;
 }
@@ -68,7 +68,7 @@ export type RoundOutcome =
   | { readonly kind: 'unknown'; readonly finished: FinishedJobs; readonly error: KvError }
   | Setback;
 
-/** A reservation ends after 1 s without renewal. */
+/** Reservations are renewed at every third tick, because they expire after 1 s. */
 const ticksPerRenewal = 3;
 
 export class Round {
@@ -86,7 +86,7 @@ export class Round {
     this.options = options;
     this.batch = batch;
     this.calls = new RoundCalls((shard) => {
-      // A read that no job has waited for may fail after the proposal, and must not abort it (T3).
+      // A read that no job awaits may fail after the commit is proposed, and must not abort it (T3).
       if (!this.isProposed) this.release(shard, 'aborted');
     });
     this.reader = new SlotReader({
@@ -183,7 +183,7 @@ export class Round {
     return { kind: 'validated', finished, position };
   }
 
-  /** Ends the round at the shards that it has called, except those that get other word of its end. */
+  /** Sends `finish` to the shards that the round has called, except those in `informed`. */
   private releaseExcept(informed: readonly GroupId[], decision: Decision): void {
     for (const shard of this.calls.shards)
       if (!informed.includes(shard)) this.release(shard, decision);
@@ -198,7 +198,7 @@ export class Round {
     finished.catch(() => undefined);
   }
 
-  /** Watches for silent shards, and renews the reservations of a long round. */
+  /** Times out unanswered calls, and renews the reservations of a long round. */
   private tick(): void {
     const { claim, isPatient } = this.batch;
     if (!isPatient) this.calls.tick();

@@ -37,11 +37,14 @@ export const jobKeysMax = 10_000;
 const readBytesMax = 40 * MiB;
 /** A round takes no further job once its execution has read this much. */
 const executionBytesMax = 8 * MiB;
-/** The same holds for its time, which grows with the keys that the next round would read again. */
+/**
+ * A round also takes no further job after executing for 20 ms plus 1 ms per 10 declared keys, or at
+ * most 100 ms. The limit grows with the keys because the next round would have to read them again.
+ */
 const [executionMsBase, keysPerMs, executionMsMax] = [20, 10, 100];
-/** A shard waits up to 200 ms for a slot. It gets another 100 ms to say so. */
+/** A `reserve` call gets about 300 ms: the shard's 200 ms wait for a slot, plus 100 ms to reply. */
 const reserveTicksMax = 3;
-/** Keys are prefetched in steps, which are short enough for that time, until they have this size. */
+/** Keys are prefetched 500 at a time, so that no call times out, until 16 MiB have been read. */
 const [prefetchStepKeys, prefetchedBytesMax] = [500, 16 * MiB];
 
 export interface SlotReaderOptions {
@@ -52,7 +55,7 @@ export interface SlotReaderOptions {
   /** Undefined if nothing is to be reserved (T8). */
   readonly claim: Claim | undefined;
   readonly now: () => ShardTime;
-  /** Returns what is known to be in the way of the keys, so that the round need not wait for it. */
+  /** Returns a known obstacle for these keys, so that the round can stop at once instead of waiting. */
   readonly findBlockage?: (keys: readonly Uint8Array[]) => Blockage | undefined;
 }
 
@@ -77,7 +80,7 @@ export class SlotReader implements RoundReader {
   private bytes = 0;
   private queriedBytes = 0;
   private prefetchedBytes = 0;
-  /** The time and the bytes read at the start of the execution, and how long it may last. */
+  /** The time and byte count at which the execution began, and its maximum duration. */
   private execution = { ms: 0, msMax: 0, bytes: 0 };
 
   constructor(options: SlotReaderOptions) {
@@ -155,7 +158,7 @@ export class SlotReader implements RoundReader {
     this.queriedBytes = 0;
   }
 
-  /** Sorts parts by the shard from which their slots were read. */
+  /** Groups parts by the shard from which their slots were read. */
   groupByShard(parts: readonly Part[]): Map<GroupId, Part[]> {
     const groups = new Map<GroupId, Part[]>();
     for (const part of parts) addToGroup(groups, this.getSlot(part.slot).shard, part);

@@ -27,7 +27,7 @@ export interface KeyWaitsOptions {
 export class KeyWaits {
   private readonly options: KeyWaitsOptions;
   private readonly waits = new Set<KeyWait>();
-  /** Set while there are waits, so that a shard without any pays nothing for each batch. */
+  /** Set only while there are waits, so that applying a batch costs nothing extra otherwise. */
   private stopListening: (() => void) | undefined;
 
   constructor(options: KeyWaitsOptions) {

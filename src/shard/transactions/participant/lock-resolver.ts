@@ -51,8 +51,9 @@ export class LockResolver {
   }
 
   /**
-   * A forced recovery restarts all nodes, so this includes every round that ends across a generation
-   * of either shard, and that may have lost a part. The recovered shard logs a warning.
+   * Logs the end of a round that an earlier leader prepared. This covers every round that spans a
+   * forced recovery of either shard and may have lost a part, because a recovery restarts all
+   * nodes. A recovered shard logs it as a warning.
    */
   private logIfInherited({ round, parts, preparedAtMs }: PreparedRound, decision: Decision): void {
     if (preparedAtMs >= this.electedAtMs) return;
@@ -63,7 +64,7 @@ export class LockResolver {
     );
   }
 
-  /** Sets a timer for the present locks, unless one is set. */
+  /** Sets a timer for the current locks, unless one is set. */
   private schedule(): void {
     const { machine, clock, onFatal } = this.options;
     if (this.cancelTimer !== undefined || machine.locks.size === 0 || !this.isLeading) return;

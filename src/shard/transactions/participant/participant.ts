@@ -1,5 +1,5 @@
 /**
- * The participant of two-phase commit: it answers the calls of coordinators, its own shard's too.
+ * The participant of two-phase commit. It answers the calls of all coordinators, including its own shard's.
  *
  * A round first calls `reserve` and `read`, which log nothing. If it has written, `prepare` then
  * turns its reservation into locks, and `finish` ends them. Otherwise `check` validates its reads.
@@ -55,7 +55,7 @@ export interface ParticipantOptions {
   readonly link: TransactionLink;
   readonly gate: ReadGate;
   readonly reservations: Reservations;
-  /** Counts the operations per slot, for which migrations pause and by which slots are balanced. */
+  /** Counts the operations per slot. Migration throttling and slot statistics use these counts. */
   readonly slotLoad: SlotLoad;
   /** Returns the leader's current log time, with which each command is stamped. */
   readonly nowMs: () => number;
@@ -77,7 +77,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   /** The prepares that are not applied yet, by round. */
   private readonly preparing = new Map<string, Promise<ProposeOutcome<Vote>>>();
   private preparingBytes = 0;
-  /** The latest term in which this leader was known to have applied the entries of earlier ones. */
+  /** The latest term in which this leader is known to have applied all entries of earlier leaders. */
   private caughtUpTerm = 0;
 
   constructor(options: ParticipantOptions) {
@@ -100,7 +100,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     if (claim !== undefined) this.requireLeading();
     if (!isLeading() || this.caughtUpTerm !== group.term) await this.catchUp();
     if (claim !== undefined) this.requireLeading();
-    // An error would not say which keys are moving, so the jobs of all these keys would wait.
+    // Name the moving keys. An error would not, and would block the jobs of all keys in the request.
     const moving = keys.flatMap((key, n) => (this.reader.isMoving(key) ? [n] : []));
     if (moving.length > 0) return { kind: 'busy', keyIndexes: moving, lockedBy: undefined };
     const located = keys.map((key) => this.reader.locate(key));
@@ -169,7 +169,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     return outcome.result;
   }
 
-  /** Returns undefined if the round has lost a slot, for example to a backup that drains (T9). */
+  /** Proposes the prepare. Returns undefined if the round has lost a slot, for example to a backup (T9). */
   private startPrepare(request: Prepare): Promise<ProposeOutcome<Vote>> | undefined {
     const { machine, reservations } = this.options;
     const encoded = encodePrepare(request);
@@ -221,8 +221,8 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   }
 
   /**
-   * Logs the time if a record has expired since the last entry. Otherwise the caller would take it
-   * as absent, while a later reader could still see it (D22).
+   * Advances log time if a record has expired since the last entry. Otherwise the caller would
+   * treat the key as absent, while a later reader could still see it (D22).
    */
   private async logExpiries(records: readonly (Uint8Array | undefined)[]): Promise<void> {
     const { machine, clock, isLeading, nowMs, commitLogTime } = this.options;

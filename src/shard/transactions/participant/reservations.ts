@@ -3,8 +3,8 @@
  * a younger one that has not proposed yet, and a younger round waits.
  *
  * Reservations live in the leader's memory. Losing one costs a retry, because `apply` validates
- * every part (T1). A coordinator runs one round at a time, so only its latest round counts: when
- * round 8 calls, round 7 loses its slots, and a late call of round 7 gets none.
+ * every part (T1). A coordinator runs one round at a time, so only its latest round counts: the
+ * first call of round 8 ends the reservation of round 7, and a late call of round 7 is refused.
  */
 import type { GroupId } from '../../../../raft/index.js';
 import type { KvError } from '../../../errors.js';
@@ -16,22 +16,22 @@ import { slotLockedError, writeError } from '../../shard-errors.js';
 import { slotWaitMsMax, type SlotTurns } from '../../writes/slot-turns.js';
 import type { Claim } from '../calls.js';
 
-/** The longest wait for a slot that another round has. */
+/** The longest wait for a slot that another round holds. */
 export const reserveWaitMsMax = 200;
-/** The longest wait for the writes under way, which on a slow disk may exceed `reserveWaitMsMax`. */
+/** The longest wait for a slot's writes in flight, which may exceed `reserveWaitMsMax` on a slow disk. */
 export const idleWaitMsMax = 1000;
 /** A reservation ends after this time without a call of its round. */
 export const reservationMsMax = 1000;
 const expiryIntervalMs = 100;
-/** Each waiting request slows every grant, so beyond this many, readers are told not to wait. */
+/** Each waiting request slows every grant, so beyond this many, readers are answered without waiting. */
 export const waitingRequestsMax = 256;
-/** A round's calls are taken as late for this long after a newer round's, and no link waits longer. */
+/** An older round's calls are refused for this long after a newer round's. All calls time out sooner. */
 const lateCallMsMax = 10_000;
 
 interface Reservation {
   readonly claim: Claim;
   readonly slots: Set<Slot>;
-  /** The slots that the round has read. It can lose the others without having to start again. */
+  /** The slots that the round may have read. It can lose the others without having to start again. */
   readonly granted: Set<Slot>;
   /** A `proposed` reservation lasts until the outcome of its prepare or commit is known. */
   state: 'open' | 'proposed' | 'ended';
@@ -51,9 +51,9 @@ interface Request {
   cancelTimer?: Cancel;
 }
 
-/** Keeps rounds away from some slots; see `Reservations.exclude`. */
+/** Prevents rounds from reserving some slots; see `Reservations.exclude`. */
 export interface Exclusion {
-  /** Resolves once no round has one of the slots. Rejects with KvError if that takes too long. */
+  /** Resolves once no round holds any of the slots. Rejects with KvError if that takes too long. */
   readonly whenFree: Promise<void>;
   end(): void;
 }
@@ -85,7 +85,7 @@ export class Reservations {
     this.options = options;
     const { machine, turns } = options;
     turns.onIdle = () => {
-      // One entry answers many writes, and one pass is enough for all of them.
+      // One log entry completes many writes, so a single `advance` handles them all.
       if (this.isAdvanceScheduled || this.requests.length === 0) return;
       this.isAdvanceScheduled = true;
       runAsMicrotask(() => {
@@ -152,9 +152,9 @@ export class Reservations {
   }
 
   /**
-   * Takes slots from all rounds, for a migration step, a flush or a backup. Rounds that have
-   * proposed may finish, and no other round gets a slot or prepares on it until `end`. Single-slot
-   * work continues.
+   * Revokes all reservations of the covered slots, for a migration step or a backup. Rounds that
+   * have proposed may finish, but no other round can reserve or prepare these slots until `end`.
+   * Single-slot work continues.
    */
   exclude(covers: (slot: Slot) => boolean): Exclusion {
     const exclusion: ActiveExclusion = { covers, settle: undefined };

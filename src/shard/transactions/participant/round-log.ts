@@ -40,7 +40,7 @@ export class RoundLog {
     this.options = options;
   }
 
-  /** Takes the result of `encodePrepare`. */
+  /** Proposes a prepare that `encodePrepare` has encoded. */
   prepare(item: Uint8Array): Promise<ProposeOutcome<Vote>> {
     return new Promise((done) => {
       if (this.prepareBytes + item.length > commandBytesMax) this.proposePrepares();

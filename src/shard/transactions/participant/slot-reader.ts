@@ -1,9 +1,9 @@
 /**
  * Reads slots for rounds and for read-only jobs, on any replica. Nothing is kept between calls.
  *
- * Invariant (T2, T8): every record comes from an unlocked slot with the change number that the
- * caller is told or has named. For example, if a put is applied between two queries of a script, the
- * second one is answered with `changed`.
+ * Invariant (T2, T8): every record comes from an unlocked slot, at the change number that the reply
+ * reports or the request names. For example, if a put is applied between two queries of a script,
+ * the second one is answered with `changed`.
  */
 import { decodeSlotKey, kindRange, slotKey } from '../../../../storage/index.js';
 import { MiB } from '../../../bytes.js';
@@ -22,9 +22,9 @@ import type { ReadGate } from '../../read-gate.js';
 import { notServedError, readError } from '../../shard-errors.js';
 import type { ReadRequest, RecordRange, ReservedSlot, SlotAnswer } from '../calls.js';
 
-/** Limits the records of one reply. It is the limit of one job. */
+/** Limits the bytes of the records in one reply. It equals the read limit of one job. */
 const replyBytesMax = 40 * MiB;
-/** The head of a value record has its revision, expiry, type and form. */
+/** The head of a value record holds its revision, expiry, type and encoding. */
 const headBytes = valueHeaderBytes + 1;
 
 type SlotVersion = Pick<SlotRead, 'slot' | 'change'>;
@@ -73,7 +73,7 @@ export class SlotReader {
     return { slot, epoch, change, historyPosition, ...(pinStart && { pinStart }) };
   }
 
-  /** Returns true if the slot is served, unlocked and unchanged, also by a batch being written. */
+  /** Returns true if the slot is served, unlocked and unchanged, counting a batch that is being written. */
   isCurrent({ slot, change }: SlotVersion): boolean {
     const { machine } = this;
     return (
@@ -126,7 +126,7 @@ export class SlotReader {
     return answers;
   }
 
-  /** Returns true if the reads still pass the test that `apply` gives to parts (T1). */
+  /** Returns true if the reads are still valid, by the same rules that `apply` uses for parts (T1). */
   async areValid(reads: readonly SlotRead[]): Promise<boolean> {
     const { machine } = this;
     const keys = reads.flatMap(({ slot, readSet }) => readSet.map((read) => ({ slot, ...read })));
