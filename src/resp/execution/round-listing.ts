@@ -11,6 +11,7 @@ import type { JobCall } from '../../shard/executor/job.js';
 import type { KeyLister } from '../../shard/executor/rounds/round-source.js';
 import type { ScanPage } from '../../shard/shard.js';
 import type { ScannedKey } from '../../shard/values/key-source.js';
+import { findGiveUpMs } from '../../wire/give-up-time.js';
 import {
   allSlots,
   buildKeyScan,
@@ -62,10 +63,20 @@ export function createKeyLister(
       });
     });
 
+  /** Ends the wait while its error can still reach the job's client (D190). */
+  const limitPatience = (patience: Patience, { deadlineMs }: JobCall): Patience => {
+    const nowMs = clock.monotonicMs();
+    const timeoutMs = Math.max(
+      0,
+      Math.min(patience.timeoutMs, findGiveUpMs(nowMs, deadlineMs) - nowMs),
+    );
+    return { timeoutMs, retryTimeoutMs: Math.min(patience.retryTimeoutMs, timeoutMs) };
+  };
+
   const scanInRound = async (request: KeyPageRequest, call: JobCall): Promise<ScanPage> => {
     if (call.ended === true) throw noAnswerError();
-    return scanWithin(request, inRound).catch(() => {
-      throw new ListingStalled(() => scanWithin(request, outsideRound));
+    return scanWithin(request, limitPatience(inRound, call)).catch(() => {
+      throw new ListingStalled(() => scanWithin(request, limitPatience(outsideRound, call)));
     });
   };
 

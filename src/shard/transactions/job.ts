@@ -70,7 +70,7 @@ export interface RoundReader {
    * Like `load`, for keys that the job may not need. They do not count toward the job's limits, and
    * the later ones are skipped if the values are large.
    */
-  prefetch(keys: readonly Uint8Array[], job: RoundJob): Promise<void>;
+  prefetch(keys: readonly Uint8Array[]): Promise<void>;
   /** Stops counting earlier queries toward the read limits, because that execution was discarded. */
   discardQueries(): void;
 }

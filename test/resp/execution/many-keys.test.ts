@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { UserPermissions } from '../../../src/auth/access.js';
 import { MiB } from '../../../src/bytes.js';
-import { ListingStalled } from '../../../src/resp/execution/round-listing.js';
+import { createKeyLister, ListingStalled } from '../../../src/resp/execution/round-listing.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import type { RedisValue } from '../../support/redis-client.js';
@@ -97,6 +97,31 @@ describe('jobs that list or visit many keys of three shards', function () {
     );
     expect(await world.resolve(Promise.all(replies))).to.deep.equal([[2], [400], [3]]);
     expect(countReserves() - before, 'calls for 400 keys').to.be.below(100);
+  });
+
+  it('D186: do not wait for a silent shard whose keys they only seemed to need', async () => {
+    await redis.run(['MSET', ...numbers(100).flatMap((n) => [`{${b}}cache${n}`, 1])]);
+    world.link.hold('any', 3);
+    const script = `local sum = 0
+      for n = 0, 99 do
+        sum = sum + (redis.call('get', '{${b}}cache' .. n) or redis.call('incr', '{${c}}' .. n))
+      end
+      return sum`;
+    expect(await evaluate(script)).to.equal(100);
+    expect(world.link.history.filter((call) => call.startsWith('reserve 3'))).to.not.be.empty;
+  });
+
+  it('D190: stop waiting for a page before their deadline', async () => {
+    const { clock } = world;
+    const listKeys = createKeyLister({ scan: () => undefined, mapVersion: () => 1 }, clock);
+    const call = { deadlineMs: clock.monotonicMs() + 3000, mayHaveApplied: false };
+    const range = { prefix: bytes(''), after: undefined, lengthMax: 1 };
+    const waiting = listKeys(range, call).catch((stalled: unknown) =>
+      (stalled as ListingStalled).waitForPage(),
+    );
+    const error = await world.resolve(waiting.catch((each: unknown) => each));
+    expect(error).to.include({ code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
+    expect(call.deadlineMs - clock.monotonicMs()).to.be.within(300, 700);
   });
 
   it('follow a chain of keys that cannot be predicted', async () => {

@@ -117,7 +117,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
       return job.job.execute(keyspace);
     });
     reader.discardQueries();
-    await reader.prefetch(keys, job);
+    await reader.prefetch(keys);
   }
 }
 

@@ -111,8 +111,11 @@ export class JobQueue {
     for (const entry of entries) {
       const { job } = entry;
       entry.obstacle = this.obstacles.find([...listDeclaredKeys(job), ...listUndeclaredKeys(job)]);
-      if (entry.obstacle !== undefined && blockage.isSilent === true) entry.isPatient = true;
     }
+    if (blockage.isSilent !== true) return;
+    // If no job is held back, the shard was asked only for predicted keys, which any job may need.
+    const held = entries.filter(({ obstacle }) => obstacle !== undefined);
+    for (const entry of held.length > 0 ? held : entries) entry.isPatient = true;
   }
 
   /**

@@ -76,7 +76,6 @@ export class SlotReader implements RoundReader {
   private readonly keys = new Map<string, LoadedKey>();
   private readonly undeclaredKeys = new Map<RoundJob, Uint8Array[]>();
   private readonly queries = new Map<GroupId, PendingQuery[]>();
-  private readonly predictedKeys = new Map<RoundJob, Uint8Array[]>();
   private bytes = 0;
   private queriedBytes = 0;
   private prefetchedBytes = 0;
@@ -104,7 +103,7 @@ export class SlotReader implements RoundReader {
 
   /** Returns the keys that a job has asked for so far, apart from those that it declares. */
   listUndeclaredKeys(job: RoundJob): readonly Uint8Array[] {
-    return [this.undeclaredKeys, this.predictedKeys].flatMap((keys) => keys.get(job) ?? []);
+    return this.undeclaredKeys.get(job) ?? [];
   }
 
   /** Loads the declared keys. The execution begins when this resolves. */
@@ -133,16 +132,12 @@ export class SlotReader implements RoundReader {
     return this.reserve(keys, 'heads');
   }
 
-  async prefetch(keys: readonly Uint8Array[], job: RoundJob): Promise<void> {
-    for (
-      let at = 0;
-      at < keys.length && this.prefetchedBytes < prefetchedBytesMax;
-      at += prefetchStepKeys
-    ) {
-      const step = this.listMissing(keys.slice(at, at + prefetchStepKeys));
-      for (const key of step) addToGroup(this.predictedKeys, job, key);
-      const blockage = this.options.findBlockage?.(step);
-      if (blockage !== undefined) this.options.calls.fail(blockage);
+  async prefetch(predicted: readonly Uint8Array[]): Promise<void> {
+    // The job may not need a blocked key, so it must not wait for one (D186).
+    const { findBlockage } = this.options;
+    const keys = this.listMissing(predicted).filter((key) => findBlockage?.([key]) === undefined);
+    while (keys.length > 0 && this.prefetchedBytes < prefetchedBytesMax) {
+      const step = keys.splice(0, prefetchStepKeys);
       const loaded = await this.reserve(step, 'prefetch');
       for (const [n, key] of step.entries()) {
         const each = loaded[n];
