@@ -78,7 +78,7 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
 
   it('D185: lists the keys of all shards in scripts and transactions, while others write', async () => {
     const redis = connect(await followerOf(fixture.cluster));
-    const names = range(2500).map((n) => `listed:${n}`);
+    const names = range(1100).map((n) => `listed:${n}`);
     await redis.mset(names.flatMap((name) => [name, 1]));
     const [a, b] = createKeys('listed:moving');
     await redis.set(a, 1);

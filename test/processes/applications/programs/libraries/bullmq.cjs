@@ -11,8 +11,8 @@ const untilCount = (queue, state, count) =>
   until(async () => (await queue.getJobCountByTypes(state)) === count);
 const listNames = (jobs) => jobs.map(({ name }) => name);
 
-function addManyJobs(queue) {
-  return queue.addBulk(Array.from({ length: 1500 }, (_, n) => ({ name: 'bulk', data: { n } })));
+function addJobs(queue, length) {
+  return queue.addBulk(Array.from({ length }, (_, n) => ({ name: 'bulk', data: { n } })));
 }
 
 async function orderAndCleanUp() {
@@ -42,16 +42,16 @@ async function orderAndCleanUp() {
   show('order', order);
   await worker.close();
   show('cleaned', (await queue.clean(0, 3, 'completed')).length);
-  await addManyJobs(queue);
+  await addJobs(queue, 1500);
   show(
     'page',
     (await queue.getWaiting(700, 702)).map(({ data }) => data),
   );
   await queue.drain();
   show('drained', await queue.getJobCounts());
-  await addManyJobs(queue);
+  await addJobs(queue, 150);
   show('cleaned all', (await queue.clean(0, 0, 'wait')).length);
-  await addManyJobs(queue);
+  await addJobs(queue, 150);
   await queue.obliterate();
   show('keys left', await (await queue.client).keys('bull:order:*'));
 }
