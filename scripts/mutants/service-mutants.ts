@@ -78,7 +78,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/proposals.ts',
     find: 'if (waiter.term === term) {',
     replace: 'if (waiter.term > 0) {',
-    checks: [writeOutcomeTests],
+    checks: [tests('group/proposals')],
   },
 
   {

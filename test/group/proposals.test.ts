@@ -20,4 +20,12 @@ describe('pending proposals', () => {
     expect(outcomes).to.deep.equal(['11 applied', '20 notApplied']);
     expect(proposals.length).to.equal(1);
   });
+
+  it("R51: never get the result of another term's command at their index", () => {
+    const proposals = new Proposals<string>();
+    const outcomes: unknown[] = [];
+    proposals.add({ term: 2, index: 7 }, (outcome) => outcomes.push(outcome));
+    proposals.onCommandApplied(3, 7, 'result');
+    expect(outcomes).to.deep.equal([{ kind: 'notApplied', reason: 'overwritten' }]);
+  });
 });
