@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import type { BatchRequest, OperationMessage, PutReply } from '../../proto/messages.js';
+import { attemptMsMax } from '../../src/client/attempts.js';
 import type { BatchCall } from './support/fake-node.js';
 import { refusal, text } from './support/fake-node.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
@@ -220,7 +221,7 @@ describe('deadlines and abort signals within a batch', () => {
       };
       const value = bytes('v');
       await Promise.all([
-        client.put({ key: bytes('short'), value }, { timeoutMs: 2000 }),
+        client.put({ key: bytes('short'), value }, { timeoutMs: attemptMsMax - 10 }),
         client.put({ key: bytes('long'), value }, { timeoutMs: 40_000 }),
       ]);
       expect(node.batches.slice(0, 2).map(shown)).to.deep.equal([
