@@ -94,8 +94,8 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
     expect(replies?.at(-1)).to.deep.equal([null, ['listed:new']]);
     expect(await redis.multi().dbsize().exec()).to.deep.equal([[null, await redis.dbsize()]]);
     const clear = `for _, key in ipairs(redis.call("keys", "listed:*")) do redis.call("del", key) end
-      return redis.call("scan", 0, "match", "listed:*")`;
-    expect(await redis.eval(clear, 0)).to.deep.equal(['0', []]);
+      return redis.call("keys", "listed:*")`;
+    expect(await redis.eval(clear, 0)).to.deep.equal([]);
     expect(await redis.keys('listed:*')).to.deep.equal([]);
   });
 
