@@ -66,11 +66,14 @@ export class NodeStatus {
     this.memoryWarnings = listMemoryWarnings(components.config, machine);
   }
 
-  /** Returns the reason why this node cannot serve requests now, or undefined if it is ready. */
+  /** Returns what the operator should do if this node was removed, and otherwise undefined. */
+  describeRemoval(): string | undefined {
+    return describeRemoval(this.components.view.topology, this.components.infrastructure.node);
+  }
+
+  /** Returns the reason why this node's replicas cannot serve requests now, or undefined. */
   notReadyReason(): string | undefined {
     const { view, shards, infrastructure } = this.components;
-    const removal = describeRemoval(view.topology, infrastructure.node);
-    if (removal !== undefined) return removal;
     if (view.version === 0) return this.bootstrapReason ?? noClusterMessage;
     for (const { id, group } of shards.all()) {
       if (group.isRestoring) return `its replica of shard ${id} is being rebuilt`;

@@ -11,6 +11,7 @@ import type { HostedGroup } from '../group/host.js';
 import { metadataGroup } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import type { PeerState } from '../transport/transport.js';
+import type { NodeStatus } from './node-status.js';
 
 type Replica = Pick<HostedGroup, 'id' | 'leaderNode' | 'readIndex'>;
 type Peer = Pick<PeerState, 'node' | 'connected' | 'rejection'>;
@@ -37,7 +38,7 @@ const rejectionsOfThisNode = new Set(['OTHER_DIRECTORY', 'UNKNOWN_NODE', 'RUNS_T
 
 export class Readiness {
   private readonly sources: ReadinessSources;
-  private readonly status: { notReadyReason(): string | undefined };
+  private readonly status: Pick<NodeStatus, 'describeRemoval' | 'notReadyReason'>;
   private readonly catchingUp = new Set<Replica>();
   private startedMs = 0;
   private isStopping = false;
@@ -64,7 +65,13 @@ export class Readiness {
   /** Returns the reason why the node should get no requests now, or undefined if it is ready. */
   notReadyReason(): string | undefined {
     if (this.isStopping) return 'the node is shutting down';
-    return this.describeRejection() ?? this.status.notReadyReason() ?? this.describeCatchUp();
+    // The peers also reject a removed node, but only the message about its removal names the remedy.
+    return (
+      this.status.describeRemoval() ??
+      this.describeRejection() ??
+      this.status.notReadyReason() ??
+      this.describeCatchUp()
+    );
   }
 
   private waitForCatchUp(replica: Replica): void {

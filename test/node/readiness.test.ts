@@ -30,6 +30,7 @@ class FakeReplica {
 function start(
   replicas: readonly FakeReplica[],
   states: readonly string[] = [],
+  removal?: string,
 ): { readonly readiness: Readiness; readonly clock: ManualClock } {
   const clock = new ManualClock();
   const peers = states.map((code, at) => ({
@@ -38,7 +39,8 @@ function start(
     rejection: /^[A-Z]/.test(code) ? { code, message: 'why' } : undefined,
   }));
   const infrastructure = { host: { allGroups: () => replicas }, transport: { peers: () => peers } };
-  const readiness = new Readiness({ clock, infrastructure }, { notReadyReason: () => undefined });
+  const status = { describeRemoval: () => removal, notReadyReason: () => undefined };
+  const readiness = new Readiness({ clock, infrastructure }, status);
   readiness.start();
   return { readiness, clock };
 }
@@ -73,6 +75,11 @@ describe('the readiness of a node', () => {
     expect(readiness.notReadyReason()).to.equal(undefined);
     replica.leaderNode = nodeId(2);
     expect(readiness.notReadyReason()).to.contain('metadata');
+  });
+
+  it('reports the removal of a node, although its peers reject it', () => {
+    const { readiness } = start([], ['UNKNOWN_NODE', 'UNKNOWN_NODE'], 'node 1 was removed');
+    expect(readiness.notReadyReason()).to.equal('node 1 was removed');
   });
 
   for (const [peers, reason] of [

@@ -120,8 +120,8 @@ describe('a cluster whose nodes lose their disks, leave and join', function () {
     await waitForRemoval(cluster, 2);
     await cluster.terminate(2);
     cluster.startNode(2, { join: cluster.endpoints.join(',') });
+    await waitForLog(cluster, 2, /node 6 was removed[^]*node 6 was removed[^]*UNKNOWN_NODE/);
     await waitForRemoval(cluster, 2);
-    await waitForLog(cluster, 2, /node 6 was removed[^]*node 6 was removed/);
   });
 
   it('D101: grows to five nodes again, and keeps three metadata voters when two nodes vanish', async () => {
