@@ -179,9 +179,10 @@ export class LoadDriver {
   }
 
   private countNotStarted(nowMs: number): number {
-    const { operations, ratePerSecond, stop } = this.options;
+    const { operations, ratePerSecond, seconds, stop } = this.options;
     if (ratePerSecond === 0 || stop.aborted) return 0;
-    const ms = Math.min(nowMs, this.endMs) - this.startedMs;
+    // Subtracting the start from `endMs` instead could round down, and lose the last operation.
+    const ms = Math.min(nowMs - this.startedMs, seconds * 1000);
     return Math.max(
       0,
       Math.min(operations, Math.floor((ms * ratePerSecond) / 1000)) - this.startedCount,
