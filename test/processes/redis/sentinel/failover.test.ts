@@ -34,7 +34,7 @@ function waitForProgress(writers: readonly Writer[]): Promise<void> {
   return waitFor(
     () =>
       listStuck()
-        .map(({ key, errors }) => `${key} is stuck after ${errors.at(-1)}`)
+        .map(({ key, errors }) => `${key} is stuck after ${errors.slice(-30).join('\n')}`)
         .join('; '),
     () => listStuck().length === 0,
   );

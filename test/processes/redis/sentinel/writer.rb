@@ -9,7 +9,8 @@ $stdout.sync = true
   begin
     redis.rpush(key, number)
     puts number
-  rescue Redis::BaseError => e
+  # redis-rb 4.8 does not wrap ECONNRESET if a server dies while the client connects to it.
+  rescue Redis::BaseError, Errno::ECONNRESET => e
     warn e.inspect
   end
   sleep 0.01

@@ -22,7 +22,8 @@ numbers = Queue.new
       begin
         NumberedJob.perform_async(number)
         $stdout.write("acknowledged #{number}\n")
-      rescue Redis::BaseError, ConnectionPool::TimeoutError => e
+      # redis-rb 4.8 does not wrap ECONNRESET if a server dies while the client connects to it.
+      rescue Redis::BaseError, Errno::ECONNRESET, ConnectionPool::TimeoutError => e
         $stdout.write("failed #{number} #{e.message}\n")
       end
     end
