@@ -12,7 +12,10 @@ import { applyCommand } from '../meta/commands/apply-command.js';
 import type { CommandOf } from '../meta/commands/schema.js';
 import type { Topology } from '../meta/topology/topology.js';
 
-/** Reads a shard's slot and decision record counts linearizably from its leader. Rejects with KvError. */
+/**
+ * Asks a shard's leader how many slots and decision records the shard has. The read is
+ * linearizable. Rejects with KvError.
+ */
 export type ReadShardUsage = (shard: number) => Promise<ShardUsage | null | undefined>;
 
 /**

@@ -39,7 +39,10 @@ export interface ReservedSlot {
   readonly change: number;
   /** The slot's position for WATCH (see slot-history.ts). */
   readonly historyPosition: string;
-  /** For a pin, the position of its hash slot when the pin was created. Session tokens need it. */
+  /**
+   * The position that a pin's hash slot had when the pin was created, which session tokens need.
+   * Other slots have none.
+   */
   readonly pinStart?: SlotPosition | undefined;
 }
 
