@@ -2,23 +2,24 @@
  * Decides whether reads currently wait for the disk, in which case worker threads should fetch
  * their blocks. Reads that waited raise a score, and the others lower it.
  *
- * Time alone cannot tell a slow disk from a busy CPU. A thread that waits for I/O goes to sleep,
- * which Linux counts as a voluntary context switch, whereas a preempted thread does not. The counter
- * costs more than a cached read, so it is consulted only after a read has been slow.
+ * Time alone cannot tell a slow disk from a busy CPU. So a read counts only if its thread has slept,
+ * and if it is still slow without its wait for a core. For example, a read that sleeps 0.1 ms on an
+ * SSD and then waits 3 ms for a core does not count. The scheduler's counters cost more than a cached
+ * read, so the event loop consults them only after a read has been slow.
  */
-import { existsSync, readFileSync } from 'node:fs';
+import { readThreadCounters, type ThreadCounters } from './thread-counters.js';
 
-/** A read is slow if it takes longer than this base plus an allowance per key, which covers decompression. */
-const slowReadBaseMs = 0.2;
-const slowReadMsPerKey = 0.1;
+/**
+ * A read is slow if it takes longer than this base plus an allowance per key. The allowance covers
+ * reading a block from a local SSD and decompressing it, which costs less than using a thread.
+ */
+const slowReadBaseMs = 0.3;
+const slowReadMsPerKey = 0.25;
 /** One read that waited outweighs this many that did not, because a wait costs more than a thread hop. */
 const scorePerWait = 4;
 /** The disk counts as slow from this score, about three waits in a row, until the score is 0 again. */
 const slowDiskScore = 12;
 const scoreMax = 32;
-
-const threadStatusFile = '/proc/thread-self/status';
-const hasThreadStatus = existsSync(threadStatusFile);
 
 export interface ObservedRead<T> {
   readonly result: T;
@@ -28,29 +29,31 @@ export interface ObservedRead<T> {
 
 /** Runs a synchronous read of `keyCount` keys on any thread, and reports whether it waited for the disk. */
 export function observeRead<T>(keyCount: number, read: () => T): ObservedRead<T> {
-  const sleepsBefore = countSleeps();
+  const before = readThreadCounters();
   const startMs = performance.now();
   const result = read();
-  const hasWaited =
-    isSlowRead(startMs, keyCount) && (sleepsBefore === undefined || countSleeps() !== sleepsBefore);
-  return { result, hasWaited };
+  const elapsedMs = performance.now() - startMs;
+  if (!isSlowRead(elapsedMs, keyCount)) return { result, hasWaited: false };
+  const after = readThreadCounters();
+  if (before === undefined || after === undefined) return { result, hasWaited: true };
+  return { result, hasWaited: isDiskWait({ elapsedMs, keyCount, before, after }) };
 }
 
-function isSlowRead(startMs: number, keyCount: number): boolean {
-  return performance.now() - startMs > slowReadBaseMs + keyCount * slowReadMsPerKey;
+export interface TimedRead {
+  readonly elapsedMs: number;
+  readonly keyCount: number;
+  readonly before: ThreadCounters;
+  readonly after: ThreadCounters;
 }
 
-function countSleeps(): number | undefined {
-  if (!hasThreadStatus) return undefined;
-  let status: string;
-  try {
-    status = readFileSync(threadStatusFile, 'latin1');
-  } catch {
-    // The process may be out of file descriptors. The read is then judged by its time alone.
-    return undefined;
-  }
-  const match = /^voluntary_ctxt_switches:\s*(\d+)/m.exec(status);
-  return match === null ? undefined : Number(match[1]);
+/** Returns true if a read has slept, and is slow even without its wait for a core. */
+export function isDiskWait({ elapsedMs, keyCount, before, after }: TimedRead): boolean {
+  const runQueueMs = after.runQueueMs - before.runQueueMs;
+  return after.sleeps > before.sleeps && isSlowRead(elapsedMs - runQueueMs, keyCount);
+}
+
+function isSlowRead(ms: number, keyCount: number): boolean {
+  return ms > slowReadBaseMs + keyCount * slowReadMsPerKey;
 }
 
 export class DiskMonitor {
@@ -74,7 +77,7 @@ export class DiskMonitor {
     const startMs = performance.now();
     const result = read();
     // The cause is unknown, so only make sure that the next two reads are observed.
-    if (isSlowRead(startMs, keyCount)) this.score = 2;
+    if (isSlowRead(performance.now() - startMs, keyCount)) this.score = 2;
     return result;
   }
 

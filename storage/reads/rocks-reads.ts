@@ -39,6 +39,11 @@ const keysPerFirstCall = 4;
 /** These limits bound how long the event loop waits for a disk that has just become slow. */
 const keysPerCall = 32;
 const keysPerSuspiciousCall = 4;
+/**
+ * Only this many keys of one read get the disk monitor's time allowance, so that they block the
+ * event loop for at most 64 ms. If later keys wait for the disk at all, threads load the rest.
+ */
+const keysWithAllowanceMax = 256;
 
 export interface RocksReadsOptions {
   readonly cache: RecordCache | undefined;
@@ -100,11 +105,14 @@ export class RocksReads {
   ): readonly LookupResult[] | undefined {
     const { monitor } = this;
     const values: LookupResult[] = [];
-    const isComplete = this.readInto(values, keys, bytesMax, (missed, highWaterMarkBytes) =>
-      monitor.isDiskSlow
-        ? undefined
-        : monitor.watch(missed.length, () => this.readFromDatabase(missed, { highWaterMarkBytes })),
-    );
+    let missedCount = 0;
+    const isComplete = this.readInto(values, keys, bytesMax, (missed, highWaterMarkBytes) => {
+      if (monitor.isDiskSlow) return undefined;
+      missedCount += missed.length;
+      const read = (): readonly LookupResult[] =>
+        this.readFromDatabase(missed, { highWaterMarkBytes });
+      return monitor.watch(missedCount <= keysWithAllowanceMax ? missed.length : 0, read);
+    });
     return isComplete ? values : undefined;
   }
 

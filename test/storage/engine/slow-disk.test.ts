@@ -1,10 +1,11 @@
-import { existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import type { RocksLevel } from 'rocksdb';
 import { EngineClosed, EngineFailure, RocksEngine } from '../../../storage/index.js';
-import { DiskMonitor } from '../../../storage/reads/disk-monitor.js';
+import { DiskMonitor, isDiskWait } from '../../../storage/reads/disk-monitor.js';
+import { readThreadCounters } from '../../../storage/reads/thread-counters.js';
 import type { WorkerPool } from '../../../storage/worker-pool.js';
 import { bytes, everything, get, put } from './engine-contract.js';
 
@@ -84,6 +85,19 @@ describe('the RocksDB engine on a slow disk', function () {
     expect(keysWaitedFor).to.be.below(50);
     expect(await reading).to.deep.equal([...names.map((name) => `old ${name}`), undefined]);
     expect(countThreads()).to.be.within(2, 8);
+  });
+
+  it('hands a large read to threads if many short waits add up', async () => {
+    const absent = Array.from({ length: 2000 }, (_, n) => `absent${n}`);
+    let keysWaitedFor = 0;
+    beforeLookup = (keyCount) => {
+      keysWaitedFor += keyCount;
+      sleep(0.1 * keyCount);
+    };
+    const reading = read(absent);
+    beforeLookup = () => undefined;
+    expect(keysWaitedFor).to.be.below(400);
+    expect(await reading).to.deep.equal(absent.map(() => undefined));
   });
 
   it('lets the threads run at most 32 small reads ahead of the event loop', async () => {
@@ -213,8 +227,33 @@ describe('the RocksDB engine on a slow disk', function () {
 describe('the detection of a slow disk', () => {
   it('ignores reads that are slow because the CPU is busy, where Linux can tell', () => {
     const monitor = new DiskMonitor();
-    for (let n = 0; n < 50; n++) monitor.watch(1, () => spin(0.5));
+    for (let n = 0; n < 50; n++) monitor.watch(1, () => spin(1));
     expect(monitor.isDiskSlow).to.equal(!existsSync('/proc/thread-self/status'));
+  });
+
+  for (const [what, keyCount, elapsedMs, runQueueMs, isCounted] of [
+    ['a read from a cloud volume', 1, 0.7, 0, true],
+    ['the same read on a busy CPU', 1, 3.7, 3, true],
+    ['reads from a local SSD', 4, 0.9, 0, false],
+    ['the same reads on a busy CPU', 4, 3.9, 3, false],
+  ] as const)
+    it(`${isCounted ? 'counts' : 'ignores'} ${what}`, () => {
+      const before = { sleeps: 7, runQueueMs: 500 };
+      const after = { sleeps: 7 + keyCount, runQueueMs: 500 + runQueueMs };
+      expect(isDiskWait({ elapsedMs, keyCount, before, after })).to.equal(isCounted);
+    });
+
+  it("reads the thread's current counters each time, where Linux has them", () => {
+    const file = '/proc/thread-self/schedstat';
+    const readRunQueueMs = (): number =>
+      existsSync(file) ? Number(readFileSync(file, 'latin1').split(' ')[1]) / 1e6 : 0;
+    const before = readThreadCounters();
+    expect(before !== undefined).to.equal(existsSync('/proc/thread-self/status'));
+    if (before === undefined) return;
+    sleep(20);
+    const [least, after, most] = [readRunQueueMs(), readThreadCounters(), readRunQueueMs()];
+    expect(after?.sleeps).to.be.above(before.sleeps);
+    expect(after?.runQueueMs).to.be.within(least, most);
   });
 
   it('ignores occasional waits, and recovers soon after a long series of them', () => {
