@@ -91,9 +91,11 @@ describe('clients that are configured for Redis Sentinel', function () {
     }
     return Promise.all(
       writers.map(async ({ key, acknowledged }) => {
+        // A writer's last write may still be in flight, so only earlier acknowledgements count.
+        const expected = [...acknowledged];
         const [, reply] = await ask(survivor, `SELECT ${database}`, `LRANGE ${key} 0 -1`);
         const stored = [reply ?? null].flat();
-        expect(stored, key).to.include.members([...acknowledged]);
+        expect(stored, key).to.include.members(expected);
         return stored;
       }),
     );
