@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
-import { bytes, leaderOf, shard, text, withCluster } from '../support/fixture.js';
+import { bytes, leaderOf, text, withCluster } from '../support/fixture.js';
 
 describe('client batches against real nodes', function () {
   this.timeout(120_000);
@@ -45,7 +45,7 @@ describe('client batches against real nodes', function () {
             Promise.resolve(total > from + 3000),
           );
           if (when === 'after') continue;
-          const leader = (await cluster.leader(shard)) ?? (await leaderOf(cluster));
+          const leader = await leaderOf(cluster);
           await cluster.kill(leader);
           cluster.startNode(leader);
         }

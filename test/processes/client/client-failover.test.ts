@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KvError, QuorateClient, ReadLevel } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { bytes, shard, text, withCluster } from '../support/fixture.js';
+import { bytes, leaderOf, text, withCluster } from '../support/fixture.js';
 
 /** Counts the acknowledged writes and the unknown outcomes of one kind of request. */
 class Tally {
@@ -104,7 +104,7 @@ describe('a client whose nodes are killed', function () {
         ]);
       };
       await goOn();
-      const leader = (await cluster.leader(shard)) ?? 1;
+      const leader = await leaderOf(cluster);
       await cluster.kill(leader);
       await goOn();
       cluster.startNode(leader);
@@ -134,8 +134,7 @@ describe('a client whose nodes are killed', function () {
       let kill: Promise<void> | undefined;
       /** Kills the leader once, as soon as both scans have started. */
       const killOnce = (): Promise<void> | undefined => {
-        if (started === 2)
-          kill ??= cluster.leader(shard).then((leader) => cluster.kill(leader ?? 1));
+        if (started === 2) kill ??= leaderOf(cluster).then((leader) => cluster.kill(leader));
         return kill;
       };
       const scan = async (level: number): Promise<string[]> => {
@@ -158,7 +157,7 @@ describe('a client whose nodes are killed', function () {
     withCluster({}, async ({ cluster, client }) => {
       const key = bytes('k');
       await client.put({ key, value: bytes('before') });
-      const leader = await cluster.leader(shard);
+      const leader = await leaderOf(cluster);
       const fast = cluster.nodes.find(({ node }) => node !== leader)?.node ?? 1;
       await cluster.kill(fast);
       const { NODE_OPTIONS: before } = process.env;

@@ -11,7 +11,7 @@ import {
   type Lock,
 } from '../../../src/client/index.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
-import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
+import { bytes, leaderOf, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 
 describe('locks, elections and leases of the client', function () {
@@ -271,7 +271,7 @@ describe('locks, elections and leases of the client', function () {
         await migrate(client, { source, target: 3 - source, first: slot, last: slot }),
       );
       await progress();
-      await cluster.kill((await cluster.leader(3 - source)) ?? 0);
+      await cluster.kill(await leaderOf(cluster, 3 - source));
       await progress();
     };
     await Promise.all([work(), work(), work(), disturb().finally(() => (isDone = true))]);

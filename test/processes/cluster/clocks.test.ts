@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { expect } from 'chai';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
-import { withCluster, type Fixture } from '../support/fixture.js';
+import { leaderOf, withCluster, type Fixture } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
 const hourMs = 3_600_000;
@@ -27,7 +27,7 @@ async function restart(
 async function askFollower({ cluster }: Fixture, command: string): Promise<RedisValue> {
   let reply: RedisValue = null;
   await cluster.waitFor(`an answer to ${command}`, 20_000, async () => {
-    const follower = cluster.node((await cluster.leader(1)) === 1 ? 2 : 1);
+    const follower = cluster.node((await leaderOf(cluster)) === 1 ? 2 : 1);
     const client = new RedisClient(Number(follower.redisPlainAddress?.split(':').at(-1)));
     try {
       reply = await client.ask(command);

@@ -15,7 +15,7 @@ import { decodeToken } from '../../../src/router/session-token.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
-import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
+import { bytes, leaderOf, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 
@@ -80,7 +80,7 @@ function testTransactions(): void {
 
   it("redirects a client that asks for it to the leader of the first key's shard", async () => {
     const { cluster } = running;
-    const leader = await cluster.leader(await findShard('c'));
+    const leader = await leaderOf(cluster, await findShard('c'));
     const follower = cluster.node(leader === 1 ? 2 : 1).clientAddress;
     const request = {
       header: { redirect: true },

@@ -10,7 +10,7 @@ import { parsePort } from '../../../src/testing/ports.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
 import { RedisClient } from '../../support/redis-client.js';
-import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
+import { bytes, leaderOf, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 
@@ -35,7 +35,7 @@ describe('leases in a cluster', function () {
   const findShard = (tag: string): Promise<number> => ownerOf(client, slotOf(bytes(tag)));
 
   async function findFollower(tag: string): Promise<ReturnType<LocalCluster['node']>> {
-    const leader = await running.cluster.leader(await findShard(tag));
+    const leader = await leaderOf(running.cluster, await findShard(tag));
     return running.cluster.node(leader === 1 ? 2 : 1);
   }
 
@@ -268,7 +268,7 @@ describe('leases in a cluster', function () {
       await Promise.all(renewals);
     }
     const { revision } = await client.put({ key: bytes('fence{pinned}'), value });
-    const leader = (await cluster.leader(await findShard('migrated'))) ?? 1;
+    const leader = await leaderOf(cluster, await findShard('migrated'));
     await cluster.kill(leader);
     cluster.startNode(leader);
     const waitForEnd = (at: QuorateClient, tag: string): Promise<void> =>

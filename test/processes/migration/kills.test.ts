@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
-import { withCluster, type Fixture } from '../support/fixture.js';
+import { leaderOf, withCluster, type Fixture } from '../support/fixture.js';
 import { ended, expectWhole, fill, migrate, migrationTo, Writing } from '../support/migrating.js';
 
 /** At this rate, migrating the test data takes a few seconds. */
@@ -14,12 +14,7 @@ type Victims = (
 ) => Promise<readonly number[]>;
 
 async function leading(cluster: LocalCluster, group: number): Promise<readonly number[]> {
-  let leader: number | undefined;
-  await cluster.waitFor(`group ${group} has a leader`, 30_000, async () => {
-    leader = await cluster.leader(group);
-    return leader !== undefined;
-  });
-  return leader === undefined ? [] : [leader];
+  return [await leaderOf(cluster, group)];
 }
 
 const leaderOfSource: Victims = (cluster, { source }) => leading(cluster, source);

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
-import { withCluster } from '../support/fixture.js';
+import { leaderOf, withCluster } from '../support/fixture.js';
 import {
   ended,
   expectWhole,
@@ -10,15 +10,6 @@ import {
   migrationTo,
   Writing,
 } from '../support/migrating.js';
-
-async function leaderOf(cluster: LocalCluster, group: number): Promise<number> {
-  let leader: number | undefined;
-  await cluster.waitFor(`group ${group} has a leader`, 30_000, async () => {
-    leader = await cluster.leader(group);
-    return leader !== undefined;
-  });
-  return leader ?? 0;
-}
 
 /** Returns the applied index and the first log index of the group's replica on this node. */
 async function logOf(

@@ -15,7 +15,7 @@ import { toKvError } from '../../../src/wire/status.js';
 import { Certificates, pemOf } from '../../auth/certificates.js';
 import { base64, DashboardClient } from '../../support/dashboard-client.js';
 import { RedisClient } from '../../support/redis-client.js';
-import { bytes, startCluster, type RunningCluster } from '../support/fixture.js';
+import { bytes, leaderOf, startCluster, type RunningCluster } from '../support/fixture.js';
 import { at, freeHostPort, HostService } from '../support/host-service.js';
 
 const waitMsMax = 30_000;
@@ -274,7 +274,7 @@ describe("the dashboard's API on a node without replicas", function () {
     await waitUntilSettled();
     await execute({ kind: 'rebalance' });
     await waitUntilSettled();
-    const leader = ((await cluster.leader(1)) ?? 0) === 1 ? 2 : 1;
+    const leader = (await leaderOf(cluster, 1)) === 1 ? 2 : 1;
     await execute({ kind: 'transferLeader', shard: 1, node: leader });
     await cluster.waitFor(
       'the new leader',

@@ -5,7 +5,7 @@ import { expect } from 'chai';
 import { Cluster } from 'ioredis';
 import { createCluster } from 'redis';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
-import { withCluster } from '../support/fixture.js';
+import { leaderOf, withCluster } from '../support/fixture.js';
 import { migrate, migrationTo } from '../support/migrating.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
@@ -128,7 +128,7 @@ describe('unmodified Redis Cluster client libraries', function () {
         Promise.all(countings.map((each) => each.goesOn(cluster)));
       try {
         await allGoOn();
-        const leader = (await cluster.leader(1)) ?? 1;
+        const leader = await leaderOf(cluster, 1);
         await cluster.kill(leader);
         await allGoOn();
         cluster.startNode(leader);
@@ -147,7 +147,7 @@ describe('unmodified Redis Cluster client libraries', function () {
         const replies = nodeRedis?.errors.slice(failed).filter((text) => errorReply.test(text));
         expect(replies).to.deep.equal([]);
 
-        const next = (await cluster.leader(2)) ?? 1;
+        const next = await leaderOf(cluster, 2);
         await cluster.terminate(next);
         await allGoOn();
         // On a busy machine, a leader may be deposed during a write, whose outcome is then unknown.

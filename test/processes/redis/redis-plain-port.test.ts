@@ -3,7 +3,13 @@ import { Redis } from 'ioredis';
 import { parsePort } from '../../../src/testing/ports.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { RedisClient } from '../../support/redis-client.js';
-import { bytes, followerOf, startCluster, type RunningCluster } from '../support/fixture.js';
+import {
+  bytes,
+  followerOf,
+  leaderOf,
+  startCluster,
+  type RunningCluster,
+} from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
 const range = (length: number): number[] => Array.from({ length }, (_, n) => n);
@@ -180,7 +186,7 @@ describe('database 0 of the plain port, on three nodes with four shards', functi
       await producer.lpush(keys[n % 4] ?? '', n);
       if (n % 50 !== 25) continue;
       const groupId = 1 + Math.floor(n / 50);
-      const next = 1 + (((await cluster.leader(groupId)) ?? 1) % 3);
+      const next = 1 + ((await leaderOf(cluster, groupId)) % 3);
       const replica = (await cluster.status(next))?.groups.find((g) => g.groupId === groupId);
       await client.transferLeader({ groupId, toReplica: replica?.replicaId ?? 0 });
     }

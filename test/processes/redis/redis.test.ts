@@ -2,7 +2,7 @@ import { Readable } from 'node:stream';
 import { expect } from 'chai';
 import { writeDump, loadDump } from '../../../src/cli/kv/load-dump.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
-import { bytes, text, withCluster, type Fixture } from '../support/fixture.js';
+import { bytes, leaderOf, text, withCluster, type Fixture } from '../support/fixture.js';
 
 function clientsOf({ cluster }: Fixture): readonly RedisClient[] {
   return cluster.nodes.map(
@@ -212,7 +212,7 @@ describe('Redis clients of a cluster', function () {
   it('R50: are told which increments have an unknown outcome when the leader dies, and lose no acknowledged increment', () =>
     withCluster({ nodes: 3, redis: true }, async (fixture) => {
       const { cluster } = fixture;
-      const leader = (await cluster.leader(1)) ?? 1;
+      const leader = await leaderOf(cluster, 1);
       const other = cluster.nodes.findIndex(({ node }) => node !== leader);
       const clients = clientsOf(fixture);
       const survivor = clients[other];

@@ -90,10 +90,13 @@ export function text(value: Uint8Array | undefined): string | undefined {
   return value === undefined ? undefined : Buffer.from(value).toString('utf8');
 }
 
-/** Finds the leader of the shard, and throws if there is none. */
-export async function leaderOf(cluster: LocalCluster): Promise<number> {
-  const leader = await cluster.leader(shard);
-  if (leader === undefined) throw new Error('the shard has no leader');
+/** Waits for the leader of a Raft group. On a busy machine, an election can begin at any time. */
+export async function leaderOf(cluster: LocalCluster, group = shard): Promise<number> {
+  let leader = 0;
+  await cluster.waitFor(`group ${group} has a leader`, 30_000, async () => {
+    leader = (await cluster.leader(group)) ?? 0;
+    return leader !== 0;
+  });
   return leader;
 }
 
