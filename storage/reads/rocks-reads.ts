@@ -40,10 +40,10 @@ const keysPerFirstCall = 4;
 const keysPerCall = 32;
 const keysPerSuspiciousCall = 4;
 /**
- * Only this many keys of one read get the disk monitor's time allowance, so that they block the
- * event loop for at most 64 ms. If later keys wait for the disk at all, threads load the rest.
+ * Only this many keys per event-loop tick get the disk monitor's time allowance, which adds up to
+ * 100 ms. If later keys wait for the disk at all, threads load the rest.
  */
-const keysWithAllowanceMax = 256;
+const keysWithAllowanceMax = 400;
 
 export interface RocksReadsOptions {
   readonly cache: RecordCache | undefined;
@@ -64,6 +64,8 @@ export class RocksReads {
   /** The rounds that wait for room among those in flight. Each read has at most one. */
   private readonly waitingRounds = new RoundQueue();
   private prefetchesInFlight = 0;
+  /** The number of keys that all reads of this event-loop tick have looked up in RocksDB. */
+  private keysThisTick = 0;
   private onPrefetchesDone: (() => void) | undefined;
 
   constructor(db: RocksLevel, options: RocksReadsOptions) {
@@ -105,15 +107,23 @@ export class RocksReads {
   ): readonly LookupResult[] | undefined {
     const { monitor } = this;
     const values: LookupResult[] = [];
-    let missedCount = 0;
     const isComplete = this.readInto(values, keys, bytesMax, (missed, highWaterMarkBytes) => {
       if (monitor.isDiskSlow) return undefined;
-      missedCount += missed.length;
       const read = (): readonly LookupResult[] =>
         this.readFromDatabase(missed, { highWaterMarkBytes });
-      return monitor.watch(missedCount <= keysWithAllowanceMax ? missed.length : 0, read);
+      return monitor.watch(this.takeAllowance(missed.length), read);
     });
     return isComplete ? values : undefined;
+  }
+
+  /** Counts the keys of a lookup, and returns how many of them get a time allowance: all or none. */
+  private takeAllowance(keyCount: number): number {
+    if (this.keysThisTick === 0)
+      setImmediate(() => {
+        this.keysThisTick = 0;
+      });
+    this.keysThisTick += keyCount;
+    return this.keysThisTick <= keysWithAllowanceMax ? keyCount : 0;
   }
 
   /** Lets the reader threads load the keys, and then reads them up to about `bytesMax` bytes of values. */

@@ -87,18 +87,21 @@ describe('the RocksDB engine on a slow disk', function () {
     expect(countThreads()).to.be.within(2, 8);
   });
 
-  it('hands a large read to threads if many short waits add up', async () => {
-    const absent = Array.from({ length: 2000 }, (_, n) => `absent${n}`);
-    let keysWaitedFor = 0;
-    beforeLookup = (keyCount) => {
-      keysWaitedFor += keyCount;
-      sleep(0.1 * keyCount);
-    };
-    const reading = read(absent);
-    beforeLookup = () => undefined;
-    expect(keysWaitedFor).to.be.below(400);
-    expect(await reading).to.deep.equal(absent.map(() => undefined));
-  });
+  for (const readCount of [1, 100])
+    it(`uses threads if short waits add up within a tick, over ${readCount} reads`, async () => {
+      const reads = Array.from({ length: readCount }, (_, at) =>
+        Array.from({ length: 2000 / readCount }, (_key, n) => `absent${at}:${n}`),
+      );
+      let keysWaitedFor = 0;
+      beforeLookup = (keyCount) => {
+        keysWaitedFor += keyCount;
+        sleep(0.1 * keyCount);
+      };
+      const reading = Promise.all(reads.map((keys) => read(keys)));
+      beforeLookup = () => undefined;
+      expect(keysWaitedFor).to.be.below(600);
+      expect((await reading).flat()).to.deep.equal(reads.flat().map(() => undefined));
+    });
 
   it('lets the threads run at most 32 small reads ahead of the event loop', async () => {
     await slowDown();
