@@ -29,12 +29,13 @@ export interface ObservedRead<T> {
 
 /** Runs a synchronous read of `keyCount` keys on any thread, and reports whether it waited for the disk. */
 export function observeRead<T>(keyCount: number, read: () => T): ObservedRead<T> {
-  const before = readThreadCounters();
+  // The timer encloses both samples, so that it includes all run queue time that is subtracted.
   const startMs = performance.now();
+  const before = readThreadCounters();
   const result = read();
-  const elapsedMs = performance.now() - startMs;
-  if (!isSlowRead(elapsedMs, keyCount)) return { result, hasWaited: false };
+  if (!isSlowRead(performance.now() - startMs, keyCount)) return { result, hasWaited: false };
   const after = readThreadCounters();
+  const elapsedMs = performance.now() - startMs;
   if (before === undefined || after === undefined) return { result, hasWaited: true };
   return { result, hasWaited: isDiskWait({ elapsedMs, keyCount, before, after }) };
 }

@@ -69,7 +69,8 @@ describe('the RocksDB engine on a slow disk', function () {
   /** Lets lookups of absent keys wait, until the engine considers the disk slow. */
   async function slowDown(): Promise<void> {
     beforeLookup = () => sleep(2);
-    for (let n = 0; n < 4; n++) await read([`absent${n}`]);
+    // Four waits suffice, but a thread that is preempted until its deadline does not sleep.
+    for (let n = 0; n < 8 && !isDiskSlow(); n++) await read([`absent${n}`]);
     beforeLookup = () => undefined;
     expect(isDiskSlow()).to.equal(true);
   }
