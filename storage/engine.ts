@@ -2,8 +2,8 @@
  * The state engine: an ordered key-value store that holds the state machines of all replicas on this node. It
  * has two implementations, RocksDB and memory, which share one contract test suite.
  *
- * A write without `sync` survives a process crash but may be lost in a power failure. The Raft log can replay
- * it, because data and applied index are written in one batch, and the log keeps all entries after the
+ * A crash may lose the latest writes without `sync`, in whole batches. The Raft log can replay
+ * them, because data and applied index are written in one batch, and the log keeps all entries after the
  * durably applied index.
  *
  * A failed write breaks the engine: every later call rejects with `EngineFailure`, and the node must stop.

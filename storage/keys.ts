@@ -164,6 +164,16 @@ export function kindsRange(
   };
 }
 
+/**
+ * Returns a small integer that sorts the keys of a replica by slot. It is much cheaper than comparing
+ * keys, but different replicas may share numbers.
+ */
+export function getSlotOrder(key: Uint8Array): number {
+  const group = ((key[2] ?? 0) << 8) | (key[3] ?? 0);
+  const slot = ((key[replicaPrefixBytes] ?? 0) << 8) | (key[replicaPrefixBytes + 1] ?? 0);
+  return ((group & 0x3fff) << 16) | slot;
+}
+
 export interface SlotKeyParts extends SlotInstance {
   readonly kind: number;
   readonly userKey: Uint8Array;

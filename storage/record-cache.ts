@@ -78,8 +78,8 @@ export class RecordCache {
    * Updates a cached key after a write. Uncached keys are not added, so that index keys, which are
    * written but never looked up, do not fill the cache.
    */
-  update(key: Uint8Array, value: Uint8Array | undefined): void {
-    const entry = this.findHashTableEntry(key, hashKey(key));
+  update(key: Uint8Array, value: Uint8Array | undefined, hash = hashKey(key)): void {
+    const entry = this.findHashTableEntry(key, hash);
     if (entry === undefined) return;
     const at = this.toRingOffset(this.readPosition(entry));
     if ((value?.length ?? 0) <= this.dataView.getUint16(at + capacityOffset))

@@ -21,15 +21,20 @@ import {
   type KeyRange,
   type SnapshotPageOptions,
 } from './engine.js';
-import { OperationList } from './operation-list.js';
+import { hashKey } from './key-hash.js';
+import { OperationList, type EngineOperation } from './operation-list.js';
 import { RocksReads, type LookupResult } from './reads/rocks-reads.js';
 import { RecordCache } from './record-cache.js';
 import { createOpenError, createOperationError } from './rocks-errors.js';
 import { RocksEngineIterator, RocksSnapshot } from './rocks-iterators.js';
 import { RocksJobs } from './rocks-jobs.js';
 import { toBindingOptions, type RocksEngineOptions } from './rocks-options.js';
+import { WriteBuffer } from './write-buffer.js';
 
 const noOptions = {};
+const unsynced = { sync: false };
+/** An unsynced write stays in the write buffer for at most this long. */
+const bufferedMsMax = 250;
 /**
  * RocksDB flushes once this many memtables are full. The value is the binding's
  * `min_write_buffer_number_to_merge`.
@@ -66,6 +71,8 @@ export class RocksEngine implements Engine {
   private readonly snapshots = new Set<RocksSnapshot>();
   private readonly cache: RecordCache | undefined;
   private readonly jobs: RocksJobs;
+  private readonly buffer = new WriteBuffer();
+  private flushTimer: NodeJS.Timeout | undefined;
   /** The native batch, which is reused because creating one costs more than a small write. */
   private nativeBatch: RocksBatch | undefined;
   private failure: EngineFailure | undefined;
@@ -78,6 +85,7 @@ export class RocksEngine implements Engine {
     this.cache = recordCacheBytes === undefined ? undefined : new RecordCache(recordCacheBytes);
     this.reads = new RocksReads(db, {
       cache: this.cache,
+      buffer: this.buffer,
       fail: (operation, cause) => this.fail(operation, cause),
       assertIntact: () => {
         this.assertIntact();
@@ -138,6 +146,7 @@ export class RocksEngine implements Engine {
 
   iterate(options: IterateOptions): EngineIterator {
     this.assertUsable();
+    this.flushBuffer();
     const { start, end, reverse = false, pageBytesMax, keysOnly = false } = options;
     // The binding seeks when it opens an iterator, so this call may wait for the disk.
     const nativeIterator = this.reads.monitor.watch(1, () =>
@@ -171,6 +180,7 @@ export class RocksEngine implements Engine {
     reverse: boolean,
     fillCache: boolean,
   ): RocksIterator {
+    this.flushBuffer();
     return this.db.iterator({
       gte: start,
       // A reverse seek to an exclusive upper bound finds nothing in this binding, so make the bound
@@ -193,13 +203,15 @@ export class RocksEngine implements Engine {
     return this.runSync('read', () => this.reads.monitor.watch(1, read));
   }
 
-  openScan(range: KeyRange): Promise<EngineScan> {
+  async openScan(range: KeyRange): Promise<EngineScan> {
+    this.flushBuffer();
     return this.jobs.openScan(range);
   }
 
   async runJob<I, O>(job: EngineJob<I, O>, input: I, options: JobOptions): Promise<O> {
     this.assertUsable();
     this.pinSnapshots();
+    this.flushBuffer();
     return this.jobs.run(job, input, options);
   }
 
@@ -212,27 +224,59 @@ export class RocksEngine implements Engine {
       if (!(batch instanceof OperationList))
         throw new TypeError('the batch belongs to another engine');
       this.pinSnapshots();
-      const nativeBatch = (this.nativeBatch ??= this.db.batch());
-      // Detach the batch, because the database would otherwise keep a reference to it until an
-      // asynchronous close.
-      this.db.detachResource(nativeBatch);
-      // Updating the cache before the write is safe, because the engine serves nothing after a failed write.
-      for (const { key, value } of batch.operations) {
-        this.cache?.update(key, value);
-        if (value === undefined) {
-          nativeBatch._del(key, noOptions);
-          this.hasUnreclaimedDeletes ||= key !== unusedKey && key !== longUnusedKey;
-        } else nativeBatch._put(key, value, noOptions);
+      for (const operation of batch.operations) {
+        const hash = hashKey(operation.key);
+        // Updating the cache first is safe, because the engine serves nothing after a failed write.
+        this.cache?.update(operation.key, operation.value, hash);
+        this.buffer.add(operation, hash);
+        this.hasUnreclaimedDeletes ||= operation.value === undefined;
       }
-      nativeBatch._writeSync(options);
-      nativeBatch._clear();
-      if (batch.bytes > reusableBatchBytesMax) this.nativeBatch = undefined;
+      if (options.sync || this.buffer.isFull)
+        this.writeToDatabase(this.buffer.takeSorted(), options);
+      else this.flushTimer ??= setTimeout(this.flushBufferWhenDue, bufferedMsMax).unref();
     });
+  }
+
+  /**
+   * Passes the buffered writes to RocksDB. Iterators, jobs and range deletes bypass the buffer, so
+   * they call this first (D97).
+   */
+  private flushBuffer(): void {
+    if (this.buffer.isEmpty) return;
+    this.runSync('write', () => {
+      this.writeToDatabase(this.buffer.takeSorted(), unsynced);
+    });
+  }
+
+  /** If this write fails, no caller can be told, so the uncaught exception stops the node. */
+  private readonly flushBufferWhenDue = (): void => {
+    this.flushTimer = undefined;
+    if (this.failure === undefined) this.flushBuffer();
+  };
+
+  private writeToDatabase(
+    operations: readonly EngineOperation[],
+    options: { readonly sync: boolean },
+  ): void {
+    const nativeBatch = (this.nativeBatch ??= this.db.batch());
+    // Detach the batch, because the database would otherwise keep a reference to it until an
+    // asynchronous close.
+    this.db.detachResource(nativeBatch);
+    let bytes = 0;
+    for (const { key, value } of operations) {
+      bytes += key.length + (value?.length ?? 0);
+      if (value === undefined) nativeBatch._del(key, noOptions);
+      else nativeBatch._put(key, value, noOptions);
+    }
+    nativeBatch._writeSync(options);
+    nativeBatch._clear();
+    if (bytes > reusableBatchBytesMax) this.nativeBatch = undefined;
   }
 
   async clear({ start, end }: KeyRange): Promise<void> {
     this.assertUsable();
     this.pinSnapshots();
+    this.flushBuffer();
     try {
       // The binding deletes synchronously within this call, so no read can refill the cache in between.
       this.cache?.clear();
@@ -252,6 +296,7 @@ export class RocksEngine implements Engine {
   async reclaimSpace(pause: () => Promise<void>, { hasRoom = false } = {}): Promise<void> {
     if (!this.hasUnreclaimedDeletes) return;
     this.hasUnreclaimedDeletes = false;
+    this.flushBuffer();
     for (let before = 0; ; await pause()) {
       this.assertUsable();
       const full = Number(this.db.getProperty('rocksdb.num-immutable-mem-table'));
@@ -259,10 +304,13 @@ export class RocksEngine implements Engine {
       if (full >= memtablesPerFlush) continue;
       if (full < before) return;
       before = full;
-      const dummyBatch = this.batch();
+      const dummyBatch = new OperationList();
       while (dummyBatch.length < dummyDeletesPerBatch && dummyBatch.bytes < dummyBytesPerBatch)
         dummyBatch.delete(hasRoom ? longUnusedKey : unusedKey);
-      await this.write(dummyBatch, { sync: false });
+      // The write buffer would merge these deletes into one.
+      this.runSync('write', () => {
+        this.writeToDatabase(dummyBatch.operations, unsynced);
+      });
     }
   }
 
@@ -306,6 +354,15 @@ export class RocksEngine implements Engine {
 
   async close(): Promise<void> {
     if (this.closed) return;
+    clearTimeout(this.flushTimer);
+    try {
+      if (this.failure === undefined) this.flushBuffer();
+    } finally {
+      await this.closeDatabase();
+    }
+  }
+
+  private async closeDatabase(): Promise<void> {
     this.closed = true;
     await this.reads.close();
     // Close all iterators first, because the binding's close can wait for them indefinitely.

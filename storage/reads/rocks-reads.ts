@@ -12,6 +12,7 @@ import type { RocksLevel } from 'rocksdb';
 import type { SnapshotPageOptions } from '../engine.js';
 import { cachedBytesMax, type RecordCache } from '../record-cache.js';
 import { WorkerPool } from '../worker-pool.js';
+import type { WriteBuffer } from '../write-buffer.js';
 import { DiskMonitor } from './disk-monitor.js';
 import { encodeKey, loadKeys, loadPage } from './prefetch-functions.js';
 import { RoundQueue } from './round-queue.js';
@@ -47,6 +48,8 @@ const keysWithAllowanceMax = 400;
 
 export interface RocksReadsOptions {
   readonly cache: RecordCache | undefined;
+  /** The writes that RocksDB does not have yet. */
+  readonly buffer: WriteBuffer;
   /** Breaks the engine, and returns its error. */
   readonly fail: (operation: string, cause: unknown) => Error;
   /** Throws if the engine has failed. */
@@ -89,14 +92,14 @@ export class RocksReads {
   }
 
   readKey(key: Uint8Array): Uint8Array | undefined {
-    const value = this.readCache(key);
+    const value = this.readFromMemory(key);
     return value === null ? (this.readFromDatabase([key], noOptions)[0] ?? undefined) : value;
   }
 
   readAllKeys(keys: readonly Uint8Array[]): readonly (Uint8Array | undefined)[] {
     return this.readUncachedKeys(
       keys,
-      keys.map((key) => this.readCache(key)),
+      keys.map((key) => this.readFromMemory(key)),
     );
   }
 
@@ -116,7 +119,10 @@ export class RocksReads {
     return isComplete ? values : undefined;
   }
 
-  /** Counts the keys of a lookup, and returns how many of them get a time allowance: all or none. */
+  /**
+   * Counts a lookup's keys toward this tick's limit. Returns the key count by which the disk monitor
+   * judges the lookup's duration, which is 0 beyond the limit.
+   */
   private takeAllowance(keyCount: number): number {
     if (this.keysThisTick === 0)
       setImmediate(() => {
@@ -194,8 +200,11 @@ export class RocksReads {
       for (const length of lengths) bytesLeft -= length ?? 0;
       if (unloaded.length === 0 || this.cache === undefined) continue;
       // The blocks may be evicted before the last round ends, so copy their small records to the
-      // record cache, where they take far less space.
-      const small = round.filter((_, n) => (lengths[n] ?? Infinity) <= cachedBytesMax);
+      // record cache, where they take far less space. RocksDB's value of a buffered key is outdated.
+      const small = round.filter(
+        (key, n) =>
+          (lengths[n] ?? Infinity) <= cachedBytesMax && this.options.buffer.get(key) === null,
+      );
       this.readFromDatabase(small, noOptions);
     }
   }
@@ -272,7 +281,7 @@ export class RocksReads {
       while (missed.length < count && bytesLeft > 0) {
         const key = keys[values.length];
         if (key === undefined) break;
-        const value = this.readCache(key);
+        const value = this.readFromMemory(key);
         values.push(value);
         if (value === null) missed.push(key);
         bytesLeft -= value?.length ?? 0;
@@ -291,8 +300,9 @@ export class RocksReads {
     return true;
   }
 
-  private readCache(key: Uint8Array): LookupResult {
-    return this.cache === undefined ? null : this.cache.get(key);
+  private readFromMemory(key: Uint8Array): LookupResult {
+    const cached = this.cache === undefined ? null : this.cache.get(key);
+    return cached === null ? this.options.buffer.get(key) : cached;
   }
 
   /**

@@ -175,8 +175,6 @@ export class Overlay {
   }
 
   writeTo(batch: EngineBatch): void {
-    // RocksDB inserts sorted keys faster.
-    this.dirtyRecords.sort((a, b) => a.name.slot - b.name.slot);
     for (const { engineKey, value } of this.dirtyRecords) {
       if (value === undefined) batch.delete(engineKey);
       else batch.put(engineKey, value);

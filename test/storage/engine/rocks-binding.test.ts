@@ -65,10 +65,12 @@ describe('the RocksDB binding', function () {
     const engine = await open();
     const before = logFigures(engine);
     for (let n = 0; n < 5; n++) await put(engine, { [`unsynced-${n}`]: 'v' });
-    expect(logFigures(engine)).to.deep.equal({ ...before, writes: before.writes + 5 });
+    // An iterator makes the engine pass its buffered writes on, as one batch.
+    await list(engine);
+    expect(logFigures(engine)).to.deep.equal({ ...before, writes: before.writes + 1 });
     for (let n = 0; n < 3; n++) await put(engine, { mark: String(n) }, true);
     expect(logFigures(engine)).to.deep.equal({
-      writes: before.writes + 8,
+      writes: before.writes + 4,
       syncs: before.syncs + 3,
     });
     await engine.close();
@@ -110,7 +112,7 @@ describe('the RocksDB binding', function () {
     const count = 200;
     const batch = engine.batch();
     for (let n = 0; n < count; n++) batch.put(bytes(`k${n}`), bytes(`v${n}`.padEnd(100, '.')));
-    await engine.write(batch, { sync: false });
+    await engine.write(batch, { sync: true });
     // Simulate the binding's own limit of 2 GiB of values per call.
     const level = levelOf(engine);
     const look = level._getManySync.bind(level);

@@ -74,6 +74,19 @@ describe('the storage engine on RocksDB', function () {
 
   engineContract(() => open());
 
+  describe('with an empty write buffer', () => {
+    engineContract(async () => {
+      const engine = await open();
+      const write = engine.write.bind(engine);
+      const noKeys = { start: bytes('a'), end: bytes('a') };
+      // Opening a scan passes the buffered writes to RocksDB.
+      engine.write = async (batch, options) => {
+        await Promise.all([write(batch, options), engine.openScan(noKeys)]);
+      };
+      return engine;
+    });
+  });
+
   it('keeps all writes across a restart, synced or not', async () => {
     const path = directory();
     const engine = await open(path);

@@ -34,7 +34,7 @@ describe('the RocksDB engine on a slow disk', function () {
       memoryBytesMax: 16 << 20,
       recordCacheBytes: 1 << 20,
     });
-    await put(engine, Object.fromEntries(names.map((name) => [name, `old ${name}`])));
+    await put(engine, Object.fromEntries(names.map((name) => [name, `old ${name}`])), true);
     const db = Reflect.get(engine, 'db') as RocksLevel;
     const lookUp = db._getManySync.bind(db);
     beforeLookup = () => undefined;
@@ -103,6 +103,14 @@ describe('the RocksDB engine on a slow disk', function () {
       expect(keysWaitedFor).to.be.below(600);
       expect((await reading).flat()).to.deep.equal(reads.flat().map(() => undefined));
     });
+
+  it('D97: does not cache the value that a buffered write has replaced', async () => {
+    await slowDown();
+    await read(names.slice(-8));
+    await put(engine, { k0: 'new' });
+    expect((await read(names))[0]).to.equal('new');
+    expect(await get(engine, 'k0')).to.equal('new');
+  });
 
   it('lets the threads run at most 32 small reads ahead of the event loop', async () => {
     await slowDown();

@@ -1,0 +1,69 @@
+/**
+ * Collects the unsynced writes of many batches, so that RocksDB gets them as one sorted batch. Its
+ * memtable inserts a key faster next to the previous one, and a key that every batch rewrites, such
+ * as the applied index, is inserted once.
+ */
+import { hasKeyAt, hashKey } from './key-hash.js';
+import { getSlotOrder } from './keys.js';
+import type { EngineOperation } from './operation-list.js';
+
+interface BufferedWrite {
+  readonly key: Uint8Array;
+  value: Uint8Array | undefined;
+  readonly order: number;
+  /** The next write whose key has the same hash. */
+  readonly next: BufferedWrite | undefined;
+}
+
+/** Passing a full buffer to RocksDB blocks the event loop for about 5 ms. */
+const [lengthMax, bytesMax] = [1000, 512 * 1024];
+
+export class WriteBuffer {
+  /** The total size of the keys and values that were added, including replaced ones. */
+  private bytes = 0;
+  private writes: BufferedWrite[] = [];
+  private readonly writesByHash = new Map<number, BufferedWrite>();
+
+  get isEmpty(): boolean {
+    return this.writes.length === 0;
+  }
+
+  get isFull(): boolean {
+    return this.writes.length >= lengthMax || this.bytes >= bytesMax;
+  }
+
+  /** Adds a put or delete, which replaces an earlier one of its key. `hash` is the key's `hashKey`. */
+  add({ key, value }: EngineOperation, hash: number): void {
+    this.bytes += key.length + (value?.length ?? 0);
+    const next = this.writesByHash.get(hash);
+    const earlier = findWrite(next, key);
+    if (earlier !== undefined) {
+      earlier.value = value;
+      return;
+    }
+    const write = { key, value, order: getSlotOrder(key), next };
+    this.writes.push(write);
+    this.writesByHash.set(hash, write);
+  }
+
+  /** Returns a copy of the key's value, undefined if it was deleted, or null if it was not written. */
+  get(key: Uint8Array): Uint8Array | undefined | null {
+    const write = this.isEmpty ? undefined : findWrite(this.writesByHash.get(hashKey(key)), key);
+    return write === undefined ? null : write.value && Buffer.from(write.value);
+  }
+
+  /** Empties the buffer, and returns its writes in the order of their slots. */
+  takeSorted(): readonly EngineOperation[] {
+    const { writes } = this;
+    this.writes = [];
+    this.writesByHash.clear();
+    this.bytes = 0;
+    return writes.sort((a, b) => a.order - b.order);
+  }
+}
+
+function findWrite(first: BufferedWrite | undefined, key: Uint8Array): BufferedWrite | undefined {
+  for (let write = first; write !== undefined; write = write.next)
+    if (write.key.length === key.length && hasKeyAt(write.key, 0, key)) return write;
+  return undefined;
+}
