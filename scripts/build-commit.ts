@@ -64,11 +64,13 @@ function buildIntoDirectory(commit: string, folder: string): string | undefined 
     return `the packages of commit ${commit} cannot be installed: ${String(error)}`;
   }
   // Compile only the product, and skip the type check, which the commit has already passed.
-  const include = ['proto', 'raft', 'storage', 'src'];
+  const include = ['proto', 'raft', 'storage', 'src', 'scripts/bundle-node.ts'];
   const compilerOptions = { noCheck: true, declaration: false };
   const config = JSON.stringify({ extends: './tsconfig.json', compilerOptions, include });
   writeFileSync(join(unfinished, 'product.json'), config);
   runCommand(unfinished, process.execPath, tscPath, '-p', 'product.json');
+  const bundler = join(unfinished, 'dist/scripts/bundle-node.js');
+  if (existsSync(bundler)) runCommand(unfinished, process.execPath, bundler);
   renameSync(unfinished, folder);
   return undefined;
 }

@@ -18,12 +18,13 @@ import { requireBinding, UnsupportedPlatform } from './config/host-platform.js';
 import { IdentityMismatch } from './config/identity.js';
 import { KvError, messageOf } from './errors.js';
 import { serveSupervisor, exitWithSupervisor, readSupervisorOptions } from './instances/channel.js';
-import { planInstances, runInstances } from './instances/service.js';
+import { planInstances } from './instances/plan.js';
 import { openLog, type Log } from './observe/log.js';
 import { systemClock } from './observe/clock.js';
+import { loadNodeClass } from './node/load.js';
 import type { QuorateNode } from './node/node.js';
 import { detectResources, listMemoryWarnings } from './config/resources.js';
-import { tuneRuntime } from './config/runtime.js';
+import { optimizeEarly, optimizeEarlyAfterMs, tuneRuntime } from './config/runtime.js';
 
 /** The server exits with 1 after a failure at run time, and with 2 for invalid options or an unsupported platform. */
 const exitCode = { failed: 1, usage: 2 } as const;
@@ -99,6 +100,7 @@ export async function runServer(args: readonly string[]): Promise<void> {
     );
   for (const warning of listMemoryWarnings(config, detectResources())) log('warn', {}, warning);
   if (plan !== undefined) {
+    const { runInstances } = await import('./instances/service.js');
     const options = { ...plan, config, log, clock: systemClock, program: import.meta.filename };
     const isClean = await runInstances(options).catch((error: unknown) =>
       exitOnFatalError(log, error),
@@ -144,9 +146,8 @@ async function serve(
   process.on('SIGTERM', exitWhileStarting).on('SIGINT', exitWhileStarting);
   let node: QuorateNode;
   try {
-    // Imported lazily, because a supervisor needs neither RocksDB nor the services.
-    const { QuorateNode } = await import('./node/node.js');
-    node = await QuorateNode.open({
+    const nodeClass = await loadNodeClass();
+    node = await nodeClass.open({
       config,
       log,
       clock: systemClock,
@@ -157,6 +158,7 @@ async function serve(
     exitOnFatalError(log, error);
     return;
   }
+  systemClock.after(optimizeEarlyAfterMs, optimizeEarly);
   const stopped = waitForStop(node, log);
   process.off('SIGTERM', exitWhileStarting).off('SIGINT', exitWhileStarting);
   await stopped;

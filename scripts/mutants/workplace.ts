@@ -36,14 +36,17 @@ export function compileMutant(mutant: Mutant): string {
 export class MutantWorkspace {
   readonly folder: string;
 
-  /** Copies the build output from `dist/`. The original directory is never modified. */
+  /**
+   * Copies the build output from `dist/`, which is never modified. The node's bundle is left out,
+   * because servers would run it instead of the mutated file.
+   */
   constructor(number: number) {
     this.folder = join(workspacesDirectory, String(number));
     rmSync(this.folder, { recursive: true, force: true });
     mkdirSync(this.folder, { recursive: true });
     cpSync(join(projectRoot, 'dist'), join(this.folder, 'dist'), {
       recursive: true,
-      filter: (path) => !/\.(map|d\.ts|tsbuildinfo)$/.test(path),
+      filter: (path) => !/\.(map|d\.ts|tsbuildinfo|bundle\.js)$/.test(path),
     });
   }
 

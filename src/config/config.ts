@@ -372,7 +372,12 @@ export function readEnvironmentVariable(
   return value?.trim() === '' ? undefined : value;
 }
 
-const nonOptionVariables = ['QUORATE_CONFIG', 'QUORATE_ENDPOINTS', 'QUORATE_TOKEN'];
+const nonOptionVariables = [
+  'QUORATE_CONFIG',
+  'QUORATE_ENDPOINTS',
+  'QUORATE_TOKEN',
+  'QUORATE_UNBUNDLED',
+];
 
 /**
  * Matches NAME=VALUE of the variables that Kubernetes sets for each Service whose name starts with

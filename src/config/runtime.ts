@@ -21,10 +21,25 @@ const v8Flags = [
  * command line.
  */
 export function tuneRuntime(): void {
-  const given = process.execArgv.map(parseFlagName);
-  for (const flag of v8Flags) if (!given.includes(parseFlagName(flag))) setFlagsFromString(flag);
+  for (const flag of v8Flags) setUnlessGiven(flag);
   // Node.js defines the global `Buffer` with a getter. A plain property avoids a call on every use.
   Object.defineProperty(globalThis, 'Buffer', { value: Buffer, writable: true });
+}
+
+/** A process that ends sooner would spend more time compiling than the optimized code saves. */
+export const optimizeEarlyAfterMs = 60_000;
+
+/**
+ * Makes V8 optimize a function after about an eighth of the usual calls. Much of a node's code runs
+ * only once per log entry, and would otherwise stay unoptimized for the first minute of a load.
+ * Later versions of Node.js lack the flag.
+ */
+export function optimizeEarly(): void {
+  if (process.versions.node.startsWith('20.')) setUnlessGiven('--interrupt-budget=8000');
+}
+
+function setUnlessGiven(flag: string): void {
+  if (!process.execArgv.map(parseFlagName).includes(parseFlagName(flag))) setFlagsFromString(flag);
 }
 
 function parseFlagName(flag: string): string {

@@ -2,7 +2,7 @@
  * Manages the data directories of a host's instances. These directories are the supervisor's only
  * persistent state.
  */
-import { existsSync, lstatSync, readdirSync, rmSync, statSync } from 'node:fs';
+import { existsSync, lstatSync, rmSync, statSync } from 'node:fs';
 import { readdir, rm, rmdir } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { readTopologyCache } from '../cluster/topology-cache.js';
@@ -10,6 +10,7 @@ import { writeFileDurably } from '../config/durable-file.js';
 import { Identity, identityFile } from '../config/identity.js';
 import type { NodeRecord, Topology } from '../meta/topology/topology.js';
 import { instanceDirectory } from './layout.js';
+import { listStoredInstances } from './plan.js';
 
 /**
  * The name of the file that marks an instance as being drained by the supervisor. The marker lets
@@ -22,21 +23,6 @@ const drainMarkerFile = 'leaving';
  */
 const nodeFilePattern =
   /^(state|raft-log|((identity|topology|rights)\.json|leaving)(\.new|\.given-up)?)$/;
-
-/**
- * Lists, in ascending order, the instance numbers from 2 up whose directories contain node data.
- */
-export function listStoredInstances(dataDirectory: string): readonly number[] {
-  if (!existsSync(dataDirectory) || !statSync(dataDirectory).isDirectory()) return [];
-  return readdirSync(dataDirectory)
-    .map((name) => Number(/^instance-([1-9]\d{0,2})$/.exec(name)?.[1]))
-    .filter((instance) => instance >= 2 && hasNodeFiles(instanceDirectory(dataDirectory, instance)))
-    .toSorted((a, b) => a - b);
-}
-
-function hasNodeFiles(directory: string): boolean {
-  return [identityFile, 'raft-log'].some((name) => existsSync(join(directory, name)));
-}
 
 /**
  * Returns true if the directory's node has been assigned a node id. Throws if the identity file is

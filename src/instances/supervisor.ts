@@ -11,6 +11,7 @@ import type { Log } from '../observe/log.js';
 import * as folders from './directories.js';
 import { InstanceProcess } from './instance-process.js';
 import { instanceConfig, instanceDirectory } from './layout.js';
+import { listStoredInstances, type InstancePlan } from './plan.js';
 import { nextInstanceStep, listReceivingNodes, type Labels, type InstanceStep } from './steps.js';
 
 const reconcileIntervalMs = 500;
@@ -20,12 +21,8 @@ const reconcileIntervalMs = 500;
 const replicaMoveWaitMsMax = 5000;
 const movePollIntervalMs = 50;
 
-export interface SupervisorOptions {
+export interface SupervisorOptions extends InstancePlan {
   readonly config: Config;
-  /** The desired number of instances on this host. */
-  readonly count: number;
-  /** The instances to manage: 1 to `count`, plus any higher ones that still have node data. */
-  readonly instances: readonly number[];
   /** The path of the server's entry script. */
   readonly program: string;
   readonly clock: Clock;
@@ -60,7 +57,7 @@ export class Supervisor {
   async run(): Promise<void> {
     const { dataDirectory } = this.options.config;
     if ((await this.startInstance(1)?.started) !== true) return;
-    for (const instance of folders.listStoredInstances(dataDirectory))
+    for (const instance of listStoredInstances(dataDirectory))
       await this.runLoggingErrors(`instance ${instance}`, () => {
         const directory = instanceDirectory(dataDirectory, instance);
         // An instance that has not joined yet starts later, once instance 1 has its `host` label.

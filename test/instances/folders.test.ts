@@ -8,8 +8,8 @@ import {
   deleteInstanceDirectory,
   findInheritedHostLabel,
   findNodeInDirectory,
-  listStoredInstances,
 } from '../../src/instances/directories.js';
+import { listStoredInstances } from '../../src/instances/plan.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 
 describe('the data directories of instances (several node processes on one host)', () => {

@@ -54,7 +54,7 @@ async function runRound(
     basePort: 0,
     flags: { 'log-level': 'warn', ...flags },
     execArguments: [...process.execArgv, '--import', pathToFileURL(program).href],
-    environment: { BENCH_DISK: disk },
+    environment: { BENCH_DISK: disk, QUORATE_UNBUNDLED: '1' },
   });
   try {
     const figures: Measurement[] = [];

@@ -46,7 +46,7 @@ async function recordStepTimestamps(directory: string): Promise<readonly NodeSte
   const program = join(import.meta.dirname, `trace-marks${extname(import.meta.filename)}`);
   const store = await startQuorate(directory, {
     execArguments: ['--import', pathToFileURL(program).href],
-    environment: { BENCH_TRACE: directory },
+    environment: { BENCH_TRACE: directory, QUORATE_UNBUNDLED: '1' },
   });
   try {
     const workload = buildSingleKeyWorkload({ operation: 'put', connections: 1, streams: 1 });

@@ -189,7 +189,8 @@ describe('an installed package', function () {
     for (const file of listed.trim().split('\n')) {
       // Leave out tests, and the scripts that the build does not run. The package does not contain
       // them, and npm would compile them all.
-      const isOurs = /^(test|jepsen|scripts)\/(?!build-dashboard|project-root).*\.ts$/.test(file);
+      const isOurs =
+        /^(test|jepsen|scripts)\/(?!build-dashboard|bundle-node|project-root).*\.ts$/.test(file);
       if (!isOurs && existsSync(join(projectRoot, file)))
         cpSync(join(projectRoot, file), join(repository, file));
     }

@@ -1,9 +1,10 @@
 import { execFileSync } from 'node:child_process';
-import { mkdtempSync, rmSync, symlinkSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import { expect } from 'chai';
 import { defaultServerEntryPoint } from '../../../src/testing/local-cluster.js';
+import { withCluster } from '../support/fixture.js';
 
 describe('the server entry point', () => {
   it('starts through a symbolic link to its directory', () => {
@@ -18,4 +19,28 @@ describe('the server entry point', () => {
       rmSync(directory, { recursive: true, force: true });
     }
   });
+
+  for (const [unbundled, file] of [
+    ['', 'node.bundle.js'],
+    ['1', 'node.js'],
+  ] as const)
+    it(`runs ${file} with QUORATE_UNBUNDLED='${unbundled}'`, () => {
+      const load = new URL('../../../src/node/load.js', import.meta.url);
+      const script = `const { loadNodeClass } = await import('${load.href}');
+        const nodeClass = await loadNodeClass();
+        console.log(nodeClass === (await import('${new URL(file, load).href}')).QuorateNode);`;
+      const env = { ...process.env, QUORATE_UNBUNDLED: unbundled };
+      const args = ['--input-type=module', '--eval', script];
+      expect(execFileSync(process.execPath, args, { env, encoding: 'utf8' })).to.equal('true\n');
+    });
+
+  it('shares its error classes with the bundle, and so logs no stack for an operator error', () =>
+    withCluster({ nodes: 1 }, async ({ cluster }) => {
+      await cluster.terminate(1);
+      cluster.startNode(1, { 'cluster-id': 'another' });
+      const failure = await cluster.waitUntilReady(30_000).catch(String);
+      expect(failure).to.contain('another');
+      const log = readFileSync(cluster.node(1).logFile, 'utf8');
+      expect(log).to.contain('"error":"IdentityMismatch"').and.not.contain('"stack"');
+    }));
 });
