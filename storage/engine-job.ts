@@ -36,16 +36,29 @@ export class ScanSteps {
   }
 }
 
-/** The modules that `importExport` has loaded. Even a repeated `import()` costs more than a read. */
-const importedModules = new Map<string, Readonly<Record<string, unknown>>>();
+/** The values that this thread has, by address. Even a repeated `import()` costs more than a read. */
+const loadedExports = new Map<string, unknown>();
+
+const formatAddress = ({ module, name }: ExportAddress): string => `${name} of ${module}`;
+
+/**
+ * Lets this thread run a job without importing its module. The job may come from the node's bundle,
+ * and a process that cannot start a worker thread may also lack a file descriptor for the import.
+ * Returns the job's address without its functions, which cannot be sent to a thread.
+ */
+export function registerExport(job: ExportAddress): ExportAddress {
+  loadedExports.set(formatAddress(job), job);
+  return { module: job.module, name: job.name };
+}
 
 /** Imports the value at an address. The caller vouches for its type. */
-export async function importExport<T>({ module, name }: ExportAddress): Promise<T> {
-  if (!importedModules.has(module))
-    importedModules.set(module, (await import(module)) as Record<string, unknown>);
-  const value = importedModules.get(module)?.[name] as T | undefined;
+export async function importExport<T>(address: ExportAddress): Promise<T> {
+  const { module, name } = address;
+  const key = formatAddress(address);
+  const value = loadedExports.get(key) ?? ((await import(module)) as Record<string, unknown>)[name];
   if (value === undefined) throw new TypeError(`${module} does not export ${name}`);
-  return value;
+  loadedExports.set(key, value);
+  return value as T;
 }
 
 /** Returns the position of the first of the sorted `pairs` whose key is not below `key`. */

@@ -4,7 +4,7 @@
  */
 import { availableParallelism } from 'node:os';
 import type { RocksLevel } from 'rocksdb';
-import { createArrayScan } from './engine-job.js';
+import { createArrayScan, registerExport } from './engine-job.js';
 import {
   EngineClosed,
   EngineFailure,
@@ -70,11 +70,10 @@ export class RocksJobs {
   }
 
   async run<I, O>(job: EngineJob<I, O>, input: I, { range, bytes }: JobOptions): Promise<O> {
-    const { module, name } = job;
     const { output, keyHashes } = this.unwrap(
       bytes < threadJobBytesMin
         ? catchBindingError(() => executeJob(this.db, job, { input, range }))
-        : await this.pool.call(runJobInThread, { job: { module, name }, input, range }),
+        : await this.pool.call(runJobInThread, { job: registerExport(job), input, range }),
     );
     if (keyHashes.length > 0) this.host.onWritten(keyHashes);
     return output as O;
@@ -130,10 +129,10 @@ export class RocksJobs {
       throw error;
     }
     return {
-      run: async <I, O>({ module, name }: ScanJob<I, O>, input: I): Promise<O> => {
+      run: async <I, O>(job: ScanJob<I, O>, input: I): Promise<O> => {
         this.host.assertUsable();
         if (closing !== undefined) throw new EngineClosed('the scan is closed');
-        const call = { id, job: { module, name }, input };
+        const call = { id, job: registerExport(job), input };
         return this.unwrap(await lease.call(stepScanInThread, call)) as O;
       },
       close: () => (closing ??= close()),

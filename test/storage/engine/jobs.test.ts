@@ -186,6 +186,18 @@ describe('engine jobs and scans', function () {
       await scan.close();
     });
 
+    it(`imports no module for a job or scan if a worker thread ${problem}`, async () => {
+      const engine = await openRocks();
+      await fill(engine, 3000);
+      replaceThreadSource(getSource);
+      const module = 'file:///missing.js';
+      const scan = await engine.openScan(everything);
+      expect(await scan.run({ ...listScan, module }, all)).to.have.length(3000);
+      const [pairs] = await engine.runJob({ ...listJob, module }, [all], large);
+      expect(pairs).to.have.length(3000);
+      await scan.close();
+    });
+
     it(`prefers a busy thread to the main thread if another worker thread ${problem}`, async () => {
       const options = createOptions();
       const db = new rocksdb.RocksLevel(options.directory, toBindingOptions(options));
