@@ -2,7 +2,7 @@
  * Bundles the modules of a running node into one file, which `src/main.ts` loads in their place.
  * Part of `npm run build`. Libraries stay outside, and worker threads load the separate modules.
  *
- * Invariant: the main thread loads no module twice, so that `instanceof` and module state work as
+ * Invariant: the bundle copies no module of `src/main.ts`, so `instanceof` and module state work as
  * without a bundle. For example, `src/main.ts` imports `errors.js`, so the bundle imports it too.
  */
 import { readFileSync, renameSync, writeFileSync } from 'node:fs';
@@ -53,7 +53,7 @@ const importInsteadOfBundling = (modules: ReadonlySet<string>): Plugin => ({
   },
 });
 
-/** Makes `import.meta` describe each module's own file, by which it finds assets and jobs. */
+/** Keeps `import.meta` pointing at each module's own file. Modules locate assets and jobs with it. */
 const keepModuleLocations: Plugin = {
   name: 'keep-module-locations',
   setup: (bundler) => {

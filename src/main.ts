@@ -24,7 +24,7 @@ import { systemClock } from './observe/clock.js';
 import { loadNodeClass } from './node/load.js';
 import type { QuorateNode } from './node/node.js';
 import { detectResources, listMemoryWarnings } from './config/resources.js';
-import { optimizeEarly, optimizeEarlyAfterMs, tuneRuntime } from './config/runtime.js';
+import { longLivedAfterMs, lowerOptimizationThreshold, tuneRuntime } from './config/runtime.js';
 
 /** The server exits with 1 after a failure at run time, and with 2 for invalid options or an unsupported platform. */
 const exitCode = { failed: 1, usage: 2 } as const;
@@ -158,7 +158,7 @@ async function serve(
     exitOnFatalError(log, error);
     return;
   }
-  systemClock.after(optimizeEarlyAfterMs, optimizeEarly);
+  systemClock.after(longLivedAfterMs, lowerOptimizationThreshold);
   const stopped = waitForStop(node, log);
   process.off('SIGTERM', exitWhileStarting).off('SIGINT', exitWhileStarting);
   await stopped;

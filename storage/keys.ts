@@ -166,7 +166,7 @@ export function kindsRange(
 
 /**
  * Returns a small integer that sorts the keys of a replica by slot. It is much cheaper than comparing
- * keys, but different replicas may share numbers.
+ * keys. Different replicas may share numbers, which affects only the speed of a write.
  */
 export function getSlotOrder(key: Uint8Array): number {
   const group = ((key[2] ?? 0) << 8) | (key[3] ?? 0);

@@ -76,11 +76,14 @@ export class RocksEngine implements Engine {
   /** The native batch, which is reused because creating one costs more than a small write. */
   private nativeBatch: RocksBatch | undefined;
   private failure: EngineFailure | undefined;
+  private readonly onFailure: RocksEngineOptions['onFailure'];
   /** True if data was deleted since the last call of `reclaimSpace`. */
   private hasUnreclaimedDeletes = false;
   private closed = false;
 
-  private constructor(db: RocksLevel, { directory, recordCacheBytes }: RocksEngineOptions) {
+  private constructor(db: RocksLevel, options: RocksEngineOptions) {
+    const { directory, recordCacheBytes } = options;
+    this.onFailure = options.onFailure;
     this.db = db;
     this.cache = recordCacheBytes === undefined ? undefined : new RecordCache(recordCacheBytes);
     this.reads = new RocksReads(db, {
@@ -241,17 +244,20 @@ export class RocksEngine implements Engine {
    * Passes the buffered writes to RocksDB. Iterators, jobs and range deletes bypass the buffer, so
    * they call this first (D97).
    */
-  private flushBuffer(): void {
+  flushBuffer(): void {
     if (this.buffer.isEmpty) return;
     this.runSync('write', () => {
       this.writeToDatabase(this.buffer.takeSorted(), unsynced);
     });
   }
 
-  /** If this write fails, no caller can be told, so the uncaught exception stops the node. */
   private readonly flushBufferWhenDue = (): void => {
     this.flushTimer = undefined;
-    if (this.failure === undefined) this.flushBuffer();
+    try {
+      this.flushBuffer();
+    } catch {
+      // The engine has reported its failure to `onFailure`, and every later call throws it.
+    }
   };
 
   private writeToDatabase(
@@ -420,7 +426,9 @@ export class RocksEngine implements Engine {
   }
 
   private fail(operation: string, cause: unknown): EngineFailure {
-    this.failure ??= createOperationError(this.directory, operation, cause);
+    if (this.failure !== undefined) return this.failure;
+    this.failure = createOperationError(this.directory, operation, cause);
+    if (!this.closed) this.onFailure?.(this.failure);
     return this.failure;
   }
 

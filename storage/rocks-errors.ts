@@ -8,6 +8,8 @@ export class EngineLocked extends Error {
   override readonly name = 'EngineLocked';
 }
 
+const isDiskFullError = (text: string): boolean => /no space left|quota exceeded/i.test(text);
+const diskFullRemedy = 'disk (or quota) is full: free space there, then start the node again';
 const isTooManyOpenFilesError = (text: string): boolean => text.includes('Too many open files');
 
 /**
@@ -37,8 +39,7 @@ export function createOpenError(directory: string, error: unknown): Error {
   const text = describeError(error);
   if (/\block (file|hold)\b/i.test(text)) return createLockedError(directory, { cause: error });
   let remedy = '';
-  if (/no space left|quota exceeded/i.test(text))
-    remedy = '. The disk (or quota) is full: free space there, then start the node again';
+  if (isDiskFullError(text)) remedy = `. The ${diskFullRemedy}`;
   else if (isTooManyOpenFilesError(text)) remedy = `: ${fileLimitRemedy}`;
   return new EngineFailure(`state engine in ${directory} cannot be opened: ${text}${remedy}`, {
     cause: error,
@@ -51,9 +52,10 @@ export function createOperationError(
   cause: unknown,
 ): EngineFailure {
   const text = describeError(cause);
-  const remedy = isTooManyOpenFilesError(text)
-    ? fileLimitRemedy
-    : 'if the files are damaged, remove the data directory and add the node as a new one: the other replicas have the data';
+  let remedy =
+    'if the files are damaged, remove the data directory and add the node as a new one: the other replicas have the data';
+  if (isDiskFullError(text)) remedy = `the ${diskFullRemedy}`;
+  else if (isTooManyOpenFilesError(text)) remedy = fileLimitRemedy;
   return new EngineFailure(
     `state engine in ${directory}: ${operation} failed: ${text}. The node stops; ${remedy}`,
     { cause },

@@ -19,6 +19,7 @@ const pageLengthMax = 1000;
 interface IteratorOwner {
   openNativeIterator(range: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator;
   closeNativeIterator(iterator: RocksIterator): void;
+  flushBuffer(): void;
   getSync(key: Uint8Array): Uint8Array | undefined;
   runSnapshotRead<T>(read: () => T): T;
   runAsPromise<T>(operation: string, call: () => T): Promise<T>;
@@ -73,6 +74,8 @@ export class RocksSnapshot implements EngineSnapshot {
   }
 
   page({ start, end, reverse = false, lengthMax }: SnapshotPageOptions): readonly Pair[] {
+    // Flush before the read is timed, so that the flush is not mistaken for a slow disk.
+    if (this.pinnedIterators === undefined) this.engine.flushBuffer();
     const found = this.runRead(() => {
       // A reverse read may include the exclusive end key, so read one extra pair.
       const length = lengthMax + (reverse ? 1 : 0);

@@ -10,6 +10,8 @@ export interface RocksEngineOptions {
   readonly recordCacheBytes?: number;
   /** The number of threads for flushes and compactions. The default is 2. */
   readonly backgroundThreads?: number;
+  /** Called once when the engine breaks. A buffered write can fail without a caller, or under a reader. */
+  readonly onFailure?: (error: Error) => void;
 }
 
 export function toBindingOptions({

@@ -1,7 +1,7 @@
 /**
- * Collects the unsynced writes of many batches, so that RocksDB gets them as one sorted batch. Its
- * memtable inserts a key faster next to the previous one, and a key that every batch rewrites, such
- * as the applied index, is inserted once.
+ * Collects the unsynced writes of many batches, so that RocksDB gets them as one sorted batch.
+ * RocksDB inserts sorted keys faster. A key that every batch rewrites, such as the applied index,
+ * is inserted only once.
  */
 import { hasKeyAt, hashKey } from './key-hash.js';
 import { getSlotOrder } from './keys.js';

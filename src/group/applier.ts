@@ -3,7 +3,7 @@
  *
  * Invariant: the data and the applied index are written in one engine batch (R40). The applied
  * index is synced only at periodic checkpoints, and the Raft log is never compacted past the last
- * one. For example, with a checkpoint at index 900 and 950 applied, a power cut costs at most a
+ * one. For example, with a checkpoint at index 900 and 950 applied, a crash costs at most a
  * replay of entries 901 to 950.
  */
 import {

@@ -94,7 +94,7 @@ async function openStorage(
 ): Promise<Storage> {
   const { config, platform = realPlatform } = options;
   options.onWaiting?.('the node is opening its storage engine');
-  const engine = await platform.openEngine(config);
+  const engine = await platform.openEngine(config, options.onFatal);
   const warning = checkOpenTableFiles(engine.statistics());
   if (warning !== undefined) options.log('warn', {}, warning);
   try {

@@ -57,9 +57,9 @@ export interface Platform {
   /**
    * Opens the storage engine, which also locks the data directory until the engine is closed or the
    * process exits. Call this before touching anything else in the directory. Rejects with
-   * EngineLocked.
+   * EngineLocked. `onFailure` is called if the engine breaks later.
    */
-  openEngine(config: Config): Promise<Engine>;
+  openEngine(config: Config, onFailure: (error: Error) => void): Promise<Engine>;
   /**
    * Opens or creates the data directory's identity. If `hasData` is true, a missing identity is an
    * error. Throws IdentityMismatch.
@@ -98,7 +98,8 @@ class LockingMemoryEngine extends MemoryEngine {
 }
 
 export const realPlatform: Platform = {
-  async openEngine({ engine, dataDirectory, engineMemoryMib, engineThreads, clusterId, nodeId }) {
+  async openEngine(config, onFailure) {
+    const { engine, dataDirectory, engineMemoryMib, engineThreads, clusterId, nodeId } = config;
     makeDataDirectory(dataDirectory);
     // Check ownership before taking the lock: if another node is running in the directory, this
     // gives the clearer error.
@@ -119,6 +120,7 @@ export const realPlatform: Platform = {
       memoryBytesMax,
       recordCacheBytes,
       backgroundThreads: engineThreads,
+      onFailure,
     });
   },
   openIdentity({ clusterId, nodeId, dataDirectory: directory, initialCluster }, hasData) {

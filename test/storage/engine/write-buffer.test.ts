@@ -2,6 +2,7 @@ import { cpSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
+import type { RocksBatch } from 'rocksdb';
 import { groupId, replicaId } from '../../../raft/index.js';
 import { hashKey, RocksEngine, slotKey, replicaPrefix, KeyKind } from '../../../storage/index.js';
 import { WriteBuffer } from '../../../storage/write-buffer.js';
@@ -50,8 +51,13 @@ describe('RocksDB with a buffered write (D97)', () => {
   const listAll = { start: bytes('a'), end: bytes('z'), lengthMax: 10 };
   let base = '';
   let engine: RocksEngine;
+  let onFailure: (error: Error) => void = () => undefined;
   const open = (name: string): Promise<RocksEngine> =>
-    RocksEngine.open({ directory: join(base, name), memoryBytesMax: 8 << 20 });
+    RocksEngine.open({
+      directory: join(base, name),
+      memoryBytesMax: 8 << 20,
+      onFailure: (error) => onFailure(error),
+    });
 
   beforeEach(async () => {
     base = mkdtempSync(join(tmpdir(), 'quorate-buffer-'));
@@ -116,6 +122,25 @@ describe('RocksDB with a buffered write (D97)', () => {
     await put(engine, {}, true);
     expect(await listAfterCrash()).to.deep.equal(['a=new']);
   });
+
+  for (const [cause, flush] of Object.entries({
+    'the timer': () => Promise.resolve(),
+    'an iterator': () => list(engine),
+    'a snapshot': () => Promise.resolve().then(() => engine.openSnapshot(everything).page(listAll)),
+    'closing the engine': () => engine.close(),
+  }))
+    it(`R45: reports a full disk when ${cause} flushes it`, async () => {
+      const nativeBatch = Reflect.get(engine, 'nativeBatch') as RocksBatch;
+      nativeBatch._writeSync = () => {
+        throw new Error('No space left on device');
+      };
+      const reported = new Promise<Error>((resolve) => (onFailure = resolve));
+      await put(engine, { c: 'new' });
+      const thrown = await flush().then(() => undefined, String);
+      expect(String(await reported)).to.match(/write failed.*the disk \(or quota\) is full/);
+      if (cause !== 'the timer') expect(thrown).to.equal(String(await reported));
+      expect(await get(engine, 'a').catch(String)).to.match(/EngineFailure|EngineClosed/);
+    });
 
   it('writes it to disk by itself when no other write follows', async () => {
     const deadlineMs = performance.now() + 10_000;
