@@ -47,6 +47,8 @@ const batchLengthMax = 8000;
 const batchBytesMax = 512 * 1024;
 /** Limits the index entries read from one slot at a time, which takes a few milliseconds. */
 const entriesPerReadMax = 2000;
+/** Limits the sessions that one read passes while it looks for a key that expires later. */
+const laterSessionsMax = 16;
 const timeSliceMsMax = 50;
 
 export interface ExpirySweepOptions {
@@ -112,7 +114,7 @@ export class ExpirySweep {
   private batchLength = batchLengthMin;
   /**
    * The expiry time of the oldest record that the last sweep found, or Infinity once the sweep has
-   * caught up.
+   * caught up. Sessions do not count, because they are removed late on purpose.
    */
   private oldestDueMs = Number.POSITIVE_INFINITY;
   /** The reason why the last proposal was rejected, kept to avoid logging it repeatedly. */
@@ -125,9 +127,9 @@ export class ExpirySweep {
   constructor(options: ExpirySweepOptions) {
     this.options = options;
     this.garbageCollector = new GarbageCollector(options.machine);
-    options.machine.dueTimes.onEarlierTime = (dueMs) => {
+    options.machine.dueTimes.onEarlierTime = (sweepAtMs) => {
       if (this.leading)
-        this.scheduleSweepWithin(Math.max(sweepIntervalMs, dueMs - options.nowMs()));
+        this.scheduleSweepWithin(Math.max(sweepIntervalMs, sweepAtMs - options.nowMs()));
     };
   }
 
@@ -170,9 +172,9 @@ export class ExpirySweep {
     const { group, machine, proposeBootstrap, nowMs, onFatal } = this.options;
     if (group.isLeader && !machine.isInitialized) proposeBootstrap();
     const logTimeMs = nowMs();
-    const slots = [...machine.dueTimes.listSlotsDueBy(logTimeMs)].filter(
-      (slot) => !this.waitingSlots.has(slot),
-    );
+    const slots = machine.dueTimes
+      .listSlotsDueBy(logTimeMs)
+      .filter((slot) => !this.waitingSlots.has(slot));
     if (!group.isLeader || slots.length === 0) {
       this.oldestDueMs = Number.POSITIVE_INFINITY;
       this.scheduleNext();
@@ -216,7 +218,9 @@ export class ExpirySweep {
       await this.collectExpiredRecords(slot, batch, { logTimeMs, pause });
       await pause();
     }
-    this.oldestDueMs = batch.due.reduce((ms, { dueMs }) => Math.min(ms, dueMs), Infinity);
+    this.oldestDueMs = batch.due
+      .filter(({ kind }) => kind !== 'session')
+      .reduce((ms, { dueMs }) => Math.min(ms, dueMs), Infinity);
     const free = new Set<Slot>();
     for (const slot of new Set(batch.due.map((each) => each.slot as Slot))) {
       if (turns.findCoordinator(slot) === undefined) free.add(slot);
@@ -273,8 +277,8 @@ export class ExpirySweep {
   }
 
   /**
-   * Adds one slot's expired records to the batch, until the batch is full. The slot's next expiry
-   * becomes that of the first record left out, so each record costs at most one seek.
+   * Adds one slot's expired records to the batch, until the batch is full. The records that are
+   * left out set the time of the slot's next sweep, so each record costs at most one seek.
    */
   private async collectExpiredRecords(
     slot: Slot,
@@ -292,22 +296,27 @@ export class ExpirySweep {
     const slotInstance = { slot, instance: state.instance };
     // One more entry than may be taken is read, to learn when the slot is due next.
     const takenMax = Math.min(batch.lengthLeft, entriesPerReadMax);
+    let laterSessions = 0;
     const found = await readEarliestExpiries(machine.engine, machine.prefix, slotInstance, {
       countMax: takenMax + 1,
       fromMs,
-      dueByMs: logTimeMs,
+      isLast: ({ kind, dueMs }) =>
+        dueMs > logTimeMs && (kind !== 'session' || ++laterSessions > laterSessionsMax),
       isStopped: () => this.isStopped(),
     });
     // Count a slot without expired records against the batch limit too, so that checking thousands
     // of such slots cannot delay the batch.
     if ((found[0]?.dueMs ?? Infinity) > logTimeMs) batch.lengthLeft--;
     for (const [n, each] of found.entries()) {
-      if (each.dueMs > logTimeMs || n === takenMax || batch.isFull || this.isStopped()) {
+      const isCutOff = n === found.length - 1 && laterSessions > laterSessionsMax;
+      if (isCutOff || n === takenMax || batch.isFull || this.isStopped()) {
+        // Keys may follow this entry in the index, so the slot cannot wait even if it is a session.
         machine.dueTimes.lowerTo(slot, each.dueMs);
         batch.hasUnreadRecords ||= each.dueMs <= logTimeMs;
         return;
       }
-      if (each.kind !== 'garbage') batch.add(each);
+      if (each.dueMs > logTimeMs) machine.dueTimes.add(slot, each);
+      else if (each.kind !== 'garbage') batch.add(each);
       else {
         // A deleted collection may need many batches.
         machine.dueTimes.lowerTo(slot, each.dueMs);

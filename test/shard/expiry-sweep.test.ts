@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { decodeCommand } from '../../src/shard/apply/command-codec.js';
+import { sessionSweepPeriodMs } from '../../src/shard/apply/next-expiry-times.js';
 import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { decodeSlotKey, KeyKind, MemoryEngine } from '../../storage/index.js';
 import { bytes, put, remove, session, write } from './support/command-texts.js';
@@ -137,6 +138,45 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
     expect(engine.iterators).to.equal(new Set(keys.map((key) => slotOf(bytes(key)))).size);
     expect(await served.replica.count('k0', KeyKind.session)).to.equal(0);
   });
+
+  it('spreads the removal of sessions that expire together over one period, and reports no lag', async () => {
+    const served = new ServedShard();
+    served.group.lead();
+    const keys = Array.from({ length: 2000 }, (_, n) => `k${n}`);
+    const notAfterMs = served.clock.wallMs() + 500;
+    await served.written(
+      ...keys.map((key, n) => write(put(key, 'v'), session(1, n, { notAfterMs }))),
+    );
+    const lags: (number | undefined)[] = [];
+    const propose = served.group.propose.bind(served.group);
+    served.group.propose = (...call) => {
+      lags.push(served.shard.timeSample?.expiryLagMs);
+      propose(...call);
+    };
+    for (let ms = 0; ms <= sessionSweepPeriodMs; ms += 1000) await served.pass(1000);
+    const lengths = lengthsOfEntries(served);
+    expect(lengths.reduce((a, b) => a + b)).to.equal(
+      new Set(keys.map((key) => slotOf(bytes(key)))).size,
+    );
+    expect(Math.max(...lengths)).to.be.below(60);
+    expect(new Set(lags)).to.deep.equal(new Set([0]));
+    expect(served.shard.hasExpiring).to.equal(false);
+  });
+
+  for (const sessions of [1, 16, 17, 40])
+    it(`removes a key on time that follows ${sessions} sessions in the index`, async () => {
+      const served = await withKeys(['{s}first']);
+      const notAfterMs = served.clock.wallMs() + 500;
+      await served.written(
+        ...Array.from({ length: sessions }, (_, n) =>
+          write(put('{s}last', 'v', { ttlMs: 1000 }), session(n + 1, 1, { notAfterMs })),
+        ),
+      );
+      for (let n = 0; n < 9; n++) await served.pass(100);
+      expect(served.replica.machine.keys).to.equal(1);
+      for (let n = 0; n < 2; n++) await served.pass(100);
+      expect(served.replica.machine.keys).to.equal(0);
+    });
 
   it('reads only a few of the index entries that are not due yet', async () => {
     const engine = new MemoryEngine();

@@ -91,7 +91,7 @@ async function expectExactIndex(replica: Replica, model: Model): Promise<void> {
       const dues = due.filter((each) => `${slot}/${text(each.key)}` === name);
       expect(Math.min(...dues.map(({ dueMs }) => dueMs))).to.be.at.most(lastNotAfterMs + 1);
     }
-    const slots = [...replica.machine.dueTimes.listSlotsDueBy(Number.MAX_SAFE_INTEGER)];
+    const slots = replica.machine.dueTimes.listSlotsDueBy(Number.MAX_SAFE_INTEGER);
     const content = await contentOf(replica, slot);
     expectCounted(replica, slot, content);
     expectNoOrphans(content, slot);

@@ -78,9 +78,7 @@ describe('a shard on a slow disk', () => {
     const { served } = await slowShard();
     const { machine } = served.replica;
     expect(await longestStall(served.clock, () => machine.load())).to.be.at.most(stallMsMax + 2);
-    expect([...machine.dueTimes.listSlotsDueBy(Infinity)]).to.have.members([
-      ...new Set(slotsOf(keys)),
-    ]);
+    expect(machine.dueTimes.listSlotsDueBy(Infinity)).to.have.members([...new Set(slotsOf(keys))]);
   });
 
   it('R48: yields to the event loop while it exports many slots', async () => {

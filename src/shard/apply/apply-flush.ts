@@ -27,7 +27,8 @@ import { hasAnyKey } from '../migration/orphaned-ranges.js';
 import { SlotOwnership } from '../migration/slot-state.js';
 import { hasPinInTransfer } from './apply-pin.js';
 import { addChecksum, computeRecordChecksum } from './content-checksum.js';
-import { buildSessionExpiry, encodeExpiryKey, type NextExpiryTimes } from './expiry-index.js';
+import { buildSessionExpiry, encodeExpiryKey } from './expiry-index.js';
+import type { NextExpiryTimes } from './next-expiry-times.js';
 import type { RecentRemovals } from './recent-removals.js';
 import { decodeSessionRecord } from './value-codec.js';
 import type { WorkingState } from './working-state.js';
@@ -189,7 +190,7 @@ async function recountSessions({ engine, state, pause }: FlushContext, slot: Slo
         slotState.checksum = addChecksum(slotState.checksum, checksum);
         const due = buildSessionExpiry(clientId, decodeSessionRecord(value).lastNotAfterMs);
         entries.put(encodeExpiryKey(state.prefix, slotInstance, { ...due, slot }), noBytes);
-        state.dueTimes.lowerTo(slot, due.dueMs);
+        state.dueTimes.add(slot, due);
       }
       await engine.write(entries, { sync: false });
       await pause();

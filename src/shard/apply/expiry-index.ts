@@ -15,7 +15,6 @@ import {
   type KeyRange,
   type SlotInstance,
 } from '../../../storage/index.js';
-import type { Slot } from '../../slots/slot.js';
 import { decodeDueKind, dueKinds, type DueRecord } from './command-codec.js';
 import type { GarbageMarker } from '../values/element-codec.js';
 import type { StoredValue } from './value-codec.js';
@@ -94,8 +93,8 @@ export interface ExpiryQuery {
    * its last compaction.
    */
   readonly fromMs?: number;
-  /** The result ends with the first entry that is due after this time. */
-  readonly dueByMs?: number;
+  /** The result ends with the first entry for which this returns true. */
+  readonly isLast?: (entry: DueRecord) => boolean;
   /** Ends the result early once it returns true, because the engine may be closing. */
   readonly isStopped?: () => boolean;
 }
@@ -105,7 +104,7 @@ export async function readEarliestExpiries(
   engine: Engine,
   prefix: Uint8Array,
   slotInstance: SlotInstance,
-  { countMax, fromMs = 0, dueByMs = Number.POSITIVE_INFINITY, isStopped }: ExpiryQuery,
+  { countMax, fromMs = 0, isLast, isStopped }: ExpiryQuery,
 ): Promise<readonly DueRecord[]> {
   const from = Buffer.allocUnsafe(8);
   from.writeBigUInt64BE(BigInt(fromMs));
@@ -121,59 +120,12 @@ export async function readEarliestExpiries(
     for (let page = await iterator.next(); page.length > 0; page = await iterator.next()) {
       for (const { key } of page) {
         const entry = decodeExpiryKey(key);
-        if (found.push(entry) >= countMax || entry.dueMs > dueByMs) return found;
+        if (found.push(entry) >= countMax || isLast?.(entry) === true) return found;
       }
       if (isStopped?.() === true) break;
     }
     return found;
   } finally {
     await iterator.close();
-  }
-}
-
-/**
- * Tracks a lower bound for the next expiry in each slot: a time may be too early, never too late.
- *
- * To refresh a bound, call `remove` *before* opening the engine snapshot, then `lowerTo` with the
- * time found in the index. A concurrent write lowers the bound itself once it is in the engine, so
- * its time is not lost.
- */
-export class NextExpiryTimes {
-  private readonly earliestMsBySlot = new Map<Slot, number>();
-  /** Called whenever a slot's bound is first set or lowered. */
-  onEarlierTime: (dueMs: number) => void = () => undefined;
-
-  lowerTo(slot: Slot, dueMs: number): void {
-    const known = this.earliestMsBySlot.get(slot);
-    if (known !== undefined && dueMs >= known) return;
-    this.earliestMsBySlot.set(slot, dueMs);
-    this.onEarlierTime(dueMs);
-  }
-
-  mergeFrom(other: NextExpiryTimes): void {
-    for (const [slot, dueMs] of other.earliestMsBySlot) this.lowerTo(slot, dueMs);
-  }
-
-  /** Removes a slot's bound and returns it, or 0 if there was none. */
-  remove(slot: Slot): number {
-    const dueMs = this.earliestMsBySlot.get(slot) ?? 0;
-    this.earliestMsBySlot.delete(slot);
-    return dueMs;
-  }
-
-  /** Lists the slots that may have a record due at `logTimeMs`. */
-  *listSlotsDueBy(logTimeMs: number): Generator<Slot> {
-    for (const [slot, dueMs] of this.earliestMsBySlot) if (dueMs <= logTimeMs) yield slot;
-  }
-
-  /** The lowest bound of all slots, or Infinity if no expiry is scheduled. */
-  get earliestMs(): number {
-    let earliest = Number.POSITIVE_INFINITY;
-    for (const dueMs of this.earliestMsBySlot.values()) if (dueMs < earliest) earliest = dueMs;
-    return earliest;
-  }
-
-  clear(): void {
-    this.earliestMsBySlot.clear();
   }
 }

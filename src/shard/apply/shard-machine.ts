@@ -39,7 +39,8 @@ import {
   isHashCommand,
 } from './command-codec.js';
 import type { CommandResult } from './command.js';
-import { NextExpiryTimes, readEarliestExpiries } from './expiry-index.js';
+import { readEarliestExpiries } from './expiry-index.js';
+import { NextExpiryTimes } from './next-expiry-times.js';
 import { applyInParts, applyPrefetchedCommand, canPrefetch } from './incremental-apply.js';
 import { clearOrphanedData } from '../migration/orphaned-ranges.js';
 import { importPackedChunk } from './packed-import.js';

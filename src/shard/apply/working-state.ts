@@ -22,7 +22,8 @@ import type { SlotSpan } from '../../slots/slot-spans.js';
 import type { DueRecord } from './command-codec.js';
 import { addChecksum, computeRecordChecksum, subtractChecksum } from './content-checksum.js';
 import { decodeElement, encodeScoreKey } from '../values/element-codec.js';
-import { NextExpiryTimes, encodeExpiryKey } from './expiry-index.js';
+import { encodeExpiryKey } from './expiry-index.js';
+import { NextExpiryTimes } from './next-expiry-times.js';
 import type { Lease } from './leases/lease-codec.js';
 import type { CachedRecord, Overlay, RecordId } from './overlay.js';
 import type { InsertedKey } from './prefix-bitmaps.js';
@@ -404,7 +405,7 @@ export class WorkingState {
   scheduleExpiry(slot: Slot, dueTimes: Omit<DueRecord, 'slot'>): void {
     const key = encodeExpiryKey(this.prefix, this.getSlotInstance(slot), { slot, ...dueTimes });
     this.batch.put(key, noBytes);
-    this.dueTimes.lowerTo(slot, dueTimes.dueMs);
+    this.dueTimes.add(slot, dueTimes);
     if (!this.slot(slot).expiring) this.getMutableSlotState(slot).expiring = true;
   }
 

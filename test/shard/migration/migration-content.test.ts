@@ -448,7 +448,7 @@ describe('the copy of a migrating slot on the target shard', () => {
         await two.activate();
       }
       const { machine } = end === 'activate' ? two.target : two.source;
-      expect([...machine.dueTimes.listSlotsDueBy(1010)], end).to.deep.equal([slot]);
+      expect(machine.dueTimes.listSlotsDueBy(1010), end).to.deep.equal([slot]);
     }
   });
 

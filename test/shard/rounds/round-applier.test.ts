@@ -238,7 +238,7 @@ describe('a locked slot', () => {
     replica.machine.dueTimes.remove(home);
     await replica.apply([sweep]);
     expect(await slotPairs(replica)).to.deep.equal(before);
-    expect([...replica.machine.dueTimes.listSlotsDueBy(1000)]).to.deep.equal([home]);
+    expect(replica.machine.dueTimes.listSlotsDueBy(1000)).to.deep.equal([home]);
     await replica.apply([finish(1, 'committed'), sweep]);
     expect(await slotPairs(replica)).to.deep.equal([]);
   });

@@ -52,7 +52,7 @@ export class SimulatedShard {
   /** Scans the slots that may have due records, as a leader does, and refreshes their due times. */
   async sweep(): Promise<void> {
     const { engine, prefix, machine } = this.first;
-    for (const slot of Array.from(machine.dueTimes.listSlotsDueBy(Number.MAX_SAFE_INTEGER))) {
+    for (const slot of machine.dueTimes.listSlotsDueBy(Number.MAX_SAFE_INTEGER)) {
       machine.dueTimes.remove(slot);
       if (!isServing(machine.slotState(slot))) continue;
       const { instance } = machine.slotState(slot);

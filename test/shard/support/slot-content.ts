@@ -1,5 +1,6 @@
 /** Counts the content of a replica's engine, to compare it with the replica's own counts. */
 import { expect } from 'chai';
+import { sessionSweepPeriodMs } from '../../../src/shard/apply/next-expiry-times.js';
 import {
   decodeSlotKey,
   KeyKind,
@@ -193,10 +194,11 @@ export async function expectExactIndex(
 ): Promise<void> {
   const due = await replica.dueOf(slot);
   const { machine } = replica;
-  if (due[0] !== undefined && isServing(machine.slotState(slot)))
-    expect([...machine.dueTimes.listSlotsDueBy(due[0].dueMs)], 'slots to be looked at').to.include(
-      slot,
-    );
+  const sweepAtMs = Math.min(
+    ...due.map(({ kind, dueMs }) => dueMs + (kind === 'session' ? sessionSweepPeriodMs : 0)),
+  );
+  if (due.length > 0 && isServing(machine.slotState(slot)))
+    expect(machine.dueTimes.listSlotsDueBy(sweepAtMs), 'slots to be looked at').to.include(slot);
   const found = due
     .filter(({ kind }) => kind === 'key')
     .map(({ key, dueMs, revision }) => `${text(key)} ${dueMs} ${revision}`);
