@@ -27,7 +27,7 @@ import { measureMigrations } from './bench/scenarios/migrations.js';
 import { measureJobQueue } from './bench/compare/job-queue.js';
 import { compareScripts } from './bench/compare/script-comparison.js';
 import { compareDatabases } from './bench/compare/database-comparison.js';
-import { compareWithRedis } from './bench/compare/redis-comparison.js';
+import { compareRedisWithCommit, compareWithRedis } from './bench/compare/redis-comparison.js';
 import {
   compareWithCommit,
   compareWithEtcd,
@@ -345,7 +345,7 @@ function defineProgram(): Command {
     .option('--groups <n>', 'idle groups on each of three nodes', parseCount, 1000)
     .option(
       '--only <text>',
-      `only load cases whose name contains this (with --vs, a comma-separated list, or script for a commit), or one of ${Object.keys(allBenchmarks).join(', ')}`,
+      `only load cases whose name contains this (with --vs, a comma-separated list, or script or redis for a commit), or one of ${Object.keys(allBenchmarks).join(', ')}`,
     )
     .option(
       '--vs <other>',
@@ -385,9 +385,12 @@ async function main(): Promise<void> {
     const build = buildCommit(other);
     if (typeof build === 'string') program.error(`error: --vs: ${build}`);
     if (options.only === 'script') return compareScripts(other, build, options);
+    if (options.only?.startsWith('redis')) return compareRedisWithCommit(other, build, options);
     if (options.only !== 'large') {
       await compareWithCommit(other, build, options);
-      return options.only === undefined ? compareScripts(other, build, options) : undefined;
+      if (options.only !== undefined) return;
+      await compareRedisWithCommit(other, build, options);
+      return compareScripts(other, build, options);
     }
     console.log(`Commit ${other}:`);
     await measureLargeData({ ...options, program: build.server });

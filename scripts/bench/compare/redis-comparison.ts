@@ -1,7 +1,9 @@
 /**
  * `npm run bench -- --vs redis` runs redis-benchmark in alternating rounds against redis-server and
- * three Quorate nodes. With `--ledis`, it repeats the comparison with LedisDB.
+ * three Quorate nodes. With `--ledis`, it repeats the comparison with LedisDB. `--vs COMMIT` runs
+ * the microbenchmarks against another build of Quorate.
  */
+import type { CommitBuild } from '../../build-commit.js';
 import { deriveValue } from '../load/key-space.js';
 import type { LoadStats } from '../load/load-stats.js';
 import { runRedisBenchmark, type RedisTest, type RespServer } from '../load/redis-benchmark.js';
@@ -15,13 +17,14 @@ import {
   type Target,
   type Workload,
 } from './rounds.js';
-import { runComparison, type ComparisonTable } from './tables.js';
+import { requireParity, runComparison, type ComparisonTable } from './tables.js';
 
 export interface RedisComparisonOptions extends ComparisonOptions {
   /** Path of ledis-server, or undefined to leave LedisDB out. */
   readonly ledis: string | undefined;
 }
 
+const redisToolPackages = { 'redis-benchmark': 'redis-tools', 'redis-cli': 'redis-tools' };
 const pipelineDepths = [1, 16];
 /** Number of requests in a workload's first run, whose rate is not yet known. */
 const firstCallCount = 4000;
@@ -110,7 +113,7 @@ const otherTests = ['incr', 'lpush', 'rpop', 'sadd', 'hset', 'zadd', 'mset', 'lr
 /** These tests send the same number of requests to both servers, so their collections are equal. */
 const otherCallsPerSecond = 10_000;
 
-function buildOtherWorkload(name: string, depth: number): Workload<RespServer> {
+function buildOtherWorkload(label: string, name: string, depth: number): Workload<RespServer> {
   const buildTest = (seconds: number): RedisTest => ({
     name,
     calls: seconds * otherCallsPerSecond * (name === 'lrange_100' ? 0.1 : 1),
@@ -119,7 +122,7 @@ function buildOtherWorkload(name: string, depth: number): Workload<RespServer> {
     prefersCluster: false,
   });
   return {
-    name: formatCaseName('micro', name, depth),
+    name: formatCaseName(label, name, depth),
     codePath: 'set',
     reset: async (server, seconds) => {
       const collections = ['mylist', 'myset', 'myhash', 'myzset'];
@@ -131,28 +134,28 @@ function buildOtherWorkload(name: string, depth: number): Workload<RespServer> {
   };
 }
 
-function buildTables(keyCount: number): readonly ComparisonTable<RespServer>[] {
-  const micro = buildStringTable('micro', {
+function buildMicroTable(label: string, keyCount: number): ComparisonTable<RespServer> {
+  const strings = buildStringTable(label, {
     title: 'one shard, connections only to the leader (a microbenchmark)',
     shards: 1,
     keyCount: Math.min(keyCount, microKeyCount),
   });
   const others = otherTests.flatMap((name) =>
-    pipelineDepths.map((depth) => buildOtherWorkload(name, depth)),
+    pipelineDepths.map((depth) => buildOtherWorkload(label, name, depth)),
   );
+  return { ...strings, workloads: [...strings.workloads, ...others] };
+}
+
+function buildTables(keyCount: number): readonly ComparisonTable<RespServer>[] {
   return [
     buildStringTable('plain', { title: '4 shards, plain port of one node', shards: 4, keyCount }),
     buildStringTable('cluster', { title: '4 shards, cluster port', shards: 4, keyCount }),
-    { ...micro, workloads: [...micro.workloads, ...others] },
+    buildMicroTable('micro', keyCount),
   ];
 }
 
 export async function compareWithRedis(options: RedisComparisonOptions): Promise<void> {
-  requirePrograms({
-    'redis-server': 'redis-server',
-    'redis-benchmark': 'redis-tools',
-    'redis-cli': 'redis-tools',
-  });
+  requirePrograms({ 'redis-server': 'redis-server', ...redisToolPackages });
   const { ledis } = options;
   const measured = {
     name: 'Quorate',
@@ -165,4 +168,21 @@ export async function compareWithRedis(options: RedisComparisonOptions): Promise
   if (ledis === undefined) return;
   const base = { name: 'LedisDB', start: (directory: string) => startLedis(ledis, directory) };
   await runComparison({ base, measured, tables }, options);
+}
+
+/** Compares the Redis commands of this build with those of a commit. The case names start with `redis`. */
+export function compareRedisWithCommit(
+  name: string,
+  { server }: CommitBuild,
+  options: ComparisonOptions,
+): Promise<void> {
+  requirePrograms(redisToolPackages);
+  const base = {
+    name,
+    start: (directory: string, shards: number): Promise<RespServer> =>
+      startQuorateRedis(directory, shards, { program: server }),
+  };
+  const measured = { name: 'this build', start: startQuorateRedis };
+  const tables = [requireParity(buildMicroTable('redis', scaleKeyCount(options)))];
+  return runComparison<RespServer>({ base, measured, tables }, options);
 }
