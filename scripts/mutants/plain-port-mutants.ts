@@ -2,6 +2,7 @@
 import { tests, type Mutant } from './mutant.js';
 
 const pipelineTests = tests('resp/connection/ordered-pipelines');
+const snapshotTests = tests('router/snapshot-read');
 const blockingTests = tests('resp/execution/blocking-any-keys');
 const blockedRoundJobs = 'src/shard/executor/rounds/blocked-round-jobs.ts';
 
@@ -21,6 +22,22 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'publishes || startsOrder',
     replace: 'publishes',
     checks: [pipelineTests],
+  },
+  {
+    name: 'snapshot-sees-later-write',
+    breaks: 'MGET mixes old and new values (D191)',
+    file: 'src/shard/key-check.ts',
+    find: 'value.revision <= change && !isDue',
+    replace: '!isDue',
+    checks: [snapshotTests],
+  },
+  {
+    name: 'snapshot-sees-later-delete',
+    breaks: 'MGET mixes old values and later deletes (D191)',
+    file: 'src/shard/key-check.ts',
+    find: 'position?.revision === change',
+    replace: 'position !== undefined',
+    checks: [snapshotTests],
   },
   {
     name: 'pipeline-fails-with-dead-shard',

@@ -92,7 +92,7 @@ export interface CommandContext {
   /** Reads and writes keys on whichever shard owns them. */
   readonly store: Pick<
     Store,
-    'slotOf' | 'limits' | 'read' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
+    'slotOf' | 'limits' | 'read' | 'readSnapshot' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
   >;
   readonly broker: PubSubBroker;
   /** Publishes keyspace notifications. If this field is absent, they cannot be enabled. */
@@ -341,6 +341,8 @@ export interface SlotCommand extends CommandDefinition {
   readonly findCheckedKeys: ((argv: Argv, database: number) => readonly Buffer[]) | undefined;
   /** True if the command only returns the string at its key, so that a plain read can answer it (the fast path of GET). */
   readonly isPointRead: boolean;
+  /** Builds the reply of GET or MGET from the strings at its keys, so that a snapshot read can answer it. */
+  readonly replyWithStrings: ((strings: readonly Reply[]) => Reply) | undefined;
   /**
    * Converts the command to one write operation of the Raft log, which bypasses the handler (the
    * fast path of SET). Returns undefined if these arguments need the handler.

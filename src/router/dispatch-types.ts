@@ -2,6 +2,7 @@
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Write } from '../shard/apply/command.js';
+import type { KeyCheck } from '../shard/key-check.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
 import type { ReadResult, ScanPage, ScanPageRequest, Job, AppliedWrites } from '../shard/shard.js';
 import type { RoundRunner } from '../shard/transactions/job.js';
@@ -25,6 +26,8 @@ export interface ShardAccess {
     call: CallContext,
     done: (error: KvError | undefined, result: AppliedWrites | undefined) => void,
   ): void;
+  /** Prepares a snapshot read of a key; see snapshot-read.ts. */
+  beginKeyCheck(key: Uint8Array): KeyCheck | undefined;
   read(
     keys: readonly Uint8Array[],
     level: Level,

@@ -245,6 +245,10 @@ export class Dispatch {
     });
   }
 
+  /** Returns the current route to a key's shard. */
+  readonly findKeyRoute = (key: Uint8Array): Route =>
+    this.options.findRoute(this.options.findSlot(key));
+
   scan(request: ScanDispatchRequest, done: Done<ScanPage>): void {
     let destination: Destination;
     try {

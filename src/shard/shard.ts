@@ -20,6 +20,7 @@ import type { CommandResult, Write } from './apply/command.js';
 import { countDatabaseKeys, type DatabaseKeyCount } from './database-keys.js';
 import { ExpirySweep } from './expiry-sweep.js';
 import { LeaseTimers } from './leases/lease-timers.js';
+import { beginKeyCheck, type KeyCheck } from './key-check.js';
 import { LogTime } from './log-time.js';
 import type { MigrationStep } from './migration/migration-step.js';
 import type { PinStep } from './migration/pin-step.js';
@@ -389,6 +390,10 @@ export class Shard {
     done: ReadCallback,
   ): void {
     this.reads.read({ keys, level, budget: replyBudget, done });
+  }
+
+  beginKeyCheck(key: Uint8Array): KeyCheck | undefined {
+    return beginKeyCheck(this.machine, this.clock, key);
   }
 
   scan(request: ScanPageRequest, _call: ShardCall, done: ScanCallback): void {

@@ -29,6 +29,7 @@ const put = (name: string): OperationMessage => ({ put: { key: key(name), value:
  * same size.
  */
 class SlowShard implements ShardAccess {
+  readonly beginKeyCheck = (): undefined => undefined;
   readonly id = 1;
   readonly isLeader = true;
   readonly leaderNode = 1;

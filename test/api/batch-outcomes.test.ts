@@ -26,6 +26,7 @@ const silentShard: ShardAccess = {
   },
   read: () => undefined,
   scan: () => undefined,
+  beginKeyCheck: () => undefined,
   execute: noWork,
   executeReadOnly: noWork,
 };

@@ -57,6 +57,7 @@ function shardThat(isLeader: boolean, logTimeMs: () => number): ShardAccess {
     leaderNode: isLeader ? 1 : 2,
     write: () => undefined,
     scan: () => undefined,
+    beginKeyCheck: () => undefined,
     execute: noWork,
     executeReadOnly: noWork,
     read: (_keys, _level, _call, done) => {

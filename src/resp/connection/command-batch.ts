@@ -20,6 +20,7 @@ import { connectionClosedReply, kvErrorToReply } from '../protocol/errors.js';
 import { findRedirect } from '../cluster/redirects.js';
 import { error, type Reply } from '../protocol/reply.js';
 import { executeSlotJob } from '../execution/slot-job.js';
+import { tryStringReads } from '../execution/string-reads.js';
 
 interface BatchedCommand {
   readonly command: SlotCommand;
@@ -119,7 +120,7 @@ async function executeBatch(
     : failAll(entries, result);
 }
 
-/** Executes the commands as one job. Returns the error if it failed without any effect. */
+/** Executes the commands as one snapshot read or job. Returns the error if it failed without any effect. */
 async function tryJob(
   entries: readonly BatchedCommand[],
   context: CommandContext,
@@ -127,7 +128,9 @@ async function tryJob(
   const { version, database } = context.client;
   const commands = entries.map(({ argv }) => argv);
   try {
-    const replies = await executeSlotJob({ commands, version, database }, context);
+    const replies =
+      (await tryStringReads(entries, context)) ??
+      (await executeSlotJob({ commands, version, database }, context));
     return new Map(
       entries.map((entry, n) => [entry, replies[n] ?? error('ERR internal error: no reply')]),
     );

@@ -4,13 +4,13 @@
  * - On the cluster port, a command whose slot another node leads is redirected with MOVED or ASK.
  * - A node command, such as PING, executes on this node.
  * - GET, unconditional SET and the counters take a fast path: one read or one log operation, batched with those of other clients.
+ * - On the plain port, MGET first tries a snapshot read.
  * - Any other slot command, such as HSET, becomes a job for the leader of its slot.
  * - Below cluster level 5 and with `--redis-plain-order slot`, the plain port splits a command such as MGET by slot.
  *
  * The dispatcher uses callbacks, so that the fast paths allocate no promise per command.
  */
 import { KvError } from '../../errors.js';
-import { countLookup } from '../../observe/keyspace-counts.js';
 import { isCrossSlotError } from '../../shard/shard-errors.js';
 import type { WriteOperation } from '../../shard/apply/command.js';
 import { toStoredKey } from '../../slots/databases.js';
@@ -31,11 +31,12 @@ import { kvErrorToReply } from '../protocol/errors.js';
 import { awaitAllParts, callbackToPromise } from './partial-failure.js';
 import { findRedirect } from '../cluster/redirects.js';
 import { decodeReply } from '../protocol/reply-reader.js';
-import { bulk, error, integer, nil, ok, type Reply } from '../protocol/reply.js';
+import { error, integer, ok, type Reply } from '../protocol/reply.js';
 import type { WriteOutcome } from '../../router/outcomes.js';
 import type { OwnChange } from '../tracking/own-writes.js';
 import { keepsConnectionOrder } from './plain-port.js';
 import { executeSlotJob } from './slot-job.js';
+import { toStringReply, tryStringReads } from './string-reads.js';
 import { executeBlockingCommand } from './blocking.js';
 
 type ResultCallback = (result: Reply | Error) => void;
@@ -118,6 +119,14 @@ function executeInSlot(
     executePointRead(argv, context, done);
     return;
   }
+  if (command.replyWithStrings !== undefined) {
+    const tried = tryStringReads([{ command, argv }], context);
+    forwardResult(
+      tried.then((replies) => replies?.[0] ?? executeOnLeader(argv, context)),
+      done,
+    );
+    return;
+  }
   const { database } = context.client;
   let operation = command.toWriteOperation?.(argv);
   if (operation !== undefined && database !== 0)
@@ -149,11 +158,7 @@ function executePointRead(argv: Argv, context: CommandContext, done: ResultCallb
     // Only the leader can decide whether a key with a TTL has expired by now.
     else if (entry !== undefined && entry.expiresAtMs > 0)
       forwardResult(executeOnLeader(argv, context), done);
-    else {
-      countLookup(entry !== undefined);
-      if (entry === undefined) context.notifier?.publish('keymiss', key);
-      done(entry === undefined ? nil : bulk(entry.value));
-    }
+    else done(toStringReply(key, entry, context));
   });
 }
 

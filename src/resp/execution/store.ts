@@ -2,6 +2,7 @@
  * Connects Redis commands to the router. Their reads and writes take the same path as those of gRPC
  * clients: to this node's replica, or to the leader of the key's shard.
  */
+import { MiB } from '../../bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
@@ -10,6 +11,7 @@ import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
 import type { RequestContext, Dispatch, Done, RoutedRequest } from '../../router/dispatch.js';
 import { roundNeeded, type WriteOutcome, type WriteResults } from '../../router/outcomes.js';
 import { coordinateWrite } from '../../router/round-writes.js';
+import { readSnapshot, type SnapshotValues } from '../../router/snapshot-read.js';
 import type { CallContext } from '../../router/unary.js';
 import type { KeyValue, WriteOperation } from '../../shard/apply/command.js';
 import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
@@ -53,6 +55,9 @@ export const leaderWaitMs = 1500;
  * cluster clients do, and an RQ worker even quits, so a slow reply serves them better.
  */
 const plainLeaderWaitMs = 10_000;
+
+/** A larger snapshot read is left to a job, which yields to other clients and enforces the limits. */
+const [snapshotKeysMax, snapshotBytesMax] = [1000, 4 * MiB];
 
 type AppliedOutcome<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
 
@@ -104,6 +109,25 @@ export class Store {
   read(key: Uint8Array, done: (result: KeyValue | KvError | undefined) => void): void {
     checkKey(key, this.options.limits);
     this.readBatcher.add(key, done);
+  }
+
+  /**
+   * Tries to read strings atomically from the local replicas. After any failure it resolves to
+   * undefined, and the caller's job then reports the error if that persists.
+   */
+  async readSnapshot(keys: readonly Uint8Array[]): Promise<SnapshotValues | undefined> {
+    const { dispatch, limits } = this.options;
+    if (keys.length > Math.min(snapshotKeysMax, limits.batchLengthMax)) return undefined;
+    try {
+      for (const key of keys) checkKey(key, limits);
+      return await this.callWithDeadline<SnapshotValues | undefined>((call, done) => {
+        call.replyBudget = { bytes: 0, bytesMax: snapshotBytesMax };
+        readSnapshot(keys, dispatch.findKeyRoute, call, done);
+      }, leaderWaitMs);
+    } catch (cause) {
+      if (cause instanceof KvError) return undefined;
+      throw cause;
+    }
   }
 
   /**

@@ -102,6 +102,7 @@ class Stage {
         read: unused,
         write: unused,
         scan: unused,
+        readSnapshot: unused,
         executeJob: unused,
         limits: defaultLimits,
         monotonicMs: unused,

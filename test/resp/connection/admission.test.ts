@@ -46,6 +46,7 @@ describe('admission of Redis clients', () => {
           read: unused,
           write: unused,
           scan: unused,
+          readSnapshot: unused,
         },
         scanCursors: new ScanCursors(),
         broker: new PubSubBroker(() => undefined),

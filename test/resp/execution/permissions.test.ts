@@ -246,6 +246,7 @@ describe('a Redis client with access control enabled', () => {
           slotOf,
           limits: defaultLimits,
           monotonicMs: () => 0,
+          readSnapshot: () => Promise.resolve(undefined),
           executeJob: work,
           read: (_, done) => setImmediate(done, undefined),
           write: (_, done) =>

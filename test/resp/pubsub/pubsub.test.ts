@@ -33,6 +33,7 @@ async function listenerWith(messages: PubSubBroker): Promise<RespListener> {
         read: notTested,
         write: notTested,
         scan: notTested,
+        readSnapshot: notTested,
         executeJob: notTested,
         monotonicMs: () => 0,
         limits: defaultLimits,

@@ -251,11 +251,15 @@ const mergeMgetReplies: ReplyMerger = (parts) => {
 };
 
 export const stringCommands: readonly SlotCommand[] = [
-  define.read('get', 2, get, { isPointRead: true }),
+  define.read('get', 2, get, { isPointRead: true, replyWithStrings: ([only]) => only ?? nil }),
   define.read('strlen', 2, strlen),
   define.read('getrange', 4, getrange),
   define.read('substr', 4, getrange),
-  define.read('mget', -2, mget, { keys: allKeys, mergeReplies: mergeMgetReplies }),
+  define.read('mget', -2, mget, {
+    keys: allKeys,
+    mergeReplies: mergeMgetReplies,
+    replyWithStrings: array,
+  }),
   define.write('set', -3, set, {
     permission: 'write',
     revealingOptionsIndex: 3,

@@ -72,6 +72,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     leavesSlot: undefined,
     findCheckedKeys: undefined,
     isPointRead: false,
+    replyWithStrings: undefined,
     toWriteOperation: undefined,
     mergeReplies: undefined,
     rewriteForLeader: undefined,

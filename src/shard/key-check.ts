@@ -1,0 +1,33 @@
+/** Checks that a read has found a key as this replica had it before the read began (rule D191). */
+import type { Clock } from '../observe/clock.js';
+import type { ShardMachine } from './apply/shard-machine.js';
+import { isServing } from './migration/slot-state.js';
+import type { ReadResult } from './shard-reads.js';
+
+/** Checks the value at `index`. Call this within the callback of a read on the same replica. */
+export type KeyCheck = (result: ReadResult, index: number) => boolean;
+
+/** Notes the state of a key's slot. Returns undefined if that slot is locked or not served here. */
+export function beginKeyCheck(
+  machine: ShardMachine,
+  clock: Clock,
+  key: Uint8Array,
+): KeyCheck | undefined {
+  const slot = machine.findSlot(key);
+  const state = machine.live.slotState(slot);
+  if (!isServing(state) || machine.locks.has(slot)) return undefined;
+  const { change } = state;
+  return ({ values, logTimeMs, positionsAt }, index) => {
+    // A migration or a pin replaces the state object. A flush deletes before it counts the change.
+    if (machine.live.slotState(slot) !== state || machine.isFlushing) return false;
+    const value = values[index];
+    if (value === undefined) {
+      // A missing key has no revision, so its slot must be unchanged, and it must not have just expired.
+      const [position] = positionsAt(index);
+      return position?.revision === change && position.logTimeMs === 0;
+    }
+    // A follower has no current log time, so it suspects an expiry from its wall clock.
+    const isDue = value.expiresAtMs > 0 && value.expiresAtMs <= (logTimeMs || clock.wallMs());
+    return value.revision <= change && !isDue;
+  };
+}

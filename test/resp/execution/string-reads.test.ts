@@ -1,0 +1,55 @@
+import { expect } from 'chai';
+import { waitUntil } from '../../api/client-port.js';
+import { put, write } from '../../shard/support/command-texts.js';
+import type { RedisClient } from '../../support/redis-client.js';
+import { ShardRedis } from '../support/shard-redis.js';
+
+describe('MGET and pipelined GETs on the plain port', () => {
+  let redis: ShardRedis;
+  let client: RedisClient;
+  let jobs: number;
+
+  beforeEach(async () => {
+    redis = await ShardRedis.open({ plainOrder: 'connection' });
+    client = redis.client();
+    for (const command of ['SET a 1', 'SET b 2', 'RPUSH list x']) await client.ask(command);
+    jobs = 0;
+    const execute = redis.jobs.execute.bind(redis.jobs);
+    redis.jobs.execute = (request, done) => {
+      jobs++;
+      execute(request, done);
+    };
+  });
+  afterEach(() => redis.close());
+
+  it('need no job', async () => {
+    const replies = await client.askAll(['GET b', 'MGET a none b', 'GET none', 'GET a']);
+    expect(replies).to.deep.equal(['2', ['1', null, '2'], null, '1']);
+    expect(await client.ask('MGET b a')).to.deep.equal(['2', '1']);
+    expect(jobs).to.equal(0);
+  });
+
+  it('read the keys of the selected database', async () => {
+    for (const command of ['SELECT 1', 'SET b 3']) await client.ask(command);
+    expect(await client.askAll(['GET a', 'MGET a b'])).to.deep.equal([null, [null, '3']]);
+  });
+
+  it('leave a key of another type to a job', async () => {
+    const [first, second, third] = await client.askAll(['GET a', 'GET list', 'MGET list b']);
+    expect([first, third]).to.deep.equal(['1', [null, '2']]);
+    expect(second).to.match(/^-WRONGTYPE/);
+    expect(jobs).to.equal(1);
+  });
+
+  it('D191: run as a job if a key changes during the read', async () => {
+    const { served } = redis;
+    served.group.readsAtOnce = false;
+    const replies = client.askAll(['GET a', 'GET b']);
+    await waitUntil('the read', () => served.group.waitingReads.length > 0);
+    await served.written(write(put('b', 'new')));
+    served.group.readsAtOnce = true;
+    served.group.releaseReads();
+    expect(await replies).to.deep.equal(['1', 'new']);
+    expect(jobs).to.equal(1);
+  });
+});

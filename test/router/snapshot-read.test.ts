@@ -1,0 +1,103 @@
+import { expect } from 'chai';
+import type { Route } from '../../src/router/dispatch.js';
+import { readSnapshot, type SnapshotValues } from '../../src/router/snapshot-read.js';
+import { bytes, put, remove, text, write } from '../shard/support/command-texts.js';
+import { lock, store } from '../shard/support/planted-locks.js';
+import { ServedShard } from '../shard/support/served-shard.js';
+
+type Texts = readonly (string | undefined)[] | undefined;
+
+describe('a snapshot read', () => {
+  /** Keys that contain an `a` are on the first shard. The second one confirms reads when told to. */
+  let first: ServedShard;
+  let second: ServedShard;
+
+  beforeEach(async () => {
+    [first, second] = [ServedShard.leading(), ServedShard.leading()];
+    await first.written(write(put('a', '1')));
+    await second.written(write(put('{b}', '2')), write(put('{b}other', '3')));
+    second.group.readsAtOnce = false;
+  });
+
+  const findRoute = (key: Uint8Array): Route => ({
+    kind: 'local',
+    shard: (text(key).includes('a') ? first : second).shard,
+  });
+
+  /** Reads the keys, and runs `meanwhile` between the answers of the two shards. */
+  async function read(
+    keys: readonly string[],
+    meanwhile: () => unknown = () => undefined,
+    route = findRoute,
+  ): Promise<Texts> {
+    const answers: (SnapshotValues | undefined)[] = [];
+    const call = { deadlineMs: Infinity, forwarded: false, ended: false, mayHaveApplied: false };
+    readSnapshot(keys.map(bytes), route, call, (values) => answers.push(values));
+    await first.settle();
+    await meanwhile();
+    second.group.releaseReads();
+    await second.settle();
+    expect(answers).to.have.length(1);
+    return answers[0]?.map((kv) => kv && text(kv.value));
+  }
+
+  it('returns the values in the order of the keys, after one ReadIndex round per shard', async () => {
+    const values = await read(['{b}', 'a', 'missing', '{b}other', 'a']);
+    expect(values).to.deep.equal(['2', '1', undefined, '3', '1']);
+    expect([first.group.reads.length, second.group.reads.length]).to.deep.equal([1, 1]);
+  });
+
+  it('is not disturbed by a write to another key of the slot', async () => {
+    const values = await read(['a', '{b}'], () => second.written(write(put('{b}other', '4'))));
+    expect(values).to.deep.equal(['1', '2']);
+  });
+
+  for (const [what, operation] of [
+    ['overwritten', put('{b}', 'new')],
+    ['deleted', remove('{b}')],
+    ['created', put('{b}new', 'new')],
+  ] as const)
+    it(`D191: returns nothing if a key is ${what} during the read`, async () => {
+      const writeBoth = async (): Promise<void> => {
+        await first.written(write(put('a', 'new')));
+        await second.written(write(operation));
+      };
+      expect(await read(['a', text(operation.key)], writeBoth)).to.equal(undefined);
+    });
+
+  it('D191: returns a key with a TTL only until it is due, whether or not log time has passed that', async () => {
+    await second.written(write(put('brief', '5', { ttlMs: 1000 })));
+    expect(await read(['a', 'brief'])).to.deep.equal(['1', '5']);
+    const passUnlogged = (): void => {
+      second.group.atOnce = false;
+      second.clock.jump(1000);
+    };
+    expect(await read(['a', 'brief'], passUnlogged)).to.equal(undefined);
+    const logTime = async (): Promise<void> => {
+      second.group.waiting = [];
+      second.group.atOnce = true;
+      await second.written(write(put('{b}', '6')));
+    };
+    expect(await read(['a', 'brief'], logTime)).to.equal(undefined);
+  });
+
+  it('D191: returns nothing if a transaction holds or changes a key', async () => {
+    const finish = await lock(second.replica, store('{b}', 'new'));
+    expect(await read(['a', '{b}'])).to.equal(undefined);
+    await finish();
+    const commit = async (): Promise<unknown> =>
+      (await lock(second.replica, store('{b}', 'newer')))();
+    expect(await read(['a', '{b}'], commit)).to.equal(undefined);
+    expect(await read(['a', '{b}'])).to.deep.equal(['1', 'newer']);
+  });
+
+  it('returns nothing if a shard cannot confirm the read, or has no replica here', async () => {
+    expect(await read(['a', '{b}'], () => second.group.releaseReads('restoring'))).to.equal(
+      undefined,
+    );
+    const shard = { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined };
+    const partlyRemote = (key: Uint8Array): Route =>
+      text(key) === 'a' ? findRoute(key) : { kind: 'remote', shard };
+    expect(await read(['a', '{b}'], undefined, partlyRemote)).to.equal(undefined);
+  });
+});
