@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import type { Route } from '../../src/router/dispatch.js';
 import { readSnapshot, type SnapshotValues } from '../../src/router/snapshot-read.js';
+import { slotCount } from '../../src/slots/slot.js';
 import { bytes, put, remove, text, write } from '../shard/support/command-texts.js';
 import { lock, store } from '../shard/support/planted-locks.js';
 import { ServedShard } from '../shard/support/served-shard.js';
@@ -89,6 +90,12 @@ describe('a snapshot read', () => {
       (await lock(second.replica, store('{b}', 'newer')))();
     expect(await read(['a', '{b}'], commit)).to.equal(undefined);
     expect(await read(['a', '{b}'])).to.deep.equal(['1', 'newer']);
+  });
+
+  it('D191: returns nothing if a flush deletes a key during the read', async () => {
+    const flush = (): Promise<unknown> => second.shard.flush([{ first: 0, last: slotCount - 1 }]);
+    expect(await read(['a', '{b}'], flush)).to.equal(undefined);
+    expect(await read(['a', '{b}'])).to.deep.equal(['1', undefined]);
   });
 
   it('returns nothing if a shard cannot confirm the read, or has no replica here', async () => {

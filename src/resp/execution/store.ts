@@ -112,18 +112,23 @@ export class Store {
   }
 
   /**
-   * Tries to read strings atomically from the local replicas. After any failure it resolves to
-   * undefined, and the caller's job then reports the error if that persists.
+   * Tries to read strings of several slots atomically from the local replicas. Otherwise it resolves
+   * to undefined, and the caller's job then reports the error if that persists.
    */
   async readSnapshot(keys: readonly Uint8Array[]): Promise<SnapshotValues | undefined> {
     const { dispatch, limits } = this.options;
     if (keys.length > Math.min(snapshotKeysMax, limits.batchLengthMax)) return undefined;
+    // A job in one slot also needs only one ReadIndex round, and concurrent writes cannot disturb it.
+    const slot = this.slotOf(keys[0] ?? noKey);
+    if (keys.every((key) => this.slotOf(key) === slot)) return undefined;
+    const budget = { bytes: 0, bytesMax: snapshotBytesMax };
     try {
       for (const key of keys) checkKey(key, limits);
-      return await this.callWithDeadline<SnapshotValues | undefined>((call, done) => {
-        call.replyBudget = { bytes: 0, bytesMax: snapshotBytesMax };
+      const values = await this.callWithDeadline<SnapshotValues | undefined>((call, done) => {
+        call.replyBudget = budget;
         readSnapshot(keys, dispatch.findKeyRoute, call, done);
       }, leaderWaitMs);
+      return budget.bytes > budget.bytesMax ? undefined : values;
     } catch (cause) {
       if (cause instanceof KvError) return undefined;
       throw cause;

@@ -29,9 +29,18 @@ describe('MGET and pipelined GETs on the plain port', () => {
     expect(jobs).to.equal(0);
   });
 
-  it('read the keys of the selected database', async () => {
+  it('leave the keys of one slot, such as a numbered database, to a job', async () => {
     for (const command of ['SELECT 1', 'SET b 3']) await client.ask(command);
     expect(await client.askAll(['GET a', 'MGET a b'])).to.deep.equal([null, [null, '3']]);
+    expect(jobs).to.equal(1);
+  });
+
+  it('leave a large reply to a job, which enforces the size limits', async () => {
+    const value = 'x'.repeat(1_000_000);
+    await redis.served.written(write(put('large', value)));
+    const replies = await client.ask('MGET a large large large large large');
+    expect(replies).to.deep.equal(['1', ...Array<string>(5).fill(value)]);
+    expect(jobs).to.equal(1);
   });
 
   it('leave a key of another type to a job', async () => {
