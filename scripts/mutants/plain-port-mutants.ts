@@ -3,6 +3,7 @@ import { tests, type Mutant } from './mutant.js';
 
 const pipelineTests = tests('resp/connection/ordered-pipelines');
 const snapshotTests = tests('router/snapshot-read');
+const onePhaseTests = tests('shard/one-phase-commit');
 const blockingTests = tests('resp/execution/blocking-any-keys');
 const blockedRoundJobs = 'src/shard/executor/rounds/blocked-round-jobs.ts';
 
@@ -38,6 +39,22 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'position?.revision === change',
     replace: 'position !== undefined',
     checks: [snapshotTests],
+  },
+  {
+    name: 'one-phase-ignores-locks',
+    breaks: 'MSET writes to a slot that a transaction has locked (T10)',
+    file: 'src/shard/apply/command-applier.ts',
+    find: '(slot) => state.locks.has(slot)',
+    replace: '() => false',
+    checks: [onePhaseTests],
+  },
+  {
+    name: 'one-phase-ignores-freeze',
+    breaks: 'MSET writes to a slot that is changing owner (T10)',
+    file: 'src/shard/apply/write-slot.ts',
+    find: 'isServing(finder.slotState(slot)) && !isBlocked(slot)',
+    replace: '!isBlocked(slot)',
+    checks: [onePhaseTests],
   },
   {
     name: 'pipeline-fails-with-dead-shard',

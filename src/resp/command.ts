@@ -9,7 +9,7 @@ import type { AccessControl, UserPermissions } from '../auth/access.js';
 import type { ApiLimits } from '../config/limits.js';
 import type { KeyspaceNotifier } from './pubsub/keyspace-notifier.js';
 import type { Outbox } from './pubsub/outbox.js';
-import type { WriteOperation } from '../shard/apply/command.js';
+import type { KeyOperation } from '../shard/apply/command.js';
 import type { ReadinessCheck } from '../shard/executor/blocked-jobs.js';
 import type { TransactionKeyspace } from '../shard/values/keyspace.js';
 import type { ClusterTopology } from './cluster/cluster-topology.js';
@@ -92,7 +92,15 @@ export interface CommandContext {
   /** Reads and writes keys on whichever shard owns them. */
   readonly store: Pick<
     Store,
-    'slotOf' | 'limits' | 'read' | 'readSnapshot' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
+    | 'slotOf'
+    | 'limits'
+    | 'read'
+    | 'readSnapshot'
+    | 'write'
+    | 'commitInOnePhase'
+    | 'scan'
+    | 'executeJob'
+    | 'monotonicMs'
   >;
   readonly broker: PubSubBroker;
   /** Publishes keyspace notifications. If this field is absent, they cannot be enabled. */
@@ -344,10 +352,10 @@ export interface SlotCommand extends CommandDefinition {
   /** Builds the reply of GET or MGET from the strings at its keys, so that a snapshot read can answer it. */
   readonly replyWithStrings: ((strings: readonly Reply[]) => Reply) | undefined;
   /**
-   * Converts the command to one write operation of the Raft log, which bypasses the handler (the
-   * fast path of SET). Returns undefined if these arguments need the handler.
+   * Converts the command to write operations of the Raft log, which bypass the handler (the
+   * fast path of SET and MSET). Returns undefined if these arguments need the handler.
    */
-  readonly toWriteOperation: ((argv: Argv) => WriteOperation | undefined) | undefined;
+  readonly toWriteOperations: ((argv: Argv) => readonly KeyOperation[] | undefined) | undefined;
   /**
    * Combines the replies of a multi-key command, such as MGET, that was split by slot. Only
    * commands with this function are split, and only on a plain port that orders commands by slot.

@@ -111,6 +111,16 @@ const writes: Readonly<Record<string, Write>> = {
   grant: { operation: { kind: 'grant', key, ttlMs: 9000 }, session },
   renew: { operation: { kind: 'renew', key, revision: 5 }, session: undefined },
   revoke: { operation: { kind: 'revoke', key, revision: 5, ifRenewal: 6 }, session: undefined },
+  onePhase: {
+    operation: {
+      kind: 'transaction',
+      compare: [],
+      then: [operations.put],
+      else: [],
+      isOnePhase: true,
+    },
+    session: undefined,
+  },
   leasedPut: { operation: { ...operations.put, lease: { key, revision: 5 } }, session: undefined },
 };
 

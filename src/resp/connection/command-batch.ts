@@ -9,7 +9,7 @@
  * A batch is only an optimization, so a command never fails because of another one (rule D179).
  */
 import { KiB } from '../../bytes.js';
-import { KvError } from '../../errors.js';
+import type { KvError } from '../../errors.js';
 import { toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
@@ -21,11 +21,14 @@ import { findRedirect } from '../cluster/redirects.js';
 import { error, type Reply } from '../protocol/reply.js';
 import { executeSlotJob } from '../execution/slot-job.js';
 import { tryStringReads } from '../execution/string-reads.js';
+import { tryStringWrites } from '../execution/string-writes.js';
 
 interface BatchedCommand {
   readonly command: SlotCommand;
   readonly argv: Argv;
-  readonly resolve: (reply: Reply) => void;
+  readonly done: (reply: Reply) => void;
+  /** Set once the batch has produced the command's reply. */
+  reply: Reply | undefined;
 }
 
 /** The size limit of a batch. Batching more bytes than this gains no throughput. */
@@ -64,11 +67,11 @@ export class CommandBatch {
       const isConnected = await waitForDrain();
       this.hasStarted = true;
       const { entries } = this;
-      const known = isConnected ? await executeBatch(entries, context) : undefined;
+      if (isConnected) await executeBatch(entries, context);
       // The replies are given in order, because the next batch waits only for the last one.
       for (const entry of entries)
-        entry.resolve(
-          known?.get(entry) ??
+        entry.done(
+          entry.reply ??
             ((await waitForDrain())
               ? await dispatchCommandAsync(entry.command, entry.argv, context)
               : connectionClosedReply),
@@ -76,69 +79,71 @@ export class CommandBatch {
     });
   }
 
-  /**
-   * Adds a command and returns its future reply. Returns undefined if the batch has already started
-   * or is full.
-   */
-  add(command: SlotCommand, argv: Argv): Promise<Reply> | undefined {
-    this.totalArgumentBytes += argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    if (this.hasStarted || this.totalArgumentBytes > batchBytesMax) return undefined;
-    return new Promise((resolve) => {
-      this.entries.push({ command, argv, resolve });
-    });
+  /** Adds a command, whose reply `done` gets later. Returns false if the batch has already started or is full. */
+  add(command: SlotCommand, argv: Argv, done: BatchedCommand['done']): boolean {
+    for (const { length } of argv) this.totalArgumentBytes += length;
+    if (this.hasStarted || this.totalArgumentBytes > batchBytesMax) return false;
+    this.entries.push({ command, argv, done, reply: undefined });
+    return true;
   }
 }
 
-type Replies = ReadonlyMap<BatchedCommand, Reply>;
-
 /**
- * Executes the commands as one job, and returns their replies. The caller must execute any command
+ * Executes the commands together, and sets their replies. The caller must execute any command
  * without a reply on its own. Never rejects.
  */
 async function executeBatch(
   entries: readonly BatchedCommand[],
   context: CommandContext,
-): Promise<Replies | undefined> {
+): Promise<void> {
   // The redirect check uses a write command if the batch has one, because the whole batch must then
   // go to the leader.
   const routingEntry = entries.find(({ command }) => command.flags.includes('write')) ?? entries[0];
-  if (routingEntry === undefined || entries.length === 1) return undefined;
+  if (routingEntry === undefined || entries.length === 1) return;
   const isOrdered = context.client.database !== 0 || keepsConnectionOrder(context);
   // A pinned key is stored in a dedicated slot, so keys with the same hash slot may still be in
   // different slots. A batch by slot then cannot execute as one job.
-  if (!isOrdered && findKeyPerSlot(entries, context).size > 1) return undefined;
+  if (!isOrdered && findKeyPerSlot(entries, context).size > 1) return;
   const redirectReply = await findRedirect(routingEntry.command, routingEntry.argv, context);
-  if (redirectReply !== undefined) return new Map(entries.map((entry) => [entry, redirectReply]));
-  const result = await tryJob(entries, context);
-  if (!(result instanceof KvError)) return result;
-  if (singleCommandErrorCodes.has(result.code)) return undefined;
+  if (redirectReply !== undefined) {
+    for (const entry of entries) entry.reply = redirectReply;
+    return;
+  }
+  const failure = await tryTogether(entries, context);
+  if (failure === undefined || singleCommandErrorCodes.has(failure.code)) return;
   const mayNeedOtherSlots =
     findKeyPerSlot(entries, context).size > 1 ||
     (context.client.database === 0 && entries.some(({ command }) => command.loadsKeys));
-  return isOrdered && mayNeedOtherSlots
-    ? executeAroundUnavailableSlots(entries, context)
-    : failAll(entries, result);
+  if (isOrdered && mayNeedOtherSlots) await executeAroundUnavailableSlots(entries, context);
+  else failAll(entries, failure);
 }
 
-/** Executes the commands as one snapshot read or job. Returns the error if it failed without any effect. */
-async function tryJob(
+/**
+ * Executes the commands as one snapshot read, one-phase commit or job. If that fails without any
+ * effect, it returns the error and sets no reply.
+ */
+async function tryTogether(
   entries: readonly BatchedCommand[],
   context: CommandContext,
-): Promise<Replies | KvError> {
+): Promise<KvError | undefined> {
   const { version, database } = context.client;
-  const commands = entries.map(({ argv }) => argv);
   try {
     const replies =
       (await tryStringReads(entries, context)) ??
-      (await executeSlotJob({ commands, version, database }, context));
-    return new Map(
-      entries.map((entry, n) => [entry, replies[n] ?? error('ERR internal error: no reply')]),
-    );
+      (await tryStringWrites(entries, context)) ??
+      (await executeSlotJob(
+        { commands: entries.map(({ argv }) => argv), version, database },
+        context,
+      ));
+    entries.forEach((entry, n) => {
+      entry.reply = replies[n] ?? error('ERR internal error: no reply');
+    });
   } catch (cause) {
     const failure = toKvError(cause);
-    const hadNoEffect = failure.outcome === 'notApplied' || entries.every(isRead);
-    return hadNoEffect ? failure : failAll(entries, failure);
+    if (failure.outcome === 'notApplied' || entries.every(isRead)) return failure;
+    failAll(entries, failure);
   }
+  return undefined;
 }
 
 /**
@@ -148,7 +153,7 @@ async function tryJob(
 async function executeAroundUnavailableSlots(
   entries: readonly BatchedCommand[],
   context: CommandContext,
-): Promise<Replies> {
+): Promise<void> {
   const { version, database } = context.client;
   const failures = new Map<Slot, KvError>();
   await Promise.all(
@@ -161,17 +166,14 @@ async function executeAroundUnavailableSlots(
       }
     }),
   );
-  const failed = new Map<BatchedCommand, Reply>();
   for (const entry of entries) {
     const slots = [...findKeyPerSlot([entry], context).keys()];
     const failure = slots.map((slot) => failures.get(slot)).find(Boolean);
     // Only the probe was sent, so even a write is known to have had no effect.
-    if (failure !== undefined) failed.set(entry, kvErrorToReply(failure, true));
+    if (failure !== undefined) entry.reply = kvErrorToReply(failure, true);
   }
-  const others = entries.filter((entry) => !failed.has(entry));
-  if (others.length < 2 || context.client.socket.destroyed) return failed;
-  const result = await tryJob(others, context);
-  return result instanceof KvError ? failed : new Map([...failed, ...result]);
+  const others = entries.filter(({ reply }) => reply === undefined);
+  if (others.length > 1 && !context.client.socket.destroyed) await tryTogether(others, context);
 }
 
 /** Returns the slots of the commands' keys, each with one of its keys. */
@@ -187,6 +189,6 @@ function isRead({ command }: BatchedCommand): boolean {
   return command.flags.includes('readonly');
 }
 
-function failAll(entries: readonly BatchedCommand[], failure: KvError): Replies {
-  return new Map(entries.map((entry) => [entry, kvErrorToReply(failure, isRead(entry))]));
+function failAll(entries: readonly BatchedCommand[], failure: KvError): void {
+  for (const entry of entries) entry.reply = kvErrorToReply(failure, isRead(entry));
 }

@@ -458,10 +458,8 @@ export class RespConnection implements ConnectedClient {
       isScan || isBlocked || isAloneSubcommand || command.changesDatabase || changesLogin;
     if (isBlocked) this.markBlocked(command, argv, pending);
     const followsAll = runsAlone || publishes || startsOrder;
-    const earlier = this.commandOrder.findPredecessors(followsAll ? undefined : slots);
     const weight = runsAlone ? this.limits.keysInFlightMax : Math.max(1, keys.length);
     this.keysInFlight += weight;
-    const inFlight = this.commandOrder.beginCommand(slots);
     const recordResult = this.context.onCommand?.(command.name, isBlocked);
     const { user } = this.login;
     const done = (answer: Reply): void => {
@@ -481,11 +479,17 @@ export class RespConnection implements ConnectedClient {
       if (this.commandQueue.length > 0) this.startQueuedCommands();
       this.scheduleFlush();
     };
+    const hasJoined = this.waitingCommands.joinBatch(slots, command, argv, done);
+    const earlier = hasJoined
+      ? undefined
+      : this.commandOrder.findPredecessors(followsAll ? undefined : slots);
+    const inFlight = this.commandOrder.beginCommand(slots);
     const startsPipeline =
       isOrdered && this.commandQueue.length > 0 && command.kind === 'slot' && !runsAlone;
-    if (earlier.length === 0 && !startsPipeline && !this.socket.destroyed)
+    if (earlier?.length === 0 && !startsPipeline && !this.socket.destroyed)
       dispatchCommand(command, argv, this.context, done);
-    else void this.waitingCommands.executeAfter(earlier, slots, command, argv).then(done);
+    else if (earlier !== undefined)
+      this.waitingCommands.executeAfter(earlier, slots, command, argv, done);
     // These are read after the dispatch, because HELLO and CLIENT REPLY affect their own replies.
     const { version } = this;
     const { isMuted } = this.replyMode;

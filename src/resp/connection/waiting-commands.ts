@@ -1,10 +1,18 @@
 /** Executes the commands of one connection that must wait for earlier ones, in batches if possible. */
 import type { Slot } from '../../slots/slot.js';
-import { findBlocking, type Command, type CommandContext } from '../command.js';
-import { dispatchCommandAsync } from '../execution/dispatch.js';
+import {
+  findBlocking,
+  type Argv,
+  type Command,
+  type CommandContext,
+  type SlotCommand,
+} from '../command.js';
+import { dispatchCommand } from '../execution/dispatch.js';
 import { connectionClosedReply } from '../protocol/errors.js';
 import type { Reply } from '../protocol/reply.js';
 import { CommandBatch } from './command-batch.js';
+
+type Done = (reply: Reply) => void;
 
 export class WaitingCommands {
   private readonly context: CommandContext;
@@ -22,32 +30,38 @@ export class WaitingCommands {
     if (this.openBatches.size > 0) this.openBatches.delete(slot);
   };
 
+  /** Adds a command to the waiting batch of its slot. Returns false if there is none that it can join. */
+  joinBatch(slots: readonly Slot[], command: Command, argv: Argv, done: Done): boolean {
+    const [slot] = slots;
+    const batch = slot === undefined || slots.length > 1 ? undefined : this.openBatches.get(slot);
+    return batch !== undefined && isBatchable(command, argv) && batch.add(command, argv, done);
+  }
+
   /**
-   * Executes a command after the earlier commands that it depends on, in a batch with others on the
-   * same slot if possible. Never rejects.
+   * Executes a command after the earlier commands that it depends on, in a new batch if possible.
+   * Calls `done` exactly once and never synchronously.
    */
   executeAfter(
     earlier: readonly Promise<void>[],
     slots: readonly Slot[],
     command: Command,
-    argv: readonly Buffer[],
-  ): Promise<Reply> {
-    const [slot] = slots;
-    const isBatchable = command.kind === 'slot' && findBlocking(command, argv) === undefined;
-    if (isBatchable && slots.length === 1 && slot !== undefined) {
-      const reply =
-        this.openBatches.get(slot)?.add(command, argv) ??
-        this.openBatch(slot, earlier).add(command, argv);
-      if (reply !== undefined) return reply;
-    }
+    argv: Argv,
+    done: Done,
+  ): void {
+    const slot = slots.length === 1 ? slots[0] : undefined;
+    if (
+      slot !== undefined &&
+      isBatchable(command, argv) &&
+      this.openBatch(slot, earlier).add(command, argv, done)
+    )
+      return;
     // The pending batches of these slots stop accepting commands. Otherwise a later command could
     // join a batch and overtake this command.
     slots.forEach(this.closeBatch);
-    return Promise.all(earlier).then(() =>
-      this.context.client.socket.destroyed
-        ? connectionClosedReply
-        : dispatchCommandAsync(command, argv, this.context),
-    );
+    void Promise.all(earlier).then(() => {
+      if (this.context.client.socket.destroyed) done(connectionClosedReply);
+      else dispatchCommand(command, argv, this.context, done);
+    });
   }
 
   private openBatch(slot: Slot, earlier: readonly Promise<void>[]): CommandBatch {
@@ -75,4 +89,8 @@ export class WaitingCommands {
       });
     return !socket.destroyed;
   }
+}
+
+function isBatchable(command: Command, argv: Argv): command is SlotCommand {
+  return command.kind === 'slot' && findBlocking(command, argv) === undefined;
 }

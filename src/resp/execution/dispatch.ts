@@ -4,7 +4,7 @@
  * - On the cluster port, a command whose slot another node leads is redirected with MOVED or ASK.
  * - A node command, such as PING, executes on this node.
  * - GET, unconditional SET and the counters take a fast path: one read or one log operation, batched with those of other clients.
- * - On the plain port, MGET first tries a snapshot read.
+ * - On the plain port, MGET first tries a snapshot read, and MSET a one-phase commit.
  * - Any other slot command, such as HSET, becomes a job for the leader of its slot.
  * - Below cluster level 5 and with `--redis-plain-order slot`, the plain port splits a command such as MGET by slot.
  *
@@ -31,12 +31,13 @@ import { kvErrorToReply } from '../protocol/errors.js';
 import { awaitAllParts, callbackToPromise } from './partial-failure.js';
 import { findRedirect } from '../cluster/redirects.js';
 import { decodeReply } from '../protocol/reply-reader.js';
-import { error, integer, ok, type Reply } from '../protocol/reply.js';
+import { error, type Reply } from '../protocol/reply.js';
 import type { WriteOutcome } from '../../router/outcomes.js';
 import type { OwnChange } from '../tracking/own-writes.js';
 import { keepsConnectionOrder } from './plain-port.js';
 import { executeSlotJob } from './slot-job.js';
 import { toStringReply, tryStringReads } from './string-reads.js';
+import { listWriteOperations, toWriteReply, tryStringWrites } from './string-writes.js';
 import { executeBlockingCommand } from './blocking.js';
 
 type ResultCallback = (result: Reply | Error) => void;
@@ -119,30 +120,19 @@ function executeInSlot(
     executePointRead(argv, context, done);
     return;
   }
-  if (command.replyWithStrings !== undefined) {
-    const tried = tryStringReads([{ command, argv }], context);
+  const operations = listWriteOperations(command, argv, context);
+  const operation = operations?.length === 1 ? operations[0] : undefined;
+  if (operation !== undefined) executeWriteOperation(operation, argv, context, done);
+  else if (operations === undefined && command.replyWithStrings === undefined)
+    forwardResult(executeOnLeader(argv, context), done);
+  else {
+    const tryFastPath = operations === undefined ? tryStringReads : tryStringWrites;
+    const tried = tryFastPath([{ command, argv }], context);
     forwardResult(
       tried.then((replies) => replies?.[0] ?? executeOnLeader(argv, context)),
       done,
     );
-    return;
   }
-  const { database } = context.client;
-  let operation = command.toWriteOperation?.(argv);
-  if (operation !== undefined && database !== 0)
-    operation = { ...operation, key: toStoredKey(database, operation.key) };
-  if (operation === undefined || needsTimeConversion(operation, context))
-    forwardResult(executeOnLeader(argv, context), done);
-  else executeWriteOperation(operation, argv, context, done);
-}
-
-/**
- * Returns true for a put with a TTL, unless its shard's log time is known to equal wall-clock time.
- * A put counts its TTL in log time, and only a job converts between the two (D71).
- */
-function needsTimeConversion(operation: WriteOperation, context: CommandContext): boolean {
-  if (operation.kind !== 'put' || operation.ttlMs === 0) return false;
-  return context.isOnWallClock?.(context.store.slotOf(operation.key)) !== true;
 }
 
 async function executeOnLeader(argv: Argv, context: CommandContext): Promise<Reply> {
@@ -171,8 +161,7 @@ function executeWriteOperation(
   const { tracking } = context.client;
   context.store.write(operation, (result) => {
     endWrite?.(result instanceof KvError ? [] : [findOwnChange(result)]);
-    if (!(result instanceof KvError))
-      done(result.kind === 'increment' ? integer(result.value) : ok);
+    if (!(result instanceof KvError)) done(toWriteReply(result));
     // The increment failed on the fast path, so the command's handler takes over. The handler
     // supports 64-bit counters, and produces Redis' error messages.
     else if (result.outcome === 'notApplied' && counterErrorCodes.has(result.code))

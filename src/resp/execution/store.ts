@@ -9,11 +9,21 @@ import type { Clock } from '../../observe/clock.js';
 import { checkKey } from '../../router/convert.js';
 import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
 import type { RequestContext, Dispatch, Done, RoutedRequest } from '../../router/dispatch.js';
-import { roundNeeded, type WriteOutcome, type WriteResults } from '../../router/outcomes.js';
+import {
+  roundNeeded,
+  type OperationOutcome,
+  type WriteOutcome,
+  type WriteResults,
+} from '../../router/outcomes.js';
 import { coordinateWrite } from '../../router/round-writes.js';
 import { readSnapshot, type SnapshotValues } from '../../router/snapshot-read.js';
 import type { CallContext } from '../../router/unary.js';
-import type { KeyValue, WriteOperation } from '../../shard/apply/command.js';
+import type {
+  KeyOperation,
+  KeyValue,
+  Transaction,
+  WriteOperation,
+} from '../../shard/apply/command.js';
 import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { findDatabase } from '../../slots/databases.js';
@@ -56,8 +66,11 @@ export const leaderWaitMs = 1500;
  */
 const plainLeaderWaitMs = 10_000;
 
-/** A larger snapshot read is left to a job, which yields to other clients and enforces the limits. */
-const [snapshotKeysMax, snapshotBytesMax] = [1000, 4 * MiB];
+/**
+ * A larger snapshot read or one-phase commit is left to a job, which yields to other clients and
+ * enforces the limits.
+ */
+const [fastKeysMax, snapshotBytesMax, onePhaseBytesMax] = [1000, 4 * MiB, MiB];
 
 type AppliedOutcome<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
 
@@ -117,7 +130,7 @@ export class Store {
    */
   async readSnapshot(keys: readonly Uint8Array[]): Promise<SnapshotValues | undefined> {
     const { dispatch, limits } = this.options;
-    if (keys.length > Math.min(snapshotKeysMax, limits.batchLengthMax)) return undefined;
+    if (keys.length > Math.min(fastKeysMax, limits.batchLengthMax)) return undefined;
     // A job in one slot also needs only one ReadIndex round, and concurrent writes cannot disturb it.
     const slot = this.slotOf(keys[0] ?? noKey);
     if (keys.every((key) => this.slotOf(key) === slot)) return undefined;
@@ -145,6 +158,52 @@ export class Store {
   ): void {
     checkKey(operation.key, this.options.limits);
     this.writeBatcher.add(operation, done);
+  }
+
+  /**
+   * Tries to apply writes to several slots atomically in one log entry, which needs one shard that
+   * this node leads. Otherwise nothing is applied, and it resolves to undefined. Rejects with KvError
+   * if the outcome is unknown.
+   */
+  async commitInOnePhase(
+    operations: readonly KeyOperation[],
+  ): Promise<readonly OperationOutcome[] | undefined> {
+    const { dispatch, limits } = this.options;
+    const key = operations[0]?.key ?? noKey;
+    if (!this.leadsAll(operations) || !fitsFastPath(operations, limits)) return undefined;
+    const operation: Transaction = {
+      kind: 'transaction',
+      compare: [],
+      then: operations,
+      else: [],
+      isOnePhase: true,
+    };
+    const writes = [{ operation, session: undefined }];
+    try {
+      for (const { key } of operations) checkKey(key, limits);
+      return await this.callWithDeadline((call, done, fail) => {
+        // A forwarded write would have no receipt (D140), so the request is neither forwarded nor retried.
+        const once = { writes, redirect: true, retryTimeoutMs: 0 };
+        dispatch.write(Object.assign(this.buildKeyRouting(call, [key]), once), (error, written) => {
+          const result = written?.results[0];
+          if (result === undefined) fail(error ?? missingResultError());
+          else done(result.kind === 'transaction' ? result.results : undefined);
+        });
+      });
+    } catch (cause) {
+      if (cause instanceof KvError && cause.outcome === 'notApplied') return undefined;
+      throw cause;
+    }
+  }
+
+  private leadsAll(operations: readonly KeyOperation[]): boolean {
+    const { findKeyRoute } = this.options.dispatch;
+    const route = findKeyRoute(operations[0]?.key ?? noKey);
+    if (route.kind !== 'local' || !route.shard.isLeader) return false;
+    return operations.every(({ key }) => {
+      const other = findKeyRoute(key);
+      return other.kind === 'local' && other.shard === route.shard;
+    });
   }
 
   private readBatch(
@@ -278,6 +337,14 @@ export class Store {
       );
     });
   }
+}
+
+function fitsFastPath(operations: readonly KeyOperation[], limits: ApiLimits): boolean {
+  if (operations.length > Math.min(fastKeysMax, limits.batchLengthMax)) return false;
+  let bytes = 0;
+  for (const each of operations)
+    bytes += each.key.length + (each.kind === 'put' ? each.value.length : 0);
+  return bytes <= onePhaseBytesMax;
 }
 
 function unwrapOutcome(outcome: WriteOutcome | undefined): AppliedOutcome<WriteOutcome> | KvError {

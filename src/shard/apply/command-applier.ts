@@ -13,7 +13,13 @@ import { applyMigrationStep } from './apply-migration.js';
 import type { Command, DecodedWrite, DueRecord } from './command-codec.js';
 import { applyElementMutation, applyKeyMutation } from './apply-mutation.js';
 import { isElementMutation, type OptimisticCommit } from './optimistic-commit.js';
-import type { CommandResult, CommitResult, WriteOperation, WriteResult } from './command.js';
+import type {
+  CommandResult,
+  CommitResult,
+  Transaction,
+  WriteOperation,
+  WriteResult,
+} from './command.js';
 import { collectionIdBytes } from '../values/element-codec.js';
 import { buildSessionExpiry } from './expiry-index.js';
 import { isSettled, storeReceipt } from './receipts.js';
@@ -22,6 +28,7 @@ import { isServing } from '../migration/slot-state.js';
 import { getCollectionId, decodeSessionRecord, encodeSessionRecord } from './value-codec.js';
 import {
   evaluateOperation,
+  evaluateTransaction,
   evaluateWrite,
   omitIfOverBudget,
   type ReserveBytes,
@@ -30,17 +37,19 @@ import { isTransient, listCollectionIds, StoredValues } from './stored-values.js
 import { applyRoundCommand } from './transactions/round-applier.js';
 import type { WorkingState } from './working-state.js';
 import {
+  isOnePhase,
   listWriteKeys,
   readsLeaseMembers,
   refused,
   refuseInSlot,
+  resolveOnePhaseSlots,
   resolveSlot,
   resolveWriteSlot,
   resolveKeysSlot,
   findHashSlot,
   spansSlots,
 } from './write-slot.js';
-import { SlotStore } from './write-store.js';
+import { ShardStore, SlotStore } from './write-store.js';
 
 export class CommandApplier {
   private readonly state: WorkingState;
@@ -72,6 +81,10 @@ export class CommandApplier {
           ) {
             yield operation.key;
             results.push(omitIfOverBudget(this.applyOperation(operation), reserveBytes));
+          } else if (isOnePhase(operation)) {
+            const store = this.openShardStore(operation);
+            if (store === undefined) results.push(refused('tooManySlots'));
+            else results.push(yield* evaluateTransaction(store, operation, reserveBytes));
           } else results.push(yield* this.applyWrite(write, reserveBytes));
         }
         return { logTimeMs, results };
@@ -162,12 +175,19 @@ export class CommandApplier {
     // The lease has keys in other slots. Store no result, because a round retries with this session.
     if (spansSlots(result)) return result;
     yield key;
-    const change = store.ensureChangeNumber();
+    const change = store.ensureChangeNumber(key);
     const remembered = rememberResult(record, session, operationFingerprint, { result, change });
     const { clientId } = session;
     this.state.put(slot, KeyKind.session, clientId, encodeSessionRecord(remembered));
     if (record === undefined) this.scheduleSessionExpiry(slot, clientId, remembered.lastNotAfterMs);
     return omitIfOverBudget(result, reserveBytes);
+  }
+
+  /** Returns the store for a one-phase commit, or undefined if it cannot have all its slots (rule T10). */
+  private openShardStore(transaction: Transaction): ShardStore | undefined {
+    const { state } = this;
+    const slots = resolveOnePhaseSlots(transaction, state, (slot) => state.locks.has(slot));
+    return slots && new ShardStore(state, this.values, slots);
   }
 
   // ---- optimistic commits

@@ -27,6 +27,7 @@
  *                          renew (7) lease
  *                          revoke (8) lease, timed renewal u64 (0: unconditional)
  *                          put with a lease (9) lease, then the fields of a put
+ *                          one-phase commit (10) the fields of a transaction
  *   lease       = key, grant revision u64
  *   condition   = kind u8: none (0), absent (1), revision (2) u64
  *   key, value  = length u32, bytes
@@ -48,6 +49,7 @@ import type {
 import { decodeCommits, type OptimisticCommit } from './optimistic-commit.js';
 import { decodeSession, encodeSession } from './sessions.js';
 import { decodeRoundCommand, type RoundCommand } from './transactions/part-codec.js';
+import { isOnePhase } from './write-slot.js';
 
 const formatVersion = 1;
 export const commandKind = {
@@ -77,6 +79,7 @@ const operationKind = {
   renew: 7,
   revoke: 8,
   leasedPut: 9,
+  onePhase: 10,
 } as const;
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
@@ -201,7 +204,10 @@ export class WritesEncoder {
 
   private add({ operation, session }: Write): void {
     this.writer.u8(session === undefined ? 0 : 1);
-    if (session !== undefined) encodeSession(this.writer, session);
+    if (session !== undefined) {
+      if (isOnePhase(operation)) throw new RangeError('a one-phase commit has no session');
+      encodeSession(this.writer, session);
+    }
     encodeOperation(this.writer, operation);
   }
 
@@ -400,7 +406,8 @@ export function encodeOperation(
   operation: Operation | Write['operation'],
 ): void {
   const lease = operation.kind === 'put' ? operation.lease : undefined;
-  writer.u8(lease === undefined ? operationKind[operation.kind] : operationKind.leasedPut);
+  const kind = isOnePhase(operation) ? 'onePhase' : operation.kind;
+  writer.u8(operationKind[lease === undefined ? kind : 'leasedPut']);
   if (lease !== undefined) encodeLeaseId(writer, lease);
   switch (operation.kind) {
     case 'put':
@@ -478,6 +485,8 @@ function decodeOperation(
   switch (kind) {
     case operationKind.transaction:
       return decodeTransaction(reader);
+    case operationKind.onePhase:
+      return Object.assign(decodeTransaction(reader), { isOnePhase: true });
     case operationKind.grant:
       return { kind: 'grant', key: reader.lengthPrefixed(), ttlMs: reader.u64() };
     case operationKind.renew:

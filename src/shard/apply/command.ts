@@ -66,6 +66,12 @@ export interface Transaction {
   readonly compare: readonly Compare[];
   readonly then: readonly Operation[];
   readonly else: readonly Operation[];
+  /**
+   * True for a one-phase commit, which may use any slots of the shard. It is rejected as
+   * `tooManySlots` unless the shard serves them all, unlocked (rule T10). It has no session,
+   * and requires cluster level 5.
+   */
+  readonly isOnePhase?: boolean;
 }
 
 /** Identifies a write so that retries are deduplicated (exactly-once semantics, rule D21). */

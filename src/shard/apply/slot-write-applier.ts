@@ -32,7 +32,7 @@ type ResultOrRejection =
 export type ReserveBytes = (bytes: number) => boolean;
 
 const noBytes = new Uint8Array();
-const integerPattern = /^-?(0|[1-9]\d{0,15})$/;
+const [minusSign, zeroDigit] = [0x2d, 0x30];
 
 /** Evaluates a write. For a single operation, the caller has already yielded its key. */
 export function* evaluateWrite(
@@ -71,7 +71,7 @@ function* attachIfApplied(
   yield* new LeaseApplier(store).attach(lease, key);
 }
 
-function* evaluateTransaction(
+export function* evaluateTransaction(
   store: WriteStore,
   { compare, then, else: otherwise }: Transaction,
   reserveBytes: ReserveBytes,
@@ -89,7 +89,8 @@ function* evaluateTransaction(
       operation.kind === 'get' ? get(store, operation.key) : applyToKey(store, operation);
     if (result.kind === 'refused')
       throw new Error(`transaction: ${result.refusal} was not foreseen`);
-    if (operation.kind === 'put') yield* attachIfApplied(store, operation, result);
+    if (operation.kind === 'put' && operation.lease !== undefined)
+      yield* attachIfApplied(store, operation, result);
     valueBytes += countValueBytes(result);
     // The session record stores small results in full, even if no client waits for them.
     results.push(valueBytes > resultBytesMax ? omitIfOverBudget(result, reserveBytes) : result);
@@ -106,31 +107,35 @@ function* findRejection(
   store: WriteStore,
   operations: readonly Operation[],
 ): ApplySteps<RejectionReason | undefined> {
-  const pendingValues = new Map<string, CounterValue | undefined>();
-  const counters = new Set(
-    operations.filter(({ kind }) => kind === 'increment').map(({ key }) => toMapKey(key)),
-  );
-  const readCounter = (key: Uint8Array): CounterValue | undefined =>
-    pendingValues.has(toMapKey(key)) ? pendingValues.get(toMapKey(key)) : store.read(key);
+  const hasCounters = operations.some(({ kind }) => kind === 'increment');
+  /** What the earlier operations leave at each key, if a counter may depend on it. */
+  const pending = new Map<string, CounterValue | number>();
+  let counters: ReadonlySet<string> | undefined;
   for (const operation of operations) {
     if (operation.kind === 'get') continue;
     yield operation.key;
     if (store.holdsLease(operation.key)) return 'holdsLease';
+    if (!hasCounters) continue;
+    const name = toMapKey(operation.key);
     if (operation.kind === 'increment') {
-      const sum = addToCounter(readCounter(operation.key), operation.delta);
+      const sum = addToCounter(pending.get(name) ?? store.read(operation.key), operation.delta);
       if (typeof sum !== 'number') return sum;
-      pendingValues.set(toMapKey(operation.key), { bytes: Buffer.from(String(sum)) });
-    } else if (operation.condition.kind === 'none') {
-      pendingValues.set(
-        toMapKey(operation.key),
-        operation.kind === 'put' ? { bytes: operation.value } : undefined,
-      );
-    } else if (counters.has(toMapKey(operation.key))) {
+      pending.set(name, sum);
+    } else if (operation.condition.kind === 'none')
+      pending.set(name, operation.kind === 'put' ? { bytes: operation.value } : 0);
+    else {
+      counters ??= listCounters(operations);
       // This check cannot predict a counter that is also written conditionally, so reject.
-      return 'notInteger';
+      if (counters.has(name)) return 'notInteger';
     }
   }
   return yield* new LeaseApplier(store).findRejection(operations);
+}
+
+function listCounters(operations: readonly Operation[]): ReadonlySet<string> {
+  return new Set(
+    operations.filter(({ kind }) => kind === 'increment').map(({ key }) => toMapKey(key)),
+  );
 }
 
 function* evaluateCompares(store: WriteStore, compares: readonly Compare[]): ApplySteps<boolean> {
@@ -285,17 +290,29 @@ type CounterValue = Pick<StoredValue, 'type' | 'bytes'>;
 
 /** Returns the counter plus `delta`, or the reason for rejection. A missing key counts as 0. */
 function addToCounter(
-  counter: CounterValue | undefined,
+  counter: CounterValue | number | undefined,
   delta: number,
 ): number | 'notInteger' | 'outOfRange' | 'wrongType' {
-  if (counter?.type !== undefined) return 'wrongType';
-  const bytes = counter?.bytes;
-  const text =
-    bytes === undefined
-      ? '0'
-      : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('latin1');
-  const value = integerPattern.test(text) ? Number(text) : Number.NaN;
+  if (typeof counter === 'object' && counter.type !== undefined) return 'wrongType';
+  const value = typeof counter === 'object' ? parseCounter(counter.bytes) : (counter ?? 0);
   if (!Number.isSafeInteger(value)) return 'notInteger';
   const sum = value + delta;
   return Number.isSafeInteger(sum) ? sum : 'outOfRange';
+}
+
+/**
+ * Parses a decimal integer without leading zeros, and returns NaN for anything else. The result is
+ * exact if it is a safe integer. Converting the bytes to a string would cost a tenth of an increment.
+ */
+function parseCounter(bytes: Uint8Array): number {
+  const start = bytes[0] === minusSign ? 1 : 0;
+  const digits = bytes.length - start;
+  if (digits < 1 || digits > 16 || (digits > 1 && bytes[start] === zeroDigit)) return Number.NaN;
+  let value = 0;
+  for (let at = start; at < bytes.length; at++) {
+    const digit = (bytes[at] ?? 0) - zeroDigit;
+    if (digit < 0 || digit > 9) return Number.NaN;
+    value = value * 10 + digit;
+  }
+  return start === 0 ? value : -value;
 }

@@ -38,6 +38,24 @@ export function resolveWriteSlot({ operation }: Write, finder: SlotFinder): Slot
   return resolveKeysSlot(listWriteKeys(operation), finder);
 }
 
+export function isOnePhase(
+  operation: Operation | Write['operation'],
+): operation is Transaction & { readonly isOnePhase: true } {
+  return operation.kind === 'transaction' && operation.isOnePhase === true;
+}
+
+/** Returns the slots of a one-phase commit, or undefined if one is blocked or not served here. */
+export function resolveOnePhaseSlots(
+  transaction: Transaction,
+  finder: SlotFinder,
+  isBlocked: (slot: Slot) => boolean,
+): readonly Slot[] | undefined {
+  const slots = listWriteKeys(transaction).map((key) => finder.findSlot(key));
+  return slots.every((slot) => isServing(finder.slotState(slot)) && !isBlocked(slot))
+    ? slots
+    : undefined;
+}
+
 export function resolveKeysSlot(keys: readonly Uint8Array[], finder: SlotFinder): SlotResolution {
   const slots = keys.map((key) => finder.findSlot(key));
   const [slot = 0 as Slot] = slots;

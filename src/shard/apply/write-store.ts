@@ -1,6 +1,6 @@
 /**
- * The records on which one gRPC write is evaluated. `apply` evaluates it on its slot. A write that
- * spans slots is evaluated by the same code on records in memory (../txn-executor/), so both give
+ * The records on which one gRPC write is evaluated. `apply` evaluates it on the shard's own slots.
+ * A round evaluates it with the same code on records in memory (../txn-executor/), so both give
  * the same results.
  */
 import { KeyKind } from '../../../storage/index.js';
@@ -45,9 +45,9 @@ export interface WriteStore {
 export class SlotStore implements WriteStore {
   private revision = 0;
   private nextOrdinal = 0;
-  private readonly state: WorkingState;
-  private readonly values: StoredValues;
-  private readonly slot: Slot;
+  protected readonly state: WorkingState;
+  protected readonly values: StoredValues;
+  protected slot: Slot;
 
   constructor(state: WorkingState, values: StoredValues, slot: Slot) {
     this.state = state;
@@ -59,32 +59,32 @@ export class SlotStore implements WriteStore {
     return this.state.findSlot(key) === this.slot;
   }
 
-  findSlot(): Slot {
+  findSlot(_key: Uint8Array): Slot {
     return this.slot;
   }
 
   read(key: Uint8Array): StoredValue | undefined {
-    return this.values.read(this.slot, key);
+    return this.values.read(this.findSlot(key), key);
   }
 
   holdsLease(key: Uint8Array): boolean {
-    return this.values.holdsLease(this.slot, key);
+    return this.values.holdsLease(this.findSlot(key), key);
   }
 
   computeExpiry(_key: Uint8Array, ttlMs: number): number {
     return computeExpiry(this.state.logTimeMs, ttlMs);
   }
 
-  getChangeNumber(): number {
-    return this.values.getChangeNumber(this.slot);
+  getChangeNumber(key: Uint8Array): number {
+    return this.values.getChangeNumber(this.findSlot(key));
   }
 
-  ensureChangeNumber(): number {
+  ensureChangeNumber(_key: Uint8Array): number {
     if (this.revision === 0) this.revision = this.values.allocateChangeNumber(this.slot);
     return this.revision;
   }
 
-  getRevision(): number {
+  getRevision(_key: Uint8Array): number {
     return this.revision;
   }
 
@@ -93,15 +93,16 @@ export class SlotStore implements WriteStore {
   }
 
   storeValue(key: Uint8Array, value: StoredValue, cause: StoreCause): void {
-    this.values.storeValue(this.slot, key, value, cause);
+    this.values.storeValue(this.findSlot(key), key, value, cause);
   }
 
   removeValue(key: Uint8Array): void {
-    this.values.removeValue(this.slot, key, 'del');
+    this.values.removeValue(this.findSlot(key), key, 'del');
   }
 
   storeLease(key: Uint8Array, value: StoredValue | undefined): void {
-    const { state, values, slot } = this;
+    const { state, values } = this;
+    const slot = this.findSlot(key);
     state.hasLevel4Records = true;
     state.leaseChanges.push({ slot, key, lease: value && decodeLease(value) });
     if (value !== undefined) {
@@ -114,15 +115,53 @@ export class SlotStore implements WriteStore {
     values.removeValue(slot, key, 'del', kept);
   }
 
-  *readBucket(_leaseKey: Uint8Array, key: Uint8Array): ApplySteps<Uint8Array | undefined> {
-    const { state, slot } = this;
+  *readBucket(leaseKey: Uint8Array, key: Uint8Array): ApplySteps<Uint8Array | undefined> {
+    const { state } = this;
+    const slot = this.findSlot(leaseKey);
     yield { kind: 'record', id: { ...state.getSlotInstance(slot), kind: KeyKind.element, key } };
     return state.get(slot, KeyKind.element, key);
   }
 
-  storeBucket(_leaseKey: Uint8Array, key: Uint8Array, stored: Uint8Array | undefined): void {
-    if (stored === undefined) this.state.remove(this.slot, KeyKind.element, key);
-    else this.state.put(this.slot, KeyKind.element, key, stored);
+  storeBucket(leaseKey: Uint8Array, key: Uint8Array, stored: Uint8Array | undefined): void {
+    const slot = this.findSlot(leaseKey);
+    if (stored === undefined) this.state.remove(slot, KeyKind.element, key);
+    else this.state.put(slot, KeyKind.element, key, stored);
+  }
+}
+
+/** The `WriteStore` with which `apply` evaluates a one-phase commit on several slots of the shard. */
+export class ShardStore extends SlotStore {
+  private readonly slots: readonly Slot[];
+  private readonly revisions = new Map<Slot, number>();
+  /** One operation asks for the slot of its key several times in a row. */
+  private lastKey: Uint8Array | undefined;
+
+  constructor(state: WorkingState, values: StoredValues, slots: readonly Slot[]) {
+    super(state, values, 0 as Slot);
+    this.slots = slots;
+  }
+
+  override canReach(key: Uint8Array): boolean {
+    return this.slots.includes(this.findSlot(key));
+  }
+
+  override findSlot(key: Uint8Array): Slot {
+    if (key !== this.lastKey) {
+      this.lastKey = key;
+      this.slot = this.state.findSlot(key);
+    }
+    return this.slot;
+  }
+
+  override ensureChangeNumber(key: Uint8Array): number {
+    const slot = this.findSlot(key);
+    const revision = this.revisions.get(slot) ?? this.values.allocateChangeNumber(slot);
+    this.revisions.set(slot, revision);
+    return revision;
+  }
+
+  override getRevision(key: Uint8Array): number {
+    return this.revisions.get(this.findSlot(key)) ?? 0;
   }
 }
 

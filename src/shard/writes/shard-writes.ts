@@ -7,7 +7,13 @@ import { toKvError } from '../../wire/status.js';
 import { encodeEnableJournalCommand } from '../apply/command-codec.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
-import { resolveWriteSlot, spansSlots } from '../apply/write-slot.js';
+import {
+  isOnePhase,
+  refused,
+  resolveOnePhaseSlots,
+  resolveWriteSlot,
+  spansSlots,
+} from '../apply/write-slot.js';
 import type { ReadGate } from '../read-gate.js';
 import { fillSessionDeadlines } from '../session-deadlines.js';
 import { notBootstrappedError, writeError } from '../shard-errors.js';
@@ -110,11 +116,10 @@ export class ShardWrites {
 
   /** If a write must wait for its slot, defers it, proposes the others, and returns true. */
   private deferIfBlocked(request: WriteRequest): boolean {
-    const slots = request.writes.map((write) => resolveWriteSlot(write, this.machine.live).slot);
-    if (!slots.some((slot) => this.turns.mustWriteWait(slot))) return false;
+    const slots = request.writes.map((write) => this.findBlockedSlot(write));
+    if (slots.every((slot) => slot === undefined)) return false;
     const indexesBySlot = new Map<Slot | undefined, number[]>();
-    for (const [n, slot] of slots.entries()) {
-      const blocked = this.turns.mustWriteWait(slot) ? slot : undefined;
+    for (const [n, blocked] of slots.entries()) {
       const indexes = indexesBySlot.get(blocked) ?? [];
       indexes.push(n);
       indexesBySlot.set(blocked, indexes);
@@ -131,6 +136,13 @@ export class ShardWrites {
         });
     }
     return true;
+  }
+
+  /** Returns the slot for which a write must wait. A one-phase commit never waits, but is rejected. */
+  private findBlockedSlot(write: Write): Slot | undefined {
+    if (isOnePhase(write.operation)) return undefined;
+    const { slot } = resolveWriteSlot(write, this.machine.live);
+    return this.turns.mustWriteWait(slot) ? slot : undefined;
   }
 
   private resume({ writes, call, done }: WriteRequest, error: KvError | undefined): void {
@@ -169,9 +181,7 @@ export class ShardWrites {
     const results: WriteResult[] = [];
     let isServed = false;
     for (const write of writes) {
-      const { slot, rejection } = resolveWriteSlot(write, this.machine.live);
-      this.slotLoad.count(slot);
-      this.turns.noteWrite(slot);
+      const rejection = this.admit(write);
       // Without rounds, log the write anyway: it may be a retry from before a pin split its keys.
       if (
         rejection === undefined ||
@@ -181,5 +191,25 @@ export class ShardWrites {
       else results.push(rejection);
     }
     return isServed ? undefined : results;
+  }
+
+  /** Notes the write in its slots. Returns its rejection if this shard cannot serve it. */
+  private admit(write: Write): WriteResult | undefined {
+    const { live } = this.machine;
+    if (isOnePhase(write.operation)) {
+      const slots = resolveOnePhaseSlots(write.operation, live, (slot) =>
+        this.turns.mustWriteWait(slot),
+      );
+      for (const slot of slots ?? []) this.noteWrite(slot);
+      return slots === undefined ? refused('tooManySlots') : undefined;
+    }
+    const { slot, rejection } = resolveWriteSlot(write, live);
+    this.noteWrite(slot);
+    return rejection;
+  }
+
+  private noteWrite(slot: Slot): void {
+    this.slotLoad.count(slot);
+    this.turns.noteWrite(slot);
   }
 }

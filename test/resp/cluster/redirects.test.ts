@@ -103,6 +103,7 @@ class Stage {
         write: unused,
         scan: unused,
         readSnapshot: unused,
+        commitInOnePhase: unused,
         executeJob: unused,
         limits: defaultLimits,
         monotonicMs: unused,

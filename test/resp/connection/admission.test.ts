@@ -47,6 +47,7 @@ describe('admission of Redis clients', () => {
           write: unused,
           scan: unused,
           readSnapshot: unused,
+          commitInOnePhase: unused,
         },
         scanCursors: new ScanCursors(),
         broker: new PubSubBroker(() => undefined),

@@ -247,6 +247,7 @@ describe('a Redis client with access control enabled', () => {
           limits: defaultLimits,
           monotonicMs: () => 0,
           readSnapshot: () => Promise.resolve(undefined),
+          commitInOnePhase: () => Promise.resolve(undefined),
           executeJob: work,
           read: (_, done) => setImmediate(done, undefined),
           write: (_, done) =>

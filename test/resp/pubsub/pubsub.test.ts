@@ -34,6 +34,7 @@ async function listenerWith(messages: PubSubBroker): Promise<RespListener> {
         write: notTested,
         scan: notTested,
         readSnapshot: notTested,
+        commitInOnePhase: notTested,
         executeJob: notTested,
         monotonicMs: () => 0,
         limits: defaultLimits,

@@ -35,6 +35,7 @@ export class HeldStore {
 
   readonly read: Store['read'] = (key, done) => void this.valueAt(key).then(done, done);
   readonly readSnapshot: Store['readSnapshot'] = () => Promise.resolve(undefined);
+  readonly commitInOnePhase: Store['commitInOnePhase'] = () => Promise.resolve(undefined);
   readonly write: Store['write'] = (operation, done) => void this.apply(operation).then(done, done);
 
   private async valueAt(key: Uint8Array) {

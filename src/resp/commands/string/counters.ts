@@ -44,7 +44,7 @@ function incrbyfloat(
  * Creates a function that converts a command to the Raft log's increment operation, which bypasses
  * the command's handler. `sign` is 1 for INCR and INCRBY, and -1 for DECR and DECRBY.
  */
-function createIncrementFastPath(sign: 1 | -1): SlotCommand['toWriteOperation'] {
+function createIncrementFastPath(sign: 1 | -1): SlotCommand['toWriteOperations'] {
   return (argv) => {
     const key = argv[1];
     const amount = argv[2];
@@ -52,7 +52,7 @@ function createIncrementFastPath(sign: 1 | -1): SlotCommand['toWriteOperation'] 
     // Returning undefined leaves the command to its handler. The handler is needed for an amount
     // that is not an integer, or is beyond 2^53 and would be rounded.
     if (key === undefined || !Number.isSafeInteger(delta)) return undefined;
-    return { kind: 'increment', key, delta, ttlMs: 0 };
+    return [{ kind: 'increment', key, delta, ttlMs: 0 }];
   };
 }
 
@@ -67,9 +67,9 @@ const decrby: SlotHandler = ([key = emptyBuffer, decrement], keyspace) =>
   decrementBy(key, decrement, keyspace);
 
 export const counterCommands: readonly SlotCommand[] = [
-  define.write('incr', 2, incr, { toWriteOperation: createIncrementFastPath(1) }),
-  define.write('decr', 2, decr, { toWriteOperation: createIncrementFastPath(-1) }),
-  define.write('incrby', 3, incrby, { toWriteOperation: createIncrementFastPath(1) }),
-  define.write('decrby', 3, decrby, { toWriteOperation: createIncrementFastPath(-1) }),
+  define.write('incr', 2, incr, { toWriteOperations: createIncrementFastPath(1) }),
+  define.write('decr', 2, decr, { toWriteOperations: createIncrementFastPath(-1) }),
+  define.write('incrby', 3, incrby, { toWriteOperations: createIncrementFastPath(1) }),
+  define.write('decrby', 3, decrby, { toWriteOperations: createIncrementFastPath(-1) }),
   define.write('incrbyfloat', 3, incrbyfloat),
 ];

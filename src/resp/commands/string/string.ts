@@ -1,5 +1,5 @@
 /** The string commands, such as GET, SET, MGET and APPEND. */
-import type { WriteOperation } from '../../../shard/apply/command.js';
+import type { KeyOperation } from '../../../shard/apply/command.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { parseIntegerArg, syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
 import {
@@ -208,7 +208,7 @@ const msPerUnit: ReadonlyMap<string, number> = new Map([
   ['PX', 1],
 ]);
 
-function buildPut(key = emptyBuffer, value = emptyBuffer, ttlMs = 0): WriteOperation {
+function buildPut(key = emptyBuffer, value = emptyBuffer, ttlMs = 0): KeyOperation {
   return { kind: 'put', key, value, ttlMs, condition: noWriteCondition, returnPrevious: false };
 }
 
@@ -218,28 +218,32 @@ function buildExpiringPut(
   value: Buffer | undefined,
   unit: string,
   ttl = emptyBuffer,
-): WriteOperation | undefined {
+): readonly KeyOperation[] | undefined {
   const factor = msPerUnit.get(unit);
   const digits = ttl.toString('latin1', 0, 16);
   if (factor === undefined || !plainTtlPattern.test(digits)) return undefined;
-  return buildPut(key, value, Number(digits) * factor);
+  return [buildPut(key, value, Number(digits) * factor)];
 }
 
-/** Converts a SET without options, or an MSET of one key, to a put operation of the log. */
-function toPutOperation(argv: Argv): WriteOperation | undefined {
-  return argv.length === 3 ? buildPut(argv[1], argv[2]) : undefined;
+/** Converts an MSET to put operations of the log, unless its last value is missing. */
+function toMsetOperations(argv: Argv): readonly KeyOperation[] | undefined {
+  if (argv.length % 2 === 0) return undefined;
+  const puts: KeyOperation[] = [];
+  for (let at = 1; at < argv.length; at += 2) puts.push(buildPut(argv[at], argv[at + 1]));
+  return puts;
 }
 
 /** Converts a SET without options, or with only EX or PX, to a put operation of the log. */
-function toSetOperation(argv: Argv): WriteOperation | undefined {
-  if (argv.length !== 5) return toPutOperation(argv);
+function toSetOperations(argv: Argv): readonly KeyOperation[] | undefined {
+  if (argv.length === 3) return [buildPut(argv[1], argv[2])];
+  if (argv.length !== 5) return undefined;
   return buildExpiringPut(argv[1], argv[2], toUpperCase(argv[3]), argv[4]);
 }
 
 const defineSetex = (name: string, form: ExpiryFormat): SlotCommand =>
   define.write(name, 4, createSetexHandler(name, form), {
     permission: 'write',
-    toWriteOperation: (argv) => buildExpiringPut(argv[1], argv[3], form, argv[2]),
+    toWriteOperations: (argv) => buildExpiringPut(argv[1], argv[3], form, argv[2]),
   });
 
 const mergeMgetReplies: ReplyMerger = (parts) => {
@@ -263,7 +267,7 @@ export const stringCommands: readonly SlotCommand[] = [
   define.write('set', -3, set, {
     permission: 'write',
     revealingOptionsIndex: 3,
-    toWriteOperation: toSetOperation,
+    toWriteOperations: toSetOperations,
   }),
   defineSetex('setex', 'EX'),
   defineSetex('psetex', 'PX'),
@@ -272,7 +276,7 @@ export const stringCommands: readonly SlotCommand[] = [
   define.write('mset', -3, mset, {
     keys: keyValuePairPositions,
     permission: 'write',
-    toWriteOperation: toPutOperation,
+    toWriteOperations: toMsetOperations,
     mergeReplies: () => ok,
   }),
   define.write('getset', 3, getset),

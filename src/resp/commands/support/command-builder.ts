@@ -73,7 +73,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     findCheckedKeys: undefined,
     isPointRead: false,
     replyWithStrings: undefined,
-    toWriteOperation: undefined,
+    toWriteOperations: undefined,
     mergeReplies: undefined,
     rewriteForLeader: undefined,
     blocking: undefined,

@@ -1,0 +1,97 @@
+import { expect } from 'chai';
+import { nodeId } from '../../../raft/index.js';
+import { KvError } from '../../../src/errors.js';
+import type { DispatchOptions } from '../../../src/router/dispatch.js';
+import { waitUntil } from '../../api/client-port.js';
+import { grant } from '../../shard/support/leases.js';
+import type { RedisClient } from '../../support/redis-client.js';
+import { ShardRedis } from '../support/shard-redis.js';
+
+describe('MSET and pipelined writes on the plain port', () => {
+  let redis: ShardRedis;
+  let client: RedisClient;
+  let jobs: number;
+
+  async function open(routing: Partial<DispatchOptions> = {}): Promise<void> {
+    redis = await ShardRedis.open({ plainOrder: 'connection' }, routing);
+    client = redis.client();
+    await client.ask('SET a 1');
+    jobs = 0;
+    const execute = redis.jobs.execute.bind(redis.jobs);
+    redis.jobs.execute = (request, done) => {
+      jobs++;
+      execute(request, done);
+    };
+  }
+  afterEach(() => redis.close());
+
+  it('need one log entry and no job', async () => {
+    await open();
+    const { length } = redis.served.group.proposed;
+    const replies = await client.askAll(['INCR a', 'MSET b 5 c 6 b 7', 'DECRBY b 2', 'SET d 8']);
+    expect(replies).to.deep.equal([2, 'OK', 5, 'OK']);
+    expect(await client.ask('MSET e 9 f 10')).to.equal('OK');
+    expect([jobs, redis.served.group.proposed.length]).to.deep.equal([0, length + 2]);
+    expect(await client.ask('MGET a b c d e f')).to.deep.equal(['2', '5', '6', '8', '9', '10']);
+  });
+
+  it('write to the selected database, and set or remove an expiry', async () => {
+    await open();
+    for (const command of ['SELECT 1', 'SET c 1 EX 9']) await client.ask(command);
+    await client.askAll(['SETEX b 100 1', 'INCR b', 'MSET a 2 c 3']);
+    const replies = await client.askAll(['TTL b', 'TTL c', 'GET a', 'SELECT 0', 'GET a']);
+    expect(replies).to.deep.equal([100, -1, '2', 'OK', '1']);
+  });
+
+  it('T10: run once, as a job, if an increment needs its handler', async () => {
+    await open();
+    const replies = await client.askAll(['INCR a', 'SET b x', 'INCR b', 'INCR a']);
+    expect(replies).to.deep.equal([2, 'OK', '-ERR value is not an integer or out of range', 3]);
+    await client.askAll([`SET big ${Number.MAX_SAFE_INTEGER}`, 'INCR big', 'INCR a']);
+    expect(await client.ask('MGET big a')).to.deep.equal([String(2 ** 53), '4']);
+    expect(jobs).to.equal(2);
+  });
+
+  it('leave a malformed MSET, and a key that holds a lease, to a job', async () => {
+    await open();
+    await redis.served.written(grant('lease'));
+    const replies = await client.askAll(['MSET a 2 lease x', 'SET b 3']);
+    expect(replies[0]).to.match(/^-WRONGTYPE/);
+    expect(await client.ask('MSET a 2 b')).to.match(/^-ERR wrong number/);
+    expect(await client.ask('MGET a b')).to.deep.equal(['1', '3']);
+  });
+
+  it('are not sent again if their outcome is unknown', async () => {
+    await open();
+    const { group } = redis.served;
+    group.atOnce = false;
+    const replies = client.askAll(['INCR a', 'INCR b']);
+    await waitUntil('the proposal', () => group.waiting.length > 0);
+    group.stepDown({ kind: 'unknown', reason: 'steppedDown' });
+    for (const reply of await replies) expect(reply).to.match(/^-UNKNOWN/);
+    expect(jobs).to.equal(0);
+  });
+
+  it('D140: are forwarded only as a job, which has a receipt', async () => {
+    const paths: string[] = [];
+    const refusal = new KvError('refused', { code: 'KV_INVALID', outcome: 'notApplied' });
+    await open({
+      findAddress: () => 'leader:1',
+      forwarder: {
+        forward: ({ path }, done) => {
+          paths.push(path);
+          done(refusal, undefined);
+        },
+      },
+    });
+    const { group } = redis.served;
+    group.atOnce = false;
+    const reply = client.ask('MSET a 2 b 3');
+    await waitUntil('the proposal', () => group.waiting.length > 0);
+    group.stepDown({ kind: 'notApplied', reason: 'notLeader' });
+    group.leaderNode = nodeId(2);
+    expect(await reply).to.match(/refused/);
+    expect(await client.ask('MSET a 2 b 3')).to.match(/refused/);
+    expect([jobs, paths.map((path) => /Command/.test(path))]).to.deep.equal([2, [true, true]]);
+  });
+});
