@@ -29,6 +29,7 @@ import { createOpenError, createOperationError } from './rocks-errors.js';
 import { RocksEngineIterator, RocksSnapshot } from './rocks-iterators.js';
 import { RocksJobs } from './rocks-jobs.js';
 import { toBindingOptions, type RocksEngineOptions } from './rocks-options.js';
+import { writeBackWal } from './wal-write-back.js';
 import { WriteBuffer } from './write-buffer.js';
 
 const noOptions = {};
@@ -79,6 +80,7 @@ export class RocksEngine implements Engine {
   private readonly onFailure: RocksEngineOptions['onFailure'];
   /** True if data was deleted since the last call of `reclaimSpace`. */
   private hasUnreclaimedDeletes = false;
+  private syncsEnded: Promise<unknown> = Promise.resolve();
   private closed = false;
 
   private constructor(db: RocksLevel, options: RocksEngineOptions) {
@@ -235,9 +237,29 @@ export class RocksEngine implements Engine {
         this.hasUnreclaimedDeletes ||= operation.value === undefined;
       }
       if (options.sync || this.buffer.isFull)
-        this.writeToDatabase(this.buffer.takeSorted(), options);
+        this.writeToDatabase(this.buffer.takeSorted(), unsynced);
       else this.flushTimer ??= setTimeout(this.flushBufferWhenDue, bufferedMsMax).unref();
+      return options.sync ? this.sync() : undefined;
     });
+  }
+
+  /**
+   * Makes all writes that RocksDB has received durable. Syncs run one at a time, so that they leave
+   * the other threads of the pool to the Raft log.
+   */
+  private sync(): Promise<void> {
+    const synced = this.syncsEnded.then(async () => {
+      try {
+        await writeBackWal(this.directory);
+        this.assertIntact();
+        // The binding syncs only as part of a write, which may be empty.
+        this.writeToDatabase([], { sync: true });
+      } catch (cause) {
+        throw this.fail('write', cause);
+      }
+    });
+    this.syncsEnded = Promise.allSettled([synced]);
+    return synced;
   }
 
   /**
@@ -375,6 +397,7 @@ export class RocksEngine implements Engine {
     for (const view of this.snapshots) view.close();
     await Promise.all([...this.iterators].map((iterator) => iterator.close()));
     await this.jobs.close();
+    await this.syncsEnded;
     await this.db.close();
   }
 

@@ -237,7 +237,7 @@ export class Applier<R> {
 
   /**
    * Writes a checkpoint if one is due. One small synced batch makes all earlier writes durable
-   * (rule D14). The sync blocks the event loop, so it happens only every few MB.
+   * (rule D14). The next batch waits for the sync, so it happens only every few MB.
    */
   private async maybeCheckpoint(last: Entry): Promise<void> {
     const { dependencies, prefix } = this.driver;

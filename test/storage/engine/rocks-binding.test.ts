@@ -70,7 +70,8 @@ describe('the RocksDB binding', function () {
     expect(logFigures(engine)).to.deep.equal({ ...before, writes: before.writes + 1 });
     for (let n = 0; n < 3; n++) await put(engine, { mark: String(n) }, true);
     expect(logFigures(engine)).to.deep.equal({
-      writes: before.writes + 4,
+      // Each synced batch is followed by an empty one, which carries the sync.
+      writes: before.writes + 1 + 2 * 3,
       syncs: before.syncs + 3,
     });
     await engine.close();
