@@ -1,4 +1,8 @@
-/** Checks that a read has found a key as this replica had it before the read began (rule D191). */
+/**
+ * Checks that a key has not changed between the start of a read and its result (rule D191). A read
+ * of several shards is atomic if this holds for all its keys. For example, if a slot's change number
+ * was 7 at the start, a value with revision 8 fails the check.
+ */
 import type { Clock } from '../observe/clock.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { isServing } from './migration/slot-state.js';

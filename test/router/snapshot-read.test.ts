@@ -2,6 +2,10 @@ import { expect } from 'chai';
 import type { Route } from '../../src/router/dispatch.js';
 import { readSnapshot, type SnapshotValues } from '../../src/router/snapshot-read.js';
 import { slotCount } from '../../src/slots/slot.js';
+import { encodeMigrationStep } from '../../src/shard/apply/command-codec.js';
+import { toEmptyStepArgs, type SlotStepKind } from '../../src/shard/migration/migration-step.js';
+import { toSlotOrPin } from '../../src/slots/slot.js';
+import { pinAt } from '../shard/support/pinning.js';
 import { bytes, put, remove, text, write } from '../shard/support/command-texts.js';
 import { lock, store } from '../shard/support/planted-locks.js';
 import { ServedShard } from '../shard/support/served-shard.js';
@@ -96,6 +100,19 @@ describe('a snapshot read', () => {
     const flush = (): Promise<unknown> => second.shard.flush([{ first: 0, last: slotCount - 1 }]);
     expect(await read(['a', '{b}'], flush)).to.equal(undefined);
     expect(await read(['a', '{b}'])).to.deep.equal(['1', undefined]);
+  });
+
+  it('D191: returns nothing if a key is pinned, or its slot is frozen, during the read', async () => {
+    const rule = { slot: toSlotOrPin(16384), key: bytes('{b}'), isPrefix: false };
+    expect(await read(['a', '{b}'], () => pinAt(second.replica, rule, 1))).to.equal(undefined);
+    expect(await read(['a', '{b}'])).to.deep.equal(['1', '2']);
+    const slots = toEmptyStepArgs([rule.slot]);
+    const step = (kind: SlotStepKind): Promise<unknown> =>
+      second.replica.apply([encodeMigrationStep({ kind, id: 2, peer: 9, slots }, 1000)]);
+    await step('exportBegin');
+    expect(await read(['a', '{b}'])).to.deep.equal(['1', '2']);
+    expect(await read(['a', '{b}'], () => step('freeze'))).to.equal(undefined);
+    expect(await read(['a', '{b}'])).to.equal(undefined);
   });
 
   it('returns nothing if a shard cannot confirm the read, or has no replica here', async () => {
