@@ -26,6 +26,7 @@ import type {
 } from '../../shard/apply/command.js';
 import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';
+import { toMapKey } from '../../shard/values/packed.js';
 import { findDatabase } from '../../slots/databases.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
@@ -161,7 +162,7 @@ export class Store {
   }
 
   /**
-   * Tries to apply writes to several slots atomically in one log entry, which needs one shard that
+   * Tries to apply writes atomically in one log entry, which needs distinct keys in one shard that
    * this node leads. Otherwise nothing is applied, and it resolves to undefined. Rejects with KvError
    * if the outcome is unknown.
    */
@@ -341,6 +342,8 @@ export class Store {
 
 function fitsFastPath(operations: readonly KeyOperation[], limits: ApiLimits): boolean {
   if (operations.length > Math.min(fastKeysMax, limits.batchLengthMax)) return false;
+  // Watchers would see a repeated key twice with one revision. A job reports only its last value.
+  if (new Set(operations.map(({ key }) => toMapKey(key))).size < operations.length) return false;
   let bytes = 0;
   for (const each of operations)
     bytes += each.key.length + (each.kind === 'put' ? each.value.length : 0);

@@ -151,7 +151,7 @@ export type RejectionReason =
   | 'sessionForgotten' // the sequence is below first_unacknowledged; its result was dropped
   | 'resultForgotten' // a retry whose result was too large to store; see `remembered`
   | 'sessionMismatch' // the sequence number was already used for a different write
-  | 'tooManySlots'; // the write needs keys of another slot, so it must run in a round
+  | 'tooManySlots'; // the write cannot have all its slots here, so it must run in a round
 
 export type LeaseResult =
   /** `applied` is false, and `revision` is 0, if the key exists. */

@@ -108,7 +108,7 @@ function* findRejection(
   operations: readonly Operation[],
 ): ApplySteps<RejectionReason | undefined> {
   const hasCounters = operations.some(({ kind }) => kind === 'increment');
-  /** What the earlier operations leave at each key, if a counter may depend on it. */
+  /** What the earlier operations leave at each key. A deleted key is 0, like a missing counter. */
   const pending = new Map<string, CounterValue | number>();
   let counters: ReadonlySet<string> | undefined;
   for (const operation of operations) {

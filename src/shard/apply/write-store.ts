@@ -133,7 +133,7 @@ export class SlotStore implements WriteStore {
 export class ShardStore extends SlotStore {
   private readonly slots: readonly Slot[];
   private readonly revisions = new Map<Slot, number>();
-  /** One operation asks for the slot of its key several times in a row. */
+  /** One operation asks for its key's slot several times in a row, so `slot` caches the answer. */
   private lastKey: Uint8Array | undefined;
 
   constructor(state: WorkingState, values: StoredValues, slots: readonly Slot[]) {

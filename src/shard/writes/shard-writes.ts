@@ -1,4 +1,4 @@
-/** The leader's path for single-slot writes: it checks them, and proposes them in batches. */
+/** The leader's path for writes that need no round: it checks them, and proposes them in batches. */
 import { transactionLevel } from '../../config/level.js';
 import { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';

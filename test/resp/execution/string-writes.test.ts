@@ -28,8 +28,8 @@ describe('MSET and pipelined writes on the plain port', () => {
   it('need one log entry and no job', async () => {
     await open();
     const { length } = redis.served.group.proposed;
-    const replies = await client.askAll(['INCR a', 'MSET b 5 c 6 b 7', 'DECRBY b 2', 'SET d 8']);
-    expect(replies).to.deep.equal([2, 'OK', 5, 'OK']);
+    const replies = await client.askAll(['INCR a', 'MSET b 5 c 6', 'DECRBY g 2', 'SET d 8']);
+    expect(replies).to.deep.equal([2, 'OK', -2, 'OK']);
     expect(await client.ask('MSET e 9 f 10')).to.equal('OK');
     expect([jobs, redis.served.group.proposed.length]).to.deep.equal([0, length + 2]);
     expect(await client.ask('MGET a b c d e f')).to.deep.equal(['2', '5', '6', '8', '9', '10']);
@@ -38,17 +38,26 @@ describe('MSET and pipelined writes on the plain port', () => {
   it('write to the selected database, and set or remove an expiry', async () => {
     await open();
     for (const command of ['SELECT 1', 'SET c 1 EX 9']) await client.ask(command);
-    await client.askAll(['SETEX b 100 1', 'INCR b', 'MSET a 2 c 3']);
+    await client.askAll(['SETEX b 100 1', 'MSET a 2 c 3']);
+    expect(jobs).to.equal(0);
     const replies = await client.askAll(['TTL b', 'TTL c', 'GET a', 'SELECT 0', 'GET a']);
     expect(replies).to.deep.equal([100, -1, '2', 'OK', '1']);
   });
 
   it('T10: run once, as a job, if an increment needs its handler', async () => {
     await open();
-    const replies = await client.askAll(['INCR a', 'SET b x', 'INCR b', 'INCR a']);
-    expect(replies).to.deep.equal([2, 'OK', '-ERR value is not an integer or out of range', 3]);
-    await client.askAll([`SET big ${Number.MAX_SAFE_INTEGER}`, 'INCR big', 'INCR a']);
-    expect(await client.ask('MGET big a')).to.deep.equal([String(2 ** 53), '4']);
+    await client.ask(`MSET b x big ${Number.MAX_SAFE_INTEGER}`);
+    const replies = await client.askAll(['INCR a', 'INCR b', 'INCR c']);
+    expect(replies).to.deep.equal([2, '-ERR value is not an integer or out of range', 1]);
+    await client.askAll(['INCR a', 'INCR big']);
+    expect(await client.ask('MGET big a')).to.deep.equal([String(2 ** 53), '3']);
+    expect(jobs).to.equal(2);
+  });
+
+  it('run as a job if a key repeats, so that watchers see one value per revision', async () => {
+    await open();
+    expect(await client.ask('MSET a 2 b 3 a 4')).to.equal('OK');
+    expect(await client.askAll(['INCR a', 'INCR b', 'INCR a'])).to.deep.equal([5, 4, 6]);
     expect(jobs).to.equal(2);
   });
 
