@@ -246,8 +246,8 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'pipeline-start-runs-alone',
     breaks: "Other clients' commands run between those of a pipeline in a numbered database (D108)",
     file: 'src/resp/connection/connection.ts',
-    find: 'earlier.length === 0 && !startsPipeline &&',
-    replace: 'earlier.length === 0 &&',
+    find: 'earlier?.length === 0 && !startsPipeline &&',
+    replace: 'earlier?.length === 0 &&',
     checks: [tests('resp/connection/databases', 'D108')],
   },
 ];
