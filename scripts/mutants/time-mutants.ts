@@ -84,7 +84,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'set-ttl-in-log-time',
     breaks: 'SET with a TTL expires late while log time is ahead (D71)',
-    file: 'src/resp/execution/dispatch.ts',
+    file: 'src/resp/execution/string-writes.ts',
     find: 'operation.ttlMs === 0',
     replace: 'operation.ttlMs >= 0',
     checks: [tests('resp/execution/fast-paths', 'D71')],
