@@ -6,7 +6,10 @@
 import { open, readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 
-/** RocksDB may have deleted a listed file, and the process may be out of file descriptors. */
+/**
+ * These errors only skip the write-back, because RocksDB's own sync follows it. RocksDB may have
+ * deleted a listed file, or the process may be out of file descriptors.
+ */
 const harmlessCodes: ReadonlySet<string | undefined> = new Set(['ENOENT', 'EMFILE', 'ENFILE']);
 
 function ignoreIfHarmless(error: NodeJS.ErrnoException): undefined {
@@ -14,7 +17,7 @@ function ignoreIfHarmless(error: NodeJS.ErrnoException): undefined {
   return undefined;
 }
 
-/** Rejects if the disk reports an error. */
+/** Calls fdatasync on each WAL file in RocksDB's directory. Rejects if the disk reports an error. */
 export async function writeBackWal(directory: string): Promise<void> {
   const names = (await readdir(directory).catch(ignoreIfHarmless)) ?? [];
   for (const name of names.filter((each) => each.endsWith('.log'))) {

@@ -108,7 +108,10 @@ function* findRejection(
   operations: readonly Operation[],
 ): ApplySteps<RejectionReason | undefined> {
   const hasCounters = operations.some(({ kind }) => kind === 'increment');
-  /** What the earlier operations leave at each key. A deleted key is 0, like a missing counter. */
+  /**
+   * Holds the value that each key would have after the transaction's earlier operations. A deleted
+   * key has 0, because an increment treats a missing key as 0.
+   */
   const pending = new Map<string, CounterValue | number>();
   let counters: ReadonlySet<string> | undefined;
   for (const operation of operations) {
@@ -302,7 +305,7 @@ function addToCounter(
 
 /**
  * Parses a decimal integer without leading zeros, and returns NaN for anything else. The result is
- * exact if it is a safe integer. Converting the bytes to a string would cost a tenth of an increment.
+ * exact if it is a safe integer. It reads the bytes directly, to avoid allocating a string.
  */
 function parseCounter(bytes: Uint8Array): number {
   const start = bytes[0] === minusSign ? 1 : 0;

@@ -44,7 +44,10 @@ export function isOnePhase(
   return operation.kind === 'transaction' && operation.isOnePhase === true;
 }
 
-/** Returns the slots of a one-phase commit, or undefined if one is blocked or not served here. */
+/**
+ * Returns the slot of each key of a one-phase commit. Returns undefined if this shard does not serve
+ * one of them, or if `isBlocked` reports that other work, such as a transaction, holds one.
+ */
 export function resolveOnePhaseSlots(
   transaction: Transaction,
   finder: SlotFinder,

@@ -1,4 +1,4 @@
-/** The leader's path for writes that need no round: it checks them, and proposes them in batches. */
+/** The leader checks the writes that need no two-phase commit here, and proposes them in batches. */
 import { transactionLevel } from '../../config/level.js';
 import { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';
@@ -138,7 +138,10 @@ export class ShardWrites {
     return true;
   }
 
-  /** Returns the slot for which a write must wait. A one-phase commit never waits, but is rejected. */
+  /**
+   * Returns the write's slot if a transaction or a batch of Redis commands holds it. A one-phase
+   * commit never waits for such a slot: `admit` rejects it, and its caller falls back to a job.
+   */
   private findBlockedSlot(write: Write): Slot | undefined {
     if (isOnePhase(write.operation)) return undefined;
     const { slot } = resolveWriteSlot(write, this.machine.live);
@@ -193,7 +196,10 @@ export class ShardWrites {
     return isServed ? undefined : results;
   }
 
-  /** Notes the write in its slots. Returns its rejection if this shard cannot serve it. */
+  /**
+   * Counts the write in the load of its slots, and marks it as in flight so that transactions wait
+   * for it. Returns its rejection if this shard cannot serve it.
+   */
   private admit(write: Write): WriteResult | undefined {
     const { live } = this.machine;
     if (isOnePhase(write.operation)) {
