@@ -10,6 +10,7 @@ import { checkWatch } from './checkers/watch.js';
 import { checkQueue } from './checkers/queue.js';
 import type { Operation, Verdict } from '../src/testing/history/history.js';
 import { accountsPerBank, totalBalancePerBank } from './workloads/bank.js';
+import { isCounter } from './workloads/redis-strings.js';
 
 type HistoryChecker = (operations: readonly Operation[]) => Verdict;
 
@@ -21,6 +22,19 @@ const checkersByWorkload: Readonly<Record<string, readonly HistoryChecker[]>> = 
   'redis-list': [checkAppend, (all) => checkLinearizability(all, listModel)],
   'redis-counter': [checkCounter, (all) => checkLinearizability(all, counterModel)],
   'redis-queue': [checkQueue],
+  'redis-strings': [
+    (all) =>
+      checkLinearizability(
+        all.filter(({ key }) => !isCounter(key)),
+        registerModel,
+      ),
+    (all) => checkCounter(all.filter(({ key }) => isCounter(key))),
+    (all) =>
+      checkLinearizability(
+        all.filter(({ key }) => isCounter(key)),
+        counterModel,
+      ),
+  ],
   set: [checkSet],
   register: [(all) => checkLinearizability(all, registerModel)],
   counter: [checkCounter, (all) => checkLinearizability(all, counterModel)],

@@ -6,6 +6,7 @@ import { CounterWorkload } from './counter.js';
 import { LockWorkload } from './lock.js';
 import { QueueWorkload } from './queue.js';
 import { redisCounterOperations, redisListOperations } from './redis.js';
+import { StringsWorkload } from './redis-strings.js';
 import { RegisterWorkload } from './register.js';
 import { ScanWorkload } from './scan.js';
 import { SetWorkload } from './set.js';
@@ -32,6 +33,7 @@ export const workloads: ReadonlyMap<string, WorkloadFactory> = new Map<string, W
     (random, activeKeyCount) => new CounterWorkload(random, activeKeyCount, redisCounterOperations),
   ],
   ['redis-queue', () => new QueueWorkload()],
+  ['redis-strings', (random, activeKeyCount) => new StringsWorkload(random, activeKeyCount)],
   ['watch', (_, activeKeyCount) => new WatchWorkload(activeKeyCount)],
   ['txn', (random, activeKeyCount) => new TxnWorkload(random, activeKeyCount)],
   ['lock', () => new LockWorkload()],

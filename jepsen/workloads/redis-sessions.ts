@@ -1,4 +1,4 @@
-/** Runs Redis commands atomically with ioredis, on the plain port of a random node. Nothing is resent. */
+/** Runs Redis commands with ioredis, on the plain port of a random node. Nothing is resent. */
 import { Redis } from 'ioredis';
 import { NotAppliedError } from '../../src/testing/history/recorder.js';
 import { parseErrorReply } from './redis-connection.js';
@@ -32,6 +32,16 @@ export class RedisSessions {
     }
   }
 
+  /** Resolves with a reply or a KvError for each command. Rejects with NotAppliedError. */
+  async runPipeline(actor: Actor, commands: readonly RedisCommand[]): Promise<readonly unknown[]> {
+    const redis = await this.connect(actor);
+    const results = (await redis.pipeline(toIoredisCommands(commands)).exec()) ?? [];
+    if (results.some(([error]) => error !== null)) redis.disconnect();
+    return results.map(([error, reply]) =>
+      error === null ? reply : parseErrorReply(error.message),
+    );
+  }
+
   close(): void {
     for (const redis of this.connections.values()) redis.disconnect();
   }
@@ -60,6 +70,10 @@ export class RedisSessions {
   }
 }
 
+function toIoredisCommands(commands: readonly RedisCommand[]): string[][] {
+  return commands.map(([name, ...rest]) => [name.toLowerCase(), ...rest]);
+}
+
 /** Sends the commands as one command, as a script or in MULTI. */
 async function sendInRandomForm(
   redis: Redis,
@@ -76,7 +90,7 @@ async function sendInRandomForm(
     const call = [script, declared.length, ...declared, JSON.stringify(commands)];
     return (await redis.call(isReadOnly ? 'EVAL_RO' : 'EVAL', call)) as unknown[];
   }
-  const multi = redis.multi(commands.map(([each, ...rest]) => [each.toLowerCase(), ...rest]));
+  const multi = redis.multi(toIoredisCommands(commands));
   return ((await multi.exec()) ?? []).map(([error, reply]) => {
     if (error !== null) throw error;
     return reply;
