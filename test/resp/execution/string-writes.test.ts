@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { nodeId } from '../../../raft/index.js';
 import { KvError } from '../../../src/errors.js';
 import type { DispatchOptions } from '../../../src/router/dispatch.js';
+import { decodeCommand } from '../../../src/shard/apply/command-codec.js';
 import { waitUntil } from '../../api/client-port.js';
 import { grant } from '../../shard/support/leases.js';
 import type { RedisClient } from '../../support/redis-client.js';
@@ -10,18 +11,13 @@ import { ShardRedis } from '../support/shard-redis.js';
 describe('MSET and pipelined writes on the plain port', () => {
   let redis: ShardRedis;
   let client: RedisClient;
-  let jobs: number;
+  let jobs: () => number;
 
   async function open(routing: Partial<DispatchOptions> = {}): Promise<void> {
     redis = await ShardRedis.open({ plainOrder: 'connection' }, routing);
     client = redis.client();
     await client.ask('SET a 1');
-    jobs = 0;
-    const execute = redis.jobs.execute.bind(redis.jobs);
-    redis.jobs.execute = (request, done) => {
-      jobs++;
-      execute(request, done);
-    };
+    jobs = redis.countJobs();
   }
   afterEach(() => redis.close());
 
@@ -31,15 +27,26 @@ describe('MSET and pipelined writes on the plain port', () => {
     const replies = await client.askAll(['INCR a', 'MSET b 5 c 6', 'DECRBY g 2', 'SET d 8']);
     expect(replies).to.deep.equal([2, 'OK', -2, 'OK']);
     expect(await client.ask('MSET e 9 f 10')).to.equal('OK');
-    expect([jobs, redis.served.group.proposed.length]).to.deep.equal([0, length + 2]);
+    expect([jobs(), redis.served.group.proposed.length]).to.deep.equal([0, length + 2]);
     expect(await client.ask('MGET a b c d e f')).to.deep.equal(['2', '5', '6', '8', '9', '10']);
+  });
+
+  it('run as a job below level 5, because a 0.2.0 node cannot apply a one-phase commit', async () => {
+    await open();
+    const { served } = redis;
+    served.level = 4;
+    const { length } = served.group.proposed;
+    expect(await client.ask('MSET {a}b 5 {a}c 6')).to.equal('OK');
+    expect(await client.askAll(['INCR {a}b', 'INCR {a}c'])).to.deep.equal([6, 7]);
+    const kinds = served.group.proposed.slice(length).map((entry) => decodeCommand(entry).kind);
+    expect(kinds).to.deep.equal(['runs', 'runs']);
   });
 
   it('write to the selected database, and set or remove an expiry', async () => {
     await open();
     for (const command of ['SELECT 1', 'SET c 1 EX 9']) await client.ask(command);
     await client.askAll(['SETEX b 100 1', 'MSET a 2 c 3']);
-    expect(jobs).to.equal(0);
+    expect(jobs()).to.equal(0);
     const replies = await client.askAll(['TTL b', 'TTL c', 'GET a', 'SELECT 0', 'GET a']);
     expect(replies).to.deep.equal([100, -1, '2', 'OK', '1']);
   });
@@ -51,14 +58,14 @@ describe('MSET and pipelined writes on the plain port', () => {
     expect(replies).to.deep.equal([2, '-ERR value is not an integer or out of range', 1]);
     await client.askAll(['INCR a', 'INCR big']);
     expect(await client.ask('MGET big a')).to.deep.equal([String(2 ** 53), '3']);
-    expect(jobs).to.equal(2);
+    expect(jobs()).to.equal(2);
   });
 
   it('run as a job if a key repeats, so that watchers see one value per revision', async () => {
     await open();
     expect(await client.ask('MSET a 2 b 3 a 4')).to.equal('OK');
     expect(await client.askAll(['INCR a', 'INCR b', 'INCR a'])).to.deep.equal([5, 4, 6]);
-    expect(jobs).to.equal(2);
+    expect(jobs()).to.equal(2);
   });
 
   it('leave a malformed MSET, and a key that holds a lease, to a job', async () => {
@@ -78,7 +85,7 @@ describe('MSET and pipelined writes on the plain port', () => {
     await waitUntil('the proposal', () => group.waiting.length > 0);
     group.stepDown({ kind: 'unknown', reason: 'steppedDown' });
     for (const reply of await replies) expect(reply).to.match(/^-UNKNOWN/);
-    expect(jobs).to.equal(0);
+    expect(jobs()).to.equal(0);
   });
 
   it('D140: are forwarded only as a job, which has a receipt', async () => {
@@ -101,6 +108,6 @@ describe('MSET and pipelined writes on the plain port', () => {
     group.leaderNode = nodeId(2);
     expect(await reply).to.match(/refused/);
     expect(await client.ask('MSET a 2 b 3')).to.match(/refused/);
-    expect([jobs, paths.map((path) => /Command/.test(path))]).to.deep.equal([2, [true, true]]);
+    expect([jobs(), paths.map((path) => /Command/.test(path))]).to.deep.equal([2, [true, true]]);
   });
 });

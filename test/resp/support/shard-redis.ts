@@ -109,6 +109,17 @@ export class ShardRedis {
     return client;
   }
 
+  /** Returns a function that tells how many jobs have been executed since this call. */
+  countJobs(): () => number {
+    let count = 0;
+    const execute = this.jobs.execute.bind(this.jobs);
+    this.jobs.execute = (request, done) => {
+      count++;
+      execute(request, done);
+    };
+    return () => count;
+  }
+
   async close(): Promise<void> {
     for (const client of this.clients) client.close();
     await this.listener.close();
