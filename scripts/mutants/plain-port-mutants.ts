@@ -41,6 +41,14 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [snapshotTests],
   },
   {
+    name: 'one-phase-below-level-5',
+    breaks: 'A node of version 0.2.0 receives a one-phase commit (T10)',
+    file: 'src/resp/execution/string-writes.ts',
+    find: '!keepsConnectionOrder(context) || context.client',
+    replace: "context.plainOrder !== 'connection' || context.client",
+    checks: [tests('resp/execution/string-writes')],
+  },
+  {
     name: 'one-phase-ignores-locks',
     breaks: 'MSET writes to a slot that a transaction has locked (T10)',
     file: 'src/shard/apply/command-applier.ts',
