@@ -41,7 +41,7 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [snapshotTests],
   },
   {
-    name: 'one-phase-below-level-5',
+    name: 'one-phase-ignores-level',
     breaks: 'A node of version 0.2.0 receives a one-phase commit (T10)',
     file: 'src/resp/execution/string-writes.ts',
     find: '!keepsConnectionOrder(context) || context.client',
