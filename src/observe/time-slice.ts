@@ -25,7 +25,7 @@ export const timeSliceMs = 5;
 export type Pause = () => Promise<void>;
 
 /** The clock methods that time slicing needs. */
-type SliceClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
+export type SliceClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
 
 /** Holds, for each clock with waiting loops, a promise of the next slice's start time. */
 const nextSliceStartByClock = new WeakMap<SliceClock, Promise<number>>();

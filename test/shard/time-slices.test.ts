@@ -1,13 +1,15 @@
 import { expect } from 'chai';
 import type { Engine } from '../../storage/index.js';
 import { timeSliceMs } from '../../src/observe/time-slice.js';
+import type { Job } from '../../src/shard/executor/optimistic-executor.js';
+import type { Shard } from '../../src/shard/shard.js';
 import { pageMsMax } from '../../src/shard/shard-scans.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { longestStall, SlowEngine } from '../support/slow-engine.js';
 import { bytes, put, text, write } from './support/command-texts.js';
 import { Replica, WholeShard } from './support/replica.js';
-import { ServedShard } from './support/served-shard.js';
+import { Call, ServedShard } from './support/served-shard.js';
 
 const keys = Array.from({ length: 300 }, (_, n) => `key-${n}`);
 /** One read may begin just before the slice ends. */
@@ -105,6 +107,55 @@ describe('a shard on a slow disk', () => {
       readClocks: () => ({ earliestMs: 0, latestMs: 0 }),
     });
     expect(await outcome).to.equal('KV_UNAVAILABLE');
+  });
+});
+
+describe('many jobs that become ready together', () => {
+  /** Starts a job of 1 ms for each key, and returns the longest stall and the order of the jobs. */
+  async function runJobs(
+    start: (shard: Shard, job: Job<void>) => Promise<void>,
+  ): Promise<{ stallMs: number; order: readonly string[] }> {
+    const { served, engine } = await slowShard();
+    engine.blockMs = 0;
+    const order: string[] = [];
+    const createJob = (key: string): Job<void> => ({
+      keys: [bytes(key)],
+      execute: async (keyspace) => {
+        await Promise.resolve();
+        served.clock.stall(1);
+        if (keyspace.get(bytes(key)) !== undefined) order.push(key);
+      },
+    });
+    const stallMs = await longestStall(served.clock, () =>
+      Promise.all(keys.map((key) => start(served.shard, createJob(key)))),
+    );
+    return { stallMs, order };
+  }
+
+  it('R48: share one time slice per tick if they only read', async () => {
+    const result = await runJobs((shard, job) => shard.executeReadOnly(job));
+    expect(result).to.deep.equal({ stallMs: timeSliceMs, order: keys });
+  });
+
+  it('R48: share one time slice per tick if they may write, in different slots', async () => {
+    const { stallMs, order } = await runJobs((shard, job) => shard.execute(job, new Call()));
+    expect(stallMs).to.be.at.most(stallMsMax);
+    expect(order).to.have.members(keys);
+  });
+
+  it('fail if the replica closes while they wait, because its keys may be deleted', async () => {
+    const { served } = await slowShard();
+    const execute = (): Promise<string> => {
+      served.clock.stall(timeSliceMs);
+      served.group.caughtUpAtMs = Number.NEGATIVE_INFINITY;
+      return Promise.resolve('answered');
+    };
+    const outcomes = ['key-0', 'key-1'].map((key) =>
+      served.shard
+        .executeReadOnly({ keys: [bytes(key)], execute })
+        .catch((error: { code: string }) => error.code),
+    );
+    expect(await Promise.all(outcomes)).to.deep.equal(['answered', 'KV_UNAVAILABLE']);
   });
 });
 

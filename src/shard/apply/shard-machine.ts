@@ -25,6 +25,7 @@ import type {
   StateMachine,
 } from '../../group/state-machine.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
+import { RunQueue } from '../../observe/run-queue.js';
 import { timeSlice, timeSliceMs } from '../../observe/time-slice.js';
 import { isPin, type HashSlotSegment } from '../../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
@@ -108,7 +109,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
   readonly engine: Engine;
-  readonly atEndOfTick: Clock['atEndOfTick'];
+  /** A job waits here before it starts, and whenever it yields to the event loop. */
+  readonly runQueue: RunQueue;
   /** The recent changes of keys, for watchers. */
   readonly history: EventHistory;
   readonly dueTimes = new NextExpiryTimes();
@@ -173,7 +175,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   constructor(engine: Engine, prefix: Uint8Array, clock = stoppedClock, ring = new HistoryRing(0)) {
     this.history = new EventHistory(ring);
     this.clock = clock;
-    this.atEndOfTick = clock.atEndOfTick.bind(clock);
+    this.runQueue = RunQueue.of(clock);
     this.engine = engine;
     this.prefix = prefix;
     this.range = stateMachineRange(prefix);

@@ -109,7 +109,7 @@ export class KeySnapshot {
     const state = machine.slotState(slot);
     const history = createSlotHistory(machine, slot, state);
     const engineKeys = uniqueKeys.map((key) => machine.valueKey(slot, key, state));
-    const { engine, prefix, atEndOfTick } = machine;
+    const { engine, prefix } = machine;
     const toEntry = (bytes: Uint8Array | undefined | null, n: number): SnapshotEntry => {
       if (bytes === null) throw valuesTooLargeError();
       return { key: uniqueKeys[n] ?? noKey, stored: bytes && decodeValue(bytes) };
@@ -134,6 +134,7 @@ export class KeySnapshot {
       const isInSlot = (key: Uint8Array): boolean =>
         slotOf(key) === hashSlot && findSlotOfKey(states, key) === slot;
       const appliedMs = machine.logTimeMs;
+      const atEndOfTick = machine.runQueue.add;
       const source = { view, prefetchPage, prefix, slotInstance, atEndOfTick, appliedMs, isInSlot };
       return new KeySnapshot(now(), current, history, source);
     } catch (error) {

@@ -204,11 +204,11 @@ export class OptimisticExecutor {
   }
 
   private async drainQueue(slot: Slot): Promise<void> {
-    // Yield once, so that jobs submitted together join the first batch.
-    await Promise.resolve();
     const queue = this.queues.get(slot) ?? [];
-    const { turns } = this.options;
+    const { machine, turns } = this.options;
     while (queue.length > 0) {
+      // The jobs that are submitted during this wait join the batch.
+      await machine.runQueue.wait();
       if (turns.findCoordinator(slot) === undefined) turns.beginWork(slot);
       else {
         for (const job of queue.slice()) this.limitWait(slot, queue, job);
@@ -533,13 +533,10 @@ export class OptimisticExecutor {
  * phases.
  */
 export function yieldIfManyKeys(
-  machine: Pick<ShardMachine, 'atEndOfTick'>,
+  machine: Pick<ShardMachine, 'runQueue'>,
   { length }: readonly Uint8Array[],
 ): Promise<void> | undefined {
-  if (length <= keysPerTick) return undefined;
-  return new Promise((resolve) => {
-    machine.atEndOfTick(resolve);
-  });
+  return length <= keysPerTick ? undefined : machine.runQueue.wait();
 }
 
 /**

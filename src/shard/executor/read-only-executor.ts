@@ -53,6 +53,7 @@ export class ReadOnlyExecutor {
     for (;;) {
       await yieldIfManyKeys(machine, keys);
       const lease = await this.whenReadable();
+      await machine.runQueue.wait();
       let leaderTime: ShardTime | undefined;
       const { values, slot, state, logTimeMs } = await this.readUnlocked(job, lease, () => {
         leaderTime = now();

@@ -1,9 +1,12 @@
 import { expect } from 'chai';
 import { nodeId } from '../../../raft/index.js';
+import { KeyKind } from '../../../storage/index.js';
 import { KvError } from '../../../src/errors.js';
+import { timeSliceMs } from '../../../src/observe/time-slice.js';
 import type { Finish, Prepare } from '../../../src/shard/apply/transactions/part.js';
 import { ReadOnlyRunner } from '../../../src/shard/transactions/coordinator/read-only-runner.js';
 import { RoundInterrupted } from '../../../src/shard/transactions/job.js';
+import { longestStall } from '../../support/slow-engine.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { textExecutor, TextJob } from './text-jobs.js';
 import { keyOn, World } from './world.js';
@@ -212,6 +215,36 @@ describe('the coordinator of transactions', () => {
     await world.settle();
     const job = await world.outcome(tryAtEntryNode(TextJob.getAll([a, b])));
     expect(job.result).to.deep.equal(['1', '1']);
+  });
+
+  it('R48: shares one time slice among read-only jobs while they execute, query and reply', async () => {
+    await world.run(TextJob.setAll([a, b], '1'));
+    await world.finalValues([]);
+    const { clock } = world;
+    const query = { kind: 'record', recordKind: KeyKind.value, key: bytes(a) } as const;
+    const jobs = Array.from({ length: 50 }, () => {
+      const job = new TextJob([a, b], async (store) => {
+        clock.stall(1);
+        await store.reader.find(bytes(a))?.slot.query(query);
+        clock.stall(1);
+        return store.get(b);
+      });
+      job.end = (outcome) => {
+        clock.stall(1);
+        job.outcome = outcome;
+      };
+      return job;
+    });
+    // The checks are released together, as after a slow ReadIndex round.
+    const checks = world.link.hold('check');
+    const stallMs = await longestStall(clock, async () => {
+      for (const job of jobs) tryAtEntryNode(job);
+      await world.settle();
+      checks.release();
+      await world.settle();
+    });
+    expect(jobs.map(({ result }) => result)).to.deep.equal(jobs.map(() => '1'));
+    expect(stallMs).to.equal(timeSliceMs);
   });
 
   it('T8: does not answer with half of a transaction that commits between two reads', async () => {

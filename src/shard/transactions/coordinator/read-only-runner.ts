@@ -5,6 +5,7 @@
  * If that fails, the job is rejected with `RoundInterrupted`, and must be sent to its coordinator.
  */
 import type { Clock } from '../../../observe/clock.js';
+import { RunQueue } from '../../../observe/run-queue.js';
 import { TimeScale, type ShardTime } from '../../time-scale.js';
 import type { TransactionLink } from '../calls.js';
 import { RoundInterrupted, type RoundExecutor, type RoundJob, type RoundRunner } from '../job.js';
@@ -42,13 +43,17 @@ export class ReadOnlyRunner implements RoundRunner {
       reach: (shard) => link.nearestOf(shard),
       now: () => readWallTime(clock),
     });
+    const runQueue = RunQueue.of(clock);
     await reader.loadDeclared([job]);
+    await runQueue.wait();
     const { parts, finished } = await executor.execute([job], reader);
     calls.throwIfInterrupted();
     const deliver = finished.get(job);
     if (deliver === undefined || parts.some(({ changes }) => changes.length > 0))
       throw new Error('the job has written, or has not finished');
     await reader.check(reader.groupByShard(parts));
+    // Delivery encodes the replies, which can take as long as the execution.
+    await runQueue.wait();
     deliver(undefined);
   }
 }

@@ -8,6 +8,7 @@ import type { GroupId } from '../../../../raft/index.js';
 import { MiB } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
+import { RunQueue } from '../../../observe/run-queue.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Part, RoundId } from '../../apply/transactions/part.js';
 import { notBootstrappedError } from '../../shard-errors.js';
@@ -271,13 +272,17 @@ export class SlotReader implements RoundReader {
   private query(shard: GroupId, request: PendingQuery['request']): Promise<SlotAnswer> {
     return new Promise((resolve, reject) => {
       if (addToGroup(this.queries, shard, { request, resolve, reject }) > 1) return;
-      this.options.clock.atEndOfTick(() => {
+      const { clock, claim } = this.options;
+      const send = (): void => {
         const pending = this.queries.get(shard) ?? [];
         this.queries.delete(shard);
         this.sendQueries(shard, pending).catch((error: unknown) => {
           for (const each of pending) each.reject(error);
         });
-      });
+      };
+      // A round skips the run queue, because its reservations keep other jobs waiting.
+      if (claim === undefined) RunQueue.of(clock).add(send);
+      else clock.atEndOfTick(send);
     });
   }
 
