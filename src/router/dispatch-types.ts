@@ -42,7 +42,7 @@ export interface ShardAccess {
   ): void;
   /** Runs a job, such as a Redis command, on the leader. Both methods reject with KvError. */
   execute<T>(job: Job<T>, call: CallContext): Promise<T>;
-  executeReadOnly<T>(job: Job<T>): Promise<T>;
+  executeReadOnly<T>(job: Job<T>, call: CallContext): Promise<T>;
   /** Runs jobs over any keys, with this replica as their coordinator. */
   readonly transactions?: RoundRunner;
 }

@@ -283,7 +283,7 @@ export class Dispatch {
         respond(diskFullError(), undefined);
       else {
         const { shard } = route;
-        (isRead ? shard.executeReadOnly(job) : shard.execute(job, call)).then(
+        (isRead ? shard.executeReadOnly(job, call) : shard.execute(job, call)).then(
           (result) => {
             respond(undefined, result);
           },

@@ -295,10 +295,10 @@ export class Shard {
   }
 
   /** Executes a read-only job on any replica. Rejects like `execute`. */
-  async executeReadOnly<T>(job: Job<T>): Promise<T> {
+  async executeReadOnly<T>(job: Job<T>, call?: JobCall): Promise<T> {
     if (!this.machine.isInitialized) throw notBootstrappedError();
     this.recordJobLoad(job);
-    return this.readOnlyExecutor.execute(job);
+    return this.readOnlyExecutor.execute(job, call);
   }
 
   /**

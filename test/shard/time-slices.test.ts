@@ -143,6 +143,34 @@ describe('many jobs that become ready together', () => {
     expect(order).to.have.members(keys);
   });
 
+  it('let a writer pass a backlog of reads, and skip the reads whose callers have given up', async () => {
+    const { served } = await slowShard();
+    const order: string[] = [];
+    const createJob = (name: string, onRun?: () => void): Job<void> => ({
+      keys: [bytes('key-0')],
+      execute: () => {
+        served.clock.stall(timeSliceMs);
+        order.push(name);
+        onRun?.();
+        return Promise.resolve();
+      },
+    });
+    const call = Object.assign(new Call(), { ended: false });
+    let written: Promise<void> | undefined;
+    const startWrite = (): void => {
+      call.ended = true;
+      written = served.shard.execute(createJob('write'), new Call());
+    };
+    const outcomes = await Promise.allSettled([
+      served.shard.executeReadOnly(createJob('first', startWrite)),
+      served.shard.executeReadOnly(createJob('abandoned'), call),
+      served.shard.executeReadOnly(createJob('last')),
+    ]);
+    await written;
+    expect(order).to.deep.equal(['first', 'write', 'last']);
+    expect(outcomes[1].status).to.equal('rejected');
+  });
+
   it('fail if the replica closes while they wait, because its keys may be deleted', async () => {
     const { served } = await slowShard();
     const execute = (): Promise<string> => {

@@ -8,6 +8,7 @@
 import { KvError } from '../../errors.js';
 import { instanceRange, type EngineSnapshot } from '../../../storage/index.js';
 import { MiB } from '../../bytes.js';
+import type { Lane } from '../../observe/run-queue.js';
 import { noKey, slotOf, type Slot } from '../../slots/slot.js';
 import { isExpired } from '../apply/stored-values.js';
 import type { Mutation, OptimisticCommit } from '../apply/optimistic-commit.js';
@@ -40,6 +41,8 @@ export interface SnapshotEntry {
 }
 
 interface KeysToRead {
+  /** The lane of the run queue in which the job waits when it yields. */
+  readonly lane: Lane;
   readonly slot: Slot;
   readonly keys: readonly Uint8Array[];
   /** True if a job may ask for further keys of the slot. */
@@ -103,7 +106,7 @@ export class KeySnapshot {
    */
   static async read(
     machine: ShardMachine,
-    { slot, keys, loadsKeys, now }: KeysToRead,
+    { slot, keys, loadsKeys, now, lane }: KeysToRead,
   ): Promise<KeySnapshot> {
     const uniqueKeys = [...new Map(keys.map((key) => [toMapKey(key), key])).values()];
     const state = machine.slotState(slot);
@@ -134,8 +137,15 @@ export class KeySnapshot {
       const isInSlot = (key: Uint8Array): boolean =>
         slotOf(key) === hashSlot && findSlotOfKey(states, key) === slot;
       const appliedMs = machine.logTimeMs;
-      const atEndOfTick = machine.runQueue.add;
-      const source = { view, prefetchPage, prefix, slotInstance, atEndOfTick, appliedMs, isInSlot };
+      const source = {
+        view,
+        prefetchPage,
+        prefix,
+        slotInstance,
+        yieldToLoop: lane.add,
+        appliedMs,
+        isInSlot,
+      };
       return new KeySnapshot(now(), current, history, source);
     } catch (error) {
       view.close();

@@ -9,6 +9,7 @@
  */
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
+import type { Lane } from '../../observe/run-queue.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import { keysPerTick } from '../apply/overlay.js';
 import { resolveKeysSlot } from '../apply/write-slot.js';
@@ -204,11 +205,11 @@ export class OptimisticExecutor {
   }
 
   private async drainQueue(slot: Slot): Promise<void> {
+    // Yield once, so that jobs submitted together join the first batch.
+    await Promise.resolve();
     const queue = this.queues.get(slot) ?? [];
-    const { machine, turns } = this.options;
+    const { turns } = this.options;
     while (queue.length > 0) {
-      // The jobs that are submitted during this wait join the batch.
-      await machine.runQueue.wait();
       if (turns.findCoordinator(slot) === undefined) turns.beginWork(slot);
       else {
         for (const job of queue.slice()) this.limitWait(slot, queue, job);
@@ -222,10 +223,13 @@ export class OptimisticExecutor {
   /** Retries the queue's next batch until it is done, or finds that a round has locked the slot. */
   private async runBatch(slot: Slot, queue: QueuedJob[]): Promise<void> {
     const { machine, turns } = this.options;
+    // The batch already has its turn, so no round overtakes it during this wait (D171).
+    await machine.runQueue.writes.wait();
     let remaining = dequeueBatch(queue);
     for (let attempts = 1; remaining.length > 0 && !machine.locks.has(slot); attempts++) {
       if (attempts > conflictsBeforeLock) turns.beginExclusive(slot);
       remaining = await this.attemptBatch(slot, remaining);
+      if (remaining.length > 0) await machine.runQueue.writes.wait();
     }
     queue.unshift(...remaining);
     turns.endExclusive(slot);
@@ -356,6 +360,7 @@ export class OptimisticExecutor {
     jobs: readonly QueuedJob[],
   ): Promise<ExecutedBatch | undefined> {
     const { machine, now, random, turns } = this.options;
+    const lane = machine.runQueue.writes;
     const isExclusive = turns.isExclusive(slot) || jobs.some((job) => job.isExclusive === true);
     const loadsKeys = jobs.some((job) => job.loadsKeys === true);
     if (isExclusive) {
@@ -367,12 +372,12 @@ export class OptimisticExecutor {
     // A round of an earlier leader may have locked the slot meanwhile, and may yet create keys (T2).
     const isLocked = machine.locks.has(slot);
     const declaredKeys = jobs.flatMap((job) => job.keys);
-    await yieldIfManyKeys(machine, declaredKeys);
+    await yieldIfManyKeys(lane, declaredKeys);
     const blockedJobs = takeJobsWithinLimits(this.blockedJobs.findWakeable(declaredKeys)).filter(
       (job) => this.isInSlot(slot, job),
     );
     const read = (keys: readonly Uint8Array[]): Promise<KeySnapshot> =>
-      KeySnapshot.read(machine, { slot, keys, loadsKeys, now });
+      KeySnapshot.read(machine, { slot, keys, loadsKeys, now, lane });
     // If the blocked jobs' keys make the read too large, read only the batch's own keys.
     const values = await read([...declaredKeys, ...blockedJobs.flatMap((job) => job.keys)]).catch(
       (error: unknown) => {
@@ -382,9 +387,9 @@ export class OptimisticExecutor {
     );
     let batch: BatchState | undefined;
     try {
-      await yieldIfManyKeys(machine, declaredKeys);
+      await yieldIfManyKeys(lane, declaredKeys);
       batch = await this.executeSkippingFailures(slot, jobs, () => values.createKeyspace(random));
-      await yieldIfManyKeys(machine, declaredKeys);
+      await yieldIfManyKeys(lane, declaredKeys);
     } finally {
       if (batch === undefined) values.close();
     }
@@ -533,10 +538,10 @@ export class OptimisticExecutor {
  * phases.
  */
 export function yieldIfManyKeys(
-  machine: Pick<ShardMachine, 'runQueue'>,
+  lane: Lane,
   { length }: readonly Uint8Array[],
 ): Promise<void> | undefined {
-  return length <= keysPerTick ? undefined : machine.runQueue.wait();
+  return length <= keysPerTick ? undefined : lane.wait();
 }
 
 /**

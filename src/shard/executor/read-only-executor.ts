@@ -9,6 +9,7 @@ import { KvError } from '../../errors.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { SlotState } from '../migration/slot-state.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
+import type { JobCall } from './job.js';
 import { KeySnapshot } from './key-snapshot.js';
 import { yieldIfManyKeys, findRoutingError, type Job } from './optimistic-executor.js';
 import type { ReadGate, ReadLease } from '../read-gate.js';
@@ -34,6 +35,8 @@ interface UnlockedSnapshot {
   readonly slot: Slot;
   readonly state: SlotState;
   readonly logTimeMs: number;
+  /** True if the job had to wait for a transaction's lock. */
+  readonly wasLocked: boolean;
 }
 
 export class ReadOnlyExecutor {
@@ -47,20 +50,28 @@ export class ReadOnlyExecutor {
    * Executes a read-only job. Rejects with KvError, or with the error of `job.execute`. On a
    * follower, a job that uses the current time fails with KV_NOT_LEADER (rule D72).
    */
-  async execute<T>(job: Job<T>): Promise<T> {
+  async execute<T>(job: Job<T>, call?: JobCall): Promise<T> {
     const { machine, random, now, wallMs, commitLogTime } = this.options;
     const { keys, execute } = job;
+    const lane = machine.runQueue.reads;
     for (;;) {
-      await yieldIfManyKeys(machine, keys);
+      await yieldIfManyKeys(lane, keys);
       const lease = await this.whenReadable();
-      await machine.runQueue.wait();
+      await lane.wait();
+      // Under overload, reads that have timed out must not delay the others.
+      if (call?.ended === true) throw abandonedError();
       let leaderTime: ShardTime | undefined;
-      const { values, slot, state, logTimeMs } = await this.readUnlocked(job, lease, () => {
-        leaderTime = now();
-        return leaderTime ?? getAppliedTime(machine);
-      });
+      const { values, slot, state, logTimeMs, wasLocked } = await this.readUnlocked(
+        job,
+        lease,
+        () => {
+          leaderTime = now();
+          return leaderTime ?? getAppliedTime(machine);
+        },
+      );
       try {
-        await yieldIfManyKeys(machine, keys);
+        // An unlock releases all of the slot's readers at once, so they must queue again.
+        await (wasLocked ? lane.wait() : yieldIfManyKeys(lane, keys));
         if (values.expiredAtMs <= logTimeMs) {
           const keyspace = values.createKeyspace(random);
           const result = await execute(keyspace);
@@ -103,7 +114,7 @@ export class ReadOnlyExecutor {
     now: () => ShardTime,
   ): Promise<UnlockedSnapshot> {
     const { machine, gate } = this.options;
-    for (;;) {
+    for (let wasLocked = false; ; wasLocked = true) {
       const slot = machine.findSlot(job.keys[0] ?? noKey);
       if (gate.isLocked(slot)) {
         const error = await gate.waitForUnlock(slot);
@@ -115,7 +126,7 @@ export class ReadOnlyExecutor {
       // Hide an expired key only if log time had passed its expiry when it was read. Otherwise a
       // write in flight, or a leader with a slower clock, could show it again (rule D22).
       const { logTimeMs } = machine;
-      if (!gate.isLocked(slot)) return { values, slot, state, logTimeMs };
+      if (!gate.isLocked(slot)) return { values, slot, state, logTimeMs, wasLocked };
       values.close();
     }
   }
@@ -131,7 +142,8 @@ export class ReadOnlyExecutor {
     const slot = machine.findSlot(keys[0] ?? noKey);
     const state = machine.live.slotState(slot);
     const { loadCount } = machine;
-    const values = await KeySnapshot.read(machine, { slot, keys, loadsKeys, now });
+    const lane = machine.runQueue.reads;
+    const values = await KeySnapshot.read(machine, { slot, keys, loadsKeys, now, lane });
     // The slot may have migrated during the read, or keys may have been pinned (D23).
     const movedError = findMovedError(machine, keys, { slot, state });
     const error = gate.wasStateReplacedSince(loadCount)
@@ -163,6 +175,13 @@ function getAppliedTime({ logTimeMs }: ShardMachine): ShardTime {
 function needsLeaderError(): KvError {
   return new KvError('only the leader of the shard knows its time: try again', {
     code: 'KV_NOT_LEADER',
+    outcome: 'notApplied',
+  });
+}
+
+function abandonedError(): KvError {
+  return new KvError('the request has timed out or was cancelled', {
+    code: 'KV_DEADLINE',
     outcome: 'notApplied',
   });
 }

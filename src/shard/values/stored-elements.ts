@@ -42,7 +42,7 @@ export interface ElementSource {
   readonly prefix: Uint8Array;
   readonly slotInstance: SlotInstance;
   /** Schedules `run` after other pending work, to yield to the event loop. */
-  readonly atEndOfTick: (run: () => void) => void;
+  readonly yieldToLoop: (run: () => void) => void;
 }
 
 /** Accounts for a job's element reads: enforces the byte limit and yields to the event loop. */
@@ -52,10 +52,10 @@ export class ElementBudget {
   private currentJobBytes = 0;
   private entriesSinceYield = 0;
   private earlierJobsBytes = 0;
-  private readonly atEndOfTick: ElementSource['atEndOfTick'];
+  private readonly yieldToLoop: ElementSource['yieldToLoop'];
 
-  constructor(atEndOfTick: ElementSource['atEndOfTick']) {
-    this.atEndOfTick = atEndOfTick;
+  constructor(yieldToLoop: ElementSource['yieldToLoop']) {
+    this.yieldToLoop = yieldToLoop;
   }
 
   /** Starts the accounting for the next job. */
@@ -97,7 +97,7 @@ export class ElementBudget {
     if (this.entriesSinceYield < entriesPerTick) return undefined;
     this.entriesSinceYield = 0;
     return new Promise<void>((resolve) => {
-      this.atEndOfTick(resolve);
+      this.yieldToLoop(resolve);
     });
   }
 }
@@ -112,7 +112,7 @@ export class ElementReader extends ElementBudget implements ElementOpener {
   readonly source: ElementSource;
 
   constructor(source: ElementSource) {
-    super(source.atEndOfTick);
+    super(source.yieldToLoop);
     this.source = source;
   }
 

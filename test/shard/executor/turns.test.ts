@@ -24,14 +24,15 @@ describe('a Redis command on ten thousand keys', () => {
       },
     };
     await shard.execute(stored, new Call());
-    expect(turns).to.be.at.least(3);
+    // Each wait in the run queue schedules two callbacks, and every job waits once before it starts.
+    expect(turns).to.be.at.least(8);
     turns = 0;
     const count = await shard.executeReadOnly({
       keys,
       execute: (keyspace) =>
         Promise.resolve(keys.filter((key) => keyspace.get(key) !== undefined).length),
     });
-    expect([count, turns >= 2]).to.deep.equal([keys.length, true]);
+    expect([count, turns >= 6]).to.deep.equal([keys.length, true]);
     // Another replica applies the same entry.
     turns = 0;
     const follower = Replica.fresh();

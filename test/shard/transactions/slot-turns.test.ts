@@ -70,6 +70,15 @@ describe('single-slot work between rounds', () => {
     expect(late.answers).to.have.length(0);
   });
 
+  it('D171: keeps the turn of a job that waits in the run queue', async () => {
+    const appended = run(served, 'append a 0');
+    await Promise.resolve();
+    const next = track(round(5).reserve('a'));
+    await served.settle();
+    expect(listValues(next.value)).to.deep.equal(['10']);
+    await appended;
+  });
+
   it('D171: removes expired keys and leases between two rounds', async () => {
     await served.written(write(put('{a}ttl', 'v', { ttlMs: 100 })), grant('{a}lease', 100));
     const first = await round(6).lock('a', 'new');

@@ -71,7 +71,7 @@ export class StoredCollection<T extends CollectionValue> {
       view: this.view,
       prefix,
       slotInstance: place,
-      atEndOfTick: setImmediate,
+      yieldToLoop: setImmediate,
     });
     this.head = {
       elements: reader.openElements(birth),

@@ -43,9 +43,9 @@ export class ReadOnlyRunner implements RoundRunner {
       reach: (shard) => link.nearestOf(shard),
       now: () => readWallTime(clock),
     });
-    const runQueue = RunQueue.of(clock);
+    const lane = RunQueue.of(clock).reads;
     await reader.loadDeclared([job]);
-    await runQueue.wait();
+    await lane.wait();
     const { parts, finished } = await executor.execute([job], reader);
     calls.throwIfInterrupted();
     const deliver = finished.get(job);
@@ -53,7 +53,7 @@ export class ReadOnlyRunner implements RoundRunner {
       throw new Error('the job has written, or has not finished');
     await reader.check(reader.groupByShard(parts));
     // Delivery encodes the replies, which can take as long as the execution.
-    await runQueue.wait();
+    await lane.wait();
     deliver(undefined);
   }
 }

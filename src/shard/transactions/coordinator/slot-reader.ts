@@ -280,8 +280,9 @@ export class SlotReader implements RoundReader {
           for (const each of pending) each.reject(error);
         });
       };
-      // A round skips the run queue, because its reservations keep other jobs waiting.
-      if (claim === undefined) RunQueue.of(clock).add(send);
+      // A read-only job has no claim, and waits in the run queue. A round does not wait there,
+      // because its reservations keep other jobs waiting.
+      if (claim === undefined) RunQueue.of(clock).reads.add(send);
       else clock.atEndOfTick(send);
     });
   }
