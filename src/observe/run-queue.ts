@@ -10,6 +10,11 @@ import { timeSliceMs, type SliceClock } from './time-slice.js';
 
 /** Limits the callbacks that one tick schedules, because those that miss the slice are wasted. */
 const callbacksPerTickMax = 256;
+/**
+ * Short jobs start in groups, so that their replies are written together: one at a time, HGET is a
+ * third slower. This limit bounds the stall when long jobs suddenly follow short ones.
+ */
+const groupLengthMax = 32;
 
 export interface Lane {
   /** Calls `run` at the end of this tick, or of a later one if other jobs use up the slice. */
@@ -20,6 +25,11 @@ export interface Lane {
 
 type Waiting = (() => void)[];
 
+interface Slice {
+  readonly startMs: number;
+  jobCount: number;
+}
+
 export class RunQueue {
   private static readonly byClock = new WeakMap<SliceClock, RunQueue>();
   readonly reads: Lane;
@@ -28,8 +38,9 @@ export class RunQueue {
   /** The waiting jobs of both lanes. The first lane is served next. */
   private readonly lanes: [Waiting, Waiting] = [[], []];
   private scheduledCount = 0;
-  /** The end of this tick's time slice, or undefined if no job has run in this tick. */
-  private sliceEndMs: number | undefined;
+  private groupLength = 1;
+  /** This tick's time slice, or undefined if no job has run in this tick. */
+  private slice: Slice | undefined;
 
   private constructor(clock: SliceClock) {
     this.clock = clock;
@@ -53,36 +64,47 @@ export class RunQueue {
   }
 
   /**
-   * Each job gets its own callback, because Node.js finishes a callback's microtasks before the next
+   * Each group gets its own callback, because Node.js finishes a callback's microtasks before the next
    * callback. The clock then shows the time that the earlier jobs took, including their awaits.
    */
   private schedule(): void {
     const [one, other] = this.lanes;
-    while (this.scheduledCount < Math.min(one.length + other.length, callbacksPerTickMax)) {
+    while (
+      this.scheduledCount < callbacksPerTickMax &&
+      this.scheduledCount * this.groupLength < one.length + other.length
+    ) {
       this.scheduledCount++;
-      this.clock.atEndOfTick(this.runNext);
+      this.clock.atEndOfTick(this.runGroup);
     }
   }
 
-  private readonly runNext = (): void => {
+  private readonly runGroup = (): void => {
     this.scheduledCount--;
     const nowMs = this.clock.monotonicMs();
-    if (nowMs < (this.sliceEndMs ?? this.startSlice(nowMs))) this.takeNext()?.();
+    const slice = this.slice ?? this.startSlice(nowMs);
+    if (nowMs - slice.startMs < timeSliceMs)
+      for (let n = 0; n < this.groupLength && this.runNext(); n++) slice.jobCount++;
     this.schedule();
   };
 
-  private takeNext(): (() => void) | undefined {
+  /** Starts the next job. Returns false if none is waiting. */
+  private runNext(): boolean {
     const [next, other] = this.lanes;
-    if (next.length === 0) return other.shift();
-    this.lanes.reverse();
-    return next.shift();
+    if (next.length > 0) this.lanes.reverse();
+    const run = next.shift() ?? other.shift();
+    run?.();
+    return run !== undefined;
   }
 
-  private startSlice(nowMs: number): number {
-    this.sliceEndMs = nowMs + timeSliceMs;
+  /** Starts a slice. The next tick ends it, and sizes the groups so that one fits into a slice. */
+  private startSlice(startMs: number): Slice {
+    const slice = { startMs, jobCount: 0 };
+    this.slice = slice;
     this.clock.atEndOfTick(() => {
-      this.sliceEndMs = undefined;
+      this.slice = undefined;
+      const growth = Math.min(2, timeSliceMs / (this.clock.monotonicMs() - startMs));
+      this.groupLength = Math.max(1, Math.min(Math.floor(slice.jobCount * growth), groupLengthMax));
     });
-    return nowMs + timeSliceMs;
+    return slice;
   }
 }

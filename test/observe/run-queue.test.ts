@@ -1,0 +1,44 @@
+import { expect } from 'chai';
+import { RunQueue } from '../../src/observe/run-queue.js';
+import { timeSliceMs } from '../../src/observe/time-slice.js';
+import { ManualClock } from '../support/manual-clock.js';
+import { longestStall } from '../support/slow-engine.js';
+
+describe('the run queue of jobs', () => {
+  /** Runs jobs that each take `ms`, and returns the most that had started but not finished. */
+  async function runJobs(clock: ManualClock, count: number, ms: number): Promise<number> {
+    let [running, runningMax] = [0, 0];
+    const runJob = async (): Promise<void> => {
+      await RunQueue.of(clock).reads.wait();
+      runningMax = Math.max(runningMax, ++running);
+      await Promise.resolve();
+      clock.stall(ms);
+      running--;
+    };
+    await Promise.all(Array.from({ length: count }, runJob));
+    await clock.settle();
+    return runningMax;
+  }
+
+  it('starts short jobs in groups, and long jobs one at a time', async () => {
+    expect(await runJobs(new ManualClock(), 1000, 0.05)).to.equal(32);
+    expect(await runJobs(new ManualClock(), 100, timeSliceMs)).to.equal(1);
+  });
+
+  it('blocks the event loop for at most one group when long jobs follow short ones', async () => {
+    const clock = new ManualClock();
+    await runJobs(clock, 1000, 0);
+    expect(await longestStall(clock, () => runJobs(clock, 300, 10))).to.be.at.most(320);
+    expect(await longestStall(clock, () => runJobs(clock, 300, 10))).to.equal(10);
+  });
+
+  it('alternates between its lanes, and keeps the order within each', async () => {
+    const clock = new ManualClock();
+    const { reads, writes } = RunQueue.of(clock);
+    const order: string[] = [];
+    for (const name of ['r1', 'r2', 'r3', 'r4']) reads.add(() => order.push(name));
+    for (const name of ['w1', 'w2']) writes.add(() => order.push(name));
+    await clock.settle();
+    expect(order).to.deep.equal(['w1', 'r1', 'w2', 'r2', 'r3', 'r4']);
+  });
+});
