@@ -1,14 +1,15 @@
 /**
- * The run queue of a node's jobs (rule R48). One ReadIndex round or commit can make hundreds of jobs
- * ready at once. Each is short, but together they would block the event loop for longer than the
- * election timeout. So they share one time slice per tick.
+ * The run queue of a node's jobs (rule R48). A job is a Redis command, pipeline or script. One
+ * ReadIndex round or commit can make hundreds of jobs ready at once. Each is short, but together they
+ * would block the event loop for longer than the election timeout. So they share one time slice of
+ * 5 ms per event-loop tick.
  *
- * Jobs that may write have their own lane, because they keep other writers out of their slot while
- * they wait. The two lanes alternate, and each is served in arrival order.
+ * Readers and writers wait in two FIFO queues, called lanes, which are served in turn. A waiting
+ * writer blocks other writers of its slot, so it must not wait behind a backlog of readers.
  */
 import { timeSliceMs, type SliceClock } from './time-slice.js';
 
-/** Limits the callbacks that one tick schedules, because those that miss the slice are wasted. */
+/** Limits the `setImmediate` callbacks per tick. Those that run after the time slice start no job. */
 const callbacksPerTickMax = 256;
 /**
  * Short jobs start in groups, so that their replies are written together: one at a time, HGET is a
@@ -64,8 +65,8 @@ export class RunQueue {
   }
 
   /**
-   * Each group gets its own callback, because Node.js finishes a callback's microtasks before the next
-   * callback. The clock then shows the time that the earlier jobs took, including their awaits.
+   * Each group of jobs gets its own callback, because Node.js finishes a callback's microtasks before
+   * the next callback. The clock then shows the time that earlier jobs took, including their awaits.
    */
   private schedule(): void {
     const [one, other] = this.lanes;
@@ -96,7 +97,10 @@ export class RunQueue {
     return run !== undefined;
   }
 
-  /** Starts a slice. The next tick ends it, and sizes the groups so that one fits into a slice. */
+  /**
+   * Starts this tick's time slice. The next tick measures how long its jobs took, and from that sets
+   * how many jobs may start together.
+   */
   private startSlice(startMs: number): Slice {
     const slice = { startMs, jobCount: 0 };
     this.slice = slice;

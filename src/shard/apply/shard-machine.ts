@@ -109,7 +109,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
   readonly engine: Engine;
-  /** A job in one slot waits here before it starts, and whenever it yields to the event loop. */
+  /** The node's run queue, in which single-slot Redis commands wait for time on the event loop. */
   readonly runQueue: RunQueue;
   /** The recent changes of keys, for watchers. */
   readonly history: EventHistory;

@@ -41,7 +41,7 @@ export interface SnapshotEntry {
 }
 
 interface KeysToRead {
-  /** The lane of the run queue in which the job waits when it yields. */
+  /** The queue, of readers or of writers, in which a long job waits after yielding to the event loop. */
   readonly lane: Lane;
   readonly slot: Slot;
   readonly keys: readonly Uint8Array[];
