@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import type { Engine } from '../../storage/index.js';
 import { timeSliceMs } from '../../src/observe/time-slice.js';
 import type { Job } from '../../src/shard/executor/optimistic-executor.js';
+import { lingerMsMax } from '../../src/shard/linger-policy.js';
 import type { Shard } from '../../src/shard/shard.js';
 import { pageMsMax } from '../../src/shard/shard-scans.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
@@ -10,6 +11,7 @@ import { longestStall, SlowEngine } from '../support/slow-engine.js';
 import { bytes, put, text, write } from './support/command-texts.js';
 import { Replica, WholeShard } from './support/replica.js';
 import { Call, ServedShard } from './support/served-shard.js';
+import { DirectRound } from './transactions/direct-round.js';
 
 const keys = Array.from({ length: 300 }, (_, n) => `key-${n}`);
 /** One read may begin just before the slice ends. */
@@ -141,6 +143,54 @@ describe('many jobs that become ready together', () => {
     const { stallMs, order } = await runJobs((shard, job) => shard.execute(job, new Call()));
     expect(stallMs).to.be.at.most(stallMsMax);
     expect(order).to.have.members(keys);
+  });
+
+  it('R48: share one time slice per tick if they have waited for a lock', async () => {
+    const { served, engine } = await slowShard();
+    engine.blockMs = 0;
+    const holder = await new DirectRound(served.shard, 5).lock('key-0', 'new');
+    const reads = keys.map(() =>
+      served.shard.executeReadOnly({
+        keys: [bytes('key-0')],
+        execute: () => Promise.resolve(served.clock.stall(1)),
+      }),
+    );
+    await served.settle();
+    const stallMs = await longestStall(served.clock, () =>
+      Promise.all([holder.finish(), ...reads]),
+    );
+    // The jobs took no time before the unlock, so the first group has the maximum of 32 jobs.
+    expect(stallMs).to.be.within(1, 32);
+  });
+
+  it('R48: share one time slice per tick if they are retried after a conflict', async () => {
+    const { served, engine } = await slowShard();
+    engine.blockMs = 0;
+    // These writes are logged before the jobs' commits, but applied only after the jobs have read.
+    served.group.atOnce = false;
+    served.write(...keys.map((key) => write(put(key, 'new'))));
+    await served.pass(lingerMsMax);
+    const seen: string[] = [];
+    const jobs = keys.map((key) => {
+      const execute: Job<void>['execute'] = (keyspace) => {
+        served.clock.stall(1);
+        const value = keyspace.get(bytes(key));
+        if (Buffer.isBuffer(value)) seen.push(text(value));
+        keyspace.set(bytes(key), Buffer.from('job'));
+        return Promise.resolve();
+      };
+      return served.shard.execute({ keys: [bytes(key)], execute }, new Call());
+    });
+    await served.until('the first attempts', () => seen.length === keys.length);
+    const stallMs = await longestStall(served.clock, async () => {
+      served.group.atOnce = true;
+      await served.group.applyWaiting();
+      await served.until('the retries', () => seen.length === 2 * keys.length);
+    });
+    await served.pass(lingerMsMax);
+    await Promise.all(jobs);
+    expect(seen).to.deep.equal([...keys.map(() => 'v'), ...keys.map(() => 'new')]);
+    expect(stallMs).to.be.at.most(stallMsMax);
   });
 
   it('let a writer pass a backlog of reads, and skip the reads whose callers have given up', async () => {
