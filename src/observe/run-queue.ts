@@ -4,10 +4,11 @@
  * would block the event loop for longer than the election timeout. So they share one time slice of
  * 5 ms per event-loop tick.
  *
- * Readers and writers wait in two FIFO queues, called lanes, which are served in turn. A waiting
- * writer blocks other writers of its slot, so it must not wait behind a backlog of readers.
+ * Readers and writers have separate lanes, because a waiting writer blocks other writers of its slot.
+ * Each lane has one FIFO queue for jobs that are about to start, and one for long jobs that have
+ * yielded. The four queues are served in turn, so a backlog in one does not starve the others.
  */
-import { timeSliceMs, type SliceClock } from './time-slice.js';
+import { timeSliceMs, type Pause, type SliceClock } from './time-slice.js';
 
 /** Limits the `setImmediate` callbacks per tick. Those that run after the time slice start no job. */
 const callbacksPerTickMax = 256;
@@ -18,10 +19,14 @@ const callbacksPerTickMax = 256;
 const groupLengthMax = 32;
 
 export interface Lane {
-  /** Calls `run` at the end of this tick, or of a later one if other jobs use up the slice. */
-  readonly add: (run: () => void) => void;
-  /** Works like `add`, for a job that continues after an `await`. */
+  /** Resolves at the end of this tick, or of a later one if other jobs use up the slice. */
   readonly wait: () => Promise<void>;
+  /**
+   * Returns the function with which one long job yields. The job keeps its place in the queue, so long
+   * jobs finish one after another. If they took turns, all would hold their partial results in memory,
+   * and under overload all would time out.
+   */
+  readonly createPause: () => Pause;
 }
 
 type Waiting = (() => void)[];
@@ -36,8 +41,10 @@ export class RunQueue {
   readonly reads: Lane;
   readonly writes: Lane;
   private readonly clock: SliceClock;
-  /** The waiting jobs of both lanes. The first lane is served next. */
-  private readonly lanes: [Waiting, Waiting] = [[], []];
+  private readonly queues: Waiting[] = [];
+  /** The index of the queue that is served next. */
+  private nextQueue = 0;
+  private waitingCount = 0;
   private scheduledCount = 0;
   private groupLength = 1;
   /** This tick's time slice, or undefined if no job has run in this tick. */
@@ -45,8 +52,8 @@ export class RunQueue {
 
   private constructor(clock: SliceClock) {
     this.clock = clock;
-    this.writes = this.createLane(this.lanes[0]);
-    this.reads = this.createLane(this.lanes[1]);
+    this.writes = this.createLane();
+    this.reads = this.createLane();
   }
 
   /** Returns the queue that all users of this clock share, because they share an event loop. */
@@ -56,12 +63,23 @@ export class RunQueue {
     return queue;
   }
 
-  private createLane(waiting: Waiting): Lane {
-    const add = (run: () => void): void => {
-      waiting.push(run);
-      this.schedule();
+  private createLane(): Lane {
+    const [starting, yielded]: [Waiting, Waiting] = [[], []];
+    this.queues.push(starting, yielded);
+    const createPause = (): Pause => {
+      let count = 0;
+      return () => this.waitIn(yielded, count++ === 0 ? 'back' : 'front');
     };
-    return { add, wait: () => new Promise(add) };
+    return { wait: () => this.waitIn(starting, 'back'), createPause };
+  }
+
+  private waitIn(queue: Waiting, end: 'front' | 'back'): Promise<void> {
+    return new Promise((resume) => {
+      if (end === 'front') queue.unshift(resume);
+      else queue.push(resume);
+      this.waitingCount++;
+      this.schedule();
+    });
   }
 
   /**
@@ -69,10 +87,9 @@ export class RunQueue {
    * the next callback. The clock then shows the time that earlier jobs took, including their awaits.
    */
   private schedule(): void {
-    const [one, other] = this.lanes;
     while (
       this.scheduledCount < callbacksPerTickMax &&
-      this.scheduledCount * this.groupLength < one.length + other.length
+      this.scheduledCount * this.groupLength < this.waitingCount
     ) {
       this.scheduledCount++;
       this.clock.atEndOfTick(this.runGroup);
@@ -90,11 +107,15 @@ export class RunQueue {
 
   /** Starts the next job. Returns false if none is waiting. */
   private runNext(): boolean {
-    const [next, other] = this.lanes;
-    if (next.length > 0) this.lanes.reverse();
-    const run = next.shift() ?? other.shift();
-    run?.();
-    return run !== undefined;
+    if (this.waitingCount === 0) return false;
+    let run: (() => void) | undefined;
+    while (run === undefined) {
+      run = this.queues[this.nextQueue]?.shift();
+      this.nextQueue = (this.nextQueue + 1) % this.queues.length;
+    }
+    this.waitingCount--;
+    run();
+    return true;
   }
 
   /**

@@ -197,3 +197,10 @@ export function sessionTokenAheadError(): KvError {
     { code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' },
   );
 }
+
+export function abandonedError(): KvError {
+  return new KvError('the request has timed out or was cancelled', {
+    code: 'KV_DEADLINE',
+    outcome: 'notApplied',
+  });
+}

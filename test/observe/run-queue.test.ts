@@ -36,9 +36,26 @@ describe('the run queue of jobs', () => {
     const clock = new ManualClock();
     const { reads, writes } = RunQueue.of(clock);
     const order: string[] = [];
-    for (const name of ['r1', 'r2', 'r3', 'r4']) reads.add(() => order.push(name));
-    for (const name of ['w1', 'w2']) writes.add(() => order.push(name));
+    for (const name of ['r1', 'r2', 'r3', 'r4']) void reads.wait().then(() => order.push(name));
+    for (const name of ['w1', 'w2']) void writes.wait().then(() => order.push(name));
     await clock.settle();
     expect(order).to.deep.equal(['w1', 'r1', 'w2', 'r2', 'r3', 'r4']);
+  });
+
+  it('finishes long jobs one after another, in turn with a backlog of short ones', async () => {
+    const clock = new ManualClock();
+    const { reads } = RunQueue.of(clock);
+    let order = '';
+    const runJob = async (name: string, steps: number): Promise<void> => {
+      const pause = reads.createPause();
+      for (let step = 0; step < steps; step++) {
+        await (step === 0 ? reads.wait() : pause());
+        clock.stall(timeSliceMs);
+        order += name;
+      }
+    };
+    const shortJobs = (): Promise<void>[] => Array.from({ length: 8 }, () => runJob('.', 1));
+    await Promise.all([runJob('A', 4), runJob('B', 4), ...shortJobs()]);
+    expect(order).to.equal('AABA.A.B.B.B....');
   });
 });

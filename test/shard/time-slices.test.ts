@@ -1,7 +1,9 @@
 import { expect } from 'chai';
 import type { Engine } from '../../storage/index.js';
+import { defaultLimits } from '../../src/config/limits.js';
 import { timeSliceMs } from '../../src/observe/time-slice.js';
-import type { Job } from '../../src/shard/executor/optimistic-executor.js';
+import { buildJobRequest } from '../../src/resp/execution/slot-job.js';
+import type { Job, JobCall } from '../../src/shard/executor/optimistic-executor.js';
 import { lingerMsMax } from '../../src/shard/linger-policy.js';
 import type { Shard } from '../../src/shard/shard.js';
 import { pageMsMax } from '../../src/shard/shard-scans.js';
@@ -9,6 +11,7 @@ import { slotOf, type Slot } from '../../src/slots/slot.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { longestStall, SlowEngine } from '../support/slow-engine.js';
 import { bytes, put, text, write } from './support/command-texts.js';
+import { run } from './support/redis-commands.js';
 import { Replica, WholeShard } from './support/replica.js';
 import { Call, ServedShard } from './support/served-shard.js';
 import { DirectRound } from './transactions/direct-round.js';
@@ -234,6 +237,53 @@ describe('many jobs that become ready together', () => {
         .catch((error: { code: string }) => error.code),
     );
     expect(await Promise.all(outcomes)).to.deep.equal(['answered', 'KV_UNAVAILABLE']);
+  });
+});
+
+describe('a job that reads a large collection', () => {
+  const length = 10_000;
+  let served: ServedShard;
+
+  before(async () => {
+    const slow = await slowShard();
+    slow.engine.blockMs = 0;
+    served = slow.served;
+    await served.pass(lingerMsMax);
+    const elements = Array.from({ length }, (_, n) => n).join(' ');
+    expect(await run(served, `rpush list ${elements}`)).to.equal(`:${length}`);
+  });
+
+  /** Starts LRANGE, and calls `onStart` once it is executing. */
+  function readList(onStart: () => void, call: JobCall): Promise<unknown> {
+    const commands = ['lrange list 0 -1'.split(' ').map((word) => Buffer.from(word))];
+    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const execute: typeof job.execute = (keyspace) => {
+      onStart();
+      return job.execute(keyspace);
+    };
+    return served.shard.executeReadOnly({ ...job, execute }, call);
+  }
+
+  it('R48: finishes before a backlog of short jobs that came later', async () => {
+    const backlog: Promise<void>[] = [];
+    let finished = 0;
+    const execute = (): Promise<void> => {
+      served.clock.stall(timeSliceMs);
+      finished++;
+      return Promise.resolve();
+    };
+    await readList(() => {
+      for (const key of keys)
+        backlog.push(served.shard.executeReadOnly({ keys: [bytes(key)], execute }));
+    }, new Call());
+    expect(finished).to.be.below(keys.length / 2);
+    await Promise.all(backlog);
+  });
+
+  it('stops once its request has ended', async () => {
+    const call = { mayHaveApplied: false, ended: false };
+    const outcome = await readList(() => (call.ended = true), call).catch((e: unknown) => e);
+    expect(outcome).to.have.property('code', 'KV_DEADLINE');
   });
 });
 

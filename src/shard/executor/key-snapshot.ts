@@ -8,7 +8,6 @@
 import { KvError } from '../../errors.js';
 import { instanceRange, type EngineSnapshot } from '../../../storage/index.js';
 import { MiB } from '../../bytes.js';
-import type { Lane } from '../../observe/run-queue.js';
 import { noKey, slotOf, type Slot } from '../../slots/slot.js';
 import { isExpired } from '../apply/stored-values.js';
 import type { Mutation, OptimisticCommit } from '../apply/optimistic-commit.js';
@@ -40,9 +39,7 @@ export interface SnapshotEntry {
   readonly expired?: StoredValue | undefined;
 }
 
-interface KeysToRead {
-  /** The queue, of readers or of writers, in which a long job waits after yielding to the event loop. */
-  readonly lane: Lane;
+export interface KeysToRead extends Pick<ElementSource, 'yieldToLoop'> {
   readonly slot: Slot;
   readonly keys: readonly Uint8Array[];
   /** True if a job may ask for further keys of the slot. */
@@ -106,7 +103,7 @@ export class KeySnapshot {
    */
   static async read(
     machine: ShardMachine,
-    { slot, keys, loadsKeys, now, lane }: KeysToRead,
+    { slot, keys, loadsKeys, now, yieldToLoop }: KeysToRead,
   ): Promise<KeySnapshot> {
     const uniqueKeys = [...new Map(keys.map((key) => [toMapKey(key), key])).values()];
     const state = machine.slotState(slot);
@@ -137,15 +134,7 @@ export class KeySnapshot {
       const isInSlot = (key: Uint8Array): boolean =>
         slotOf(key) === hashSlot && findSlotOfKey(states, key) === slot;
       const appliedMs = machine.logTimeMs;
-      const source = {
-        view,
-        prefetchPage,
-        prefix,
-        slotInstance,
-        yieldToLoop: lane.add,
-        appliedMs,
-        isInSlot,
-      };
+      const source = { view, prefetchPage, prefix, slotInstance, yieldToLoop, appliedMs, isInSlot };
       return new KeySnapshot(now(), current, history, source);
     } catch (error) {
       view.close();

@@ -377,7 +377,7 @@ export class OptimisticExecutor {
       (job) => this.isInSlot(slot, job),
     );
     const read = (keys: readonly Uint8Array[]): Promise<KeySnapshot> =>
-      KeySnapshot.read(machine, { slot, keys, loadsKeys, now, lane });
+      KeySnapshot.read(machine, { slot, keys, loadsKeys, now, yieldToLoop: lane.createPause() });
     // If the blocked jobs' keys make the read too large, read only the batch's own keys.
     const values = await read([...declaredKeys, ...blockedJobs.flatMap((job) => job.keys)]).catch(
       (error: unknown) => {

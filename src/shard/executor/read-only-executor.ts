@@ -10,10 +10,10 @@ import { noKey, type Slot } from '../../slots/slot.js';
 import type { SlotState } from '../migration/slot-state.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import type { JobCall } from './job.js';
-import { KeySnapshot } from './key-snapshot.js';
+import { KeySnapshot, type KeysToRead } from './key-snapshot.js';
 import { yieldIfManyKeys, findRoutingError, type Job } from './optimistic-executor.js';
 import type { ReadGate, ReadLease } from '../read-gate.js';
-import { readError } from '../shard-errors.js';
+import { abandonedError, readError } from '../shard-errors.js';
 import { checkOwnershipAfterRead } from '../shard-reads.js';
 import { TimeScale, type ShardTime } from '../time-scale.js';
 
@@ -28,6 +28,8 @@ export interface ReadOnlyExecutorOptions {
   /** Logs the current time, and resolves when that entry is applied here. */
   readonly commitLogTime: () => Promise<void>;
 }
+
+type SnapshotHooks = Pick<KeysToRead, 'now' | 'yieldToLoop'>;
 
 /** A job's values, with their slot's state before the read and the log time after it. */
 interface UnlockedSnapshot {
@@ -54,21 +56,24 @@ export class ReadOnlyExecutor {
     const { machine, random, now, wallMs, commitLogTime } = this.options;
     const { keys, execute } = job;
     const lane = machine.runQueue.reads;
+    const pause = lane.createPause();
+    // Under overload, reads that have timed out must not delay the others.
+    const throwIfAbandoned = (): void => {
+      if (call?.ended === true) throw abandonedError();
+    };
     for (;;) {
       await yieldIfManyKeys(lane, keys);
       const lease = await this.whenReadable();
       await lane.wait();
-      // Under overload, reads that have timed out must not delay the others.
-      if (call?.ended === true) throw abandonedError();
+      throwIfAbandoned();
       let leaderTime: ShardTime | undefined;
-      const { values, slot, state, logTimeMs, wasLocked } = await this.readUnlocked(
-        job,
-        lease,
-        () => {
+      const { values, slot, state, logTimeMs, wasLocked } = await this.readUnlocked(job, lease, {
+        now: () => {
           leaderTime = now();
           return leaderTime ?? getAppliedTime(machine);
         },
-      );
+        yieldToLoop: () => pause().then(throwIfAbandoned),
+      });
       try {
         // An unlock releases all of the slot's readers at once, so they must queue again.
         await (wasLocked ? lane.wait() : yieldIfManyKeys(lane, keys));
@@ -111,7 +116,7 @@ export class ReadOnlyExecutor {
   private async readUnlocked(
     job: Job<unknown>,
     lease: ReadLease,
-    now: () => ShardTime,
+    hooks: SnapshotHooks,
   ): Promise<UnlockedSnapshot> {
     const { machine, gate } = this.options;
     for (let wasLocked = false; ; wasLocked = true) {
@@ -122,7 +127,7 @@ export class ReadOnlyExecutor {
         continue;
       }
       const state = machine.live.slotState(slot);
-      const values = await this.readSnapshot(job, lease, now);
+      const values = await this.readSnapshot(job, lease, hooks);
       // Hide an expired key only if log time had passed its expiry when it was read. Otherwise a
       // write in flight, or a leader with a slower clock, could show it again (rule D22).
       const { logTimeMs } = machine;
@@ -134,7 +139,7 @@ export class ReadOnlyExecutor {
   private async readSnapshot(
     { keys, loadsKeys = false }: Job<unknown>,
     lease: ReadLease,
-    now: () => ShardTime,
+    { now, yieldToLoop }: SnapshotHooks,
   ): Promise<KeySnapshot> {
     const { machine, gate } = this.options;
     const routingError = findRoutingError(machine, keys);
@@ -142,8 +147,7 @@ export class ReadOnlyExecutor {
     const slot = machine.findSlot(keys[0] ?? noKey);
     const state = machine.live.slotState(slot);
     const { loadCount } = machine;
-    const lane = machine.runQueue.reads;
-    const values = await KeySnapshot.read(machine, { slot, keys, loadsKeys, now, lane });
+    const values = await KeySnapshot.read(machine, { slot, keys, loadsKeys, now, yieldToLoop });
     // The slot may have migrated during the read, or keys may have been pinned (D23).
     const movedError = findMovedError(machine, keys, { slot, state });
     const error = gate.wasStateReplacedSince(loadCount)
@@ -175,13 +179,6 @@ function getAppliedTime({ logTimeMs }: ShardMachine): ShardTime {
 function needsLeaderError(): KvError {
   return new KvError('only the leader of the shard knows its time: try again', {
     code: 'KV_NOT_LEADER',
-    outcome: 'notApplied',
-  });
-}
-
-function abandonedError(): KvError {
-  return new KvError('the request has timed out or was cancelled', {
-    code: 'KV_DEADLINE',
     outcome: 'notApplied',
   });
 }

@@ -41,8 +41,8 @@ export interface ElementSource {
   /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
   readonly slotInstance: SlotInstance;
-  /** Schedules `run` after other pending work, to yield to the event loop. */
-  readonly yieldToLoop: (run: () => void) => void;
+  /** Yields to the event loop. Rejects with KvError if the job should stop. */
+  readonly yieldToLoop: () => Promise<void>;
 }
 
 /** Accounts for a job's element reads: enforces the byte limit and yields to the event loop. */
@@ -96,9 +96,7 @@ export class ElementBudget {
   yieldIfDue(): Promise<void> | undefined {
     if (this.entriesSinceYield < entriesPerTick) return undefined;
     this.entriesSinceYield = 0;
-    return new Promise<void>((resolve) => {
-      this.yieldToLoop(resolve);
-    });
+    return this.yieldToLoop();
   }
 }
 

@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { nodeId } from '../../../raft/index.js';
 import { KeyKind } from '../../../storage/index.js';
 import { KvError } from '../../../src/errors.js';
+import { RunQueue } from '../../../src/observe/run-queue.js';
 import { timeSliceMs } from '../../../src/observe/time-slice.js';
 import type { Finish, Prepare } from '../../../src/shard/apply/transactions/part.js';
 import { ReadOnlyRunner } from '../../../src/shard/transactions/coordinator/read-only-runner.js';
@@ -245,6 +246,29 @@ describe('the coordinator of transactions', () => {
     });
     expect(jobs.map(({ result }) => result)).to.deep.equal(jobs.map(() => '1'));
     expect(stallMs).to.equal(timeSliceMs);
+  });
+
+  it('lets a long read-only job pass a backlog, and stops it once its request has ended', async () => {
+    await world.run(TextJob.setAll([a, b], 'x'.repeat(70_000)));
+    await world.finalValues([]);
+    const query = { kind: 'record', recordKind: KeyKind.value, key: bytes(a) } as const;
+    const startShortJob = async (): Promise<void> => {
+      await RunQueue.of(world.clock).reads.wait();
+      world.clock.stall(timeSliceMs);
+      shortJobs++;
+    };
+    let [queries, shortJobs, shortJobsBeforeEnd] = [0, 0, 0];
+    const job: TextJob = new TextJob([a, b], async (store) => {
+      for (; queries < 10; queries++) {
+        if (queries === 1) for (let n = 0; n < 100; n++) void startShortJob();
+        if (queries === 3) [job.call.ended, shortJobsBeforeEnd] = [true, shortJobs];
+        await store.reader.find(bytes(a))?.slot.query(query);
+      }
+    });
+    const { outcome } = await world.outcome(tryAtEntryNode(job));
+    expect(outcome).to.have.property('error').that.is.instanceOf(RoundInterrupted);
+    expect(queries).to.equal(3);
+    expect(shortJobsBeforeEnd).to.be.below(100);
   });
 
   it('T8: does not answer with half of a transaction that commits between two reads', async () => {

@@ -13,7 +13,12 @@ function describeCollection(size: number): CollectionMetadata {
   const prefix = replicaPrefix(groupId(1), replicaId(1));
   const slotInstance = { slot: 7, instance: 0 };
   const view = new MemoryEngine().openSnapshot(instanceRange(prefix, slotInstance));
-  const reader = new ElementReader({ view, prefix, slotInstance, yieldToLoop: setImmediate });
+  const reader = new ElementReader({
+    view,
+    prefix,
+    slotInstance,
+    yieldToLoop: () => new Promise(setImmediate),
+  });
   const elements = reader.openElements(Buffer.alloc(collectionIdBytes));
   return { elements, size, byteLength: 8 * size, first: 0 };
 }

@@ -71,7 +71,7 @@ export class StoredCollection<T extends CollectionValue> {
       view: this.view,
       prefix,
       slotInstance: place,
-      yieldToLoop: setImmediate,
+      yieldToLoop: () => new Promise(setImmediate),
     });
     this.head = {
       elements: reader.openElements(birth),

@@ -55,7 +55,7 @@ export class RoundSource implements KeySource, ReadBudget {
   constructor(options: RoundSourceOptions) {
     this.reader = options.reader;
     this.options = options;
-    this.budget = new ElementBudget(options.atEndOfTick);
+    this.budget = new ElementBudget(() => new Promise(options.atEndOfTick));
   }
 
   beginJob(): void {

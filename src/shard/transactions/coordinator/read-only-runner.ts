@@ -4,8 +4,10 @@
  *
  * If that fails, the job is rejected with `RoundInterrupted`, and must be sent to its coordinator.
  */
+import { KiB } from '../../../bytes.js';
 import type { Clock } from '../../../observe/clock.js';
 import { RunQueue } from '../../../observe/run-queue.js';
+import { abandonedError } from '../../shard-errors.js';
 import { TimeScale, type ShardTime } from '../../time-scale.js';
 import type { TransactionLink } from '../calls.js';
 import { RoundInterrupted, type RoundExecutor, type RoundJob, type RoundRunner } from '../job.js';
@@ -16,6 +18,9 @@ export interface ReadOnlyRunnerOptions {
   readonly link: Pick<TransactionLink, 'locate' | 'nearestOf'>;
   readonly clock: Clock;
 }
+
+/** A job waits in the queue of long jobs once it has read this much from collections. */
+const longJobBytesMin = 64 * KiB;
 
 export class ReadOnlyRunner implements RoundRunner {
   private readonly options: ReadOnlyRunnerOptions;
@@ -35,6 +40,12 @@ export class ReadOnlyRunner implements RoundRunner {
     if (job.keys.length > jobKeysMax) throw new RangeError('the job has too many keys');
     const { link, clock } = this.options;
     const calls = new RoundCalls(() => undefined);
+    const lane = RunQueue.of(clock).reads;
+    const pause = lane.createPause();
+    const waitForTurn = async (queriedBytes: number): Promise<void> => {
+      await (queriedBytes < longJobBytesMin ? lane.wait() : pause());
+      if (job.call.ended === true) throw abandonedError();
+    };
     const reader = new SlotReader({
       clock,
       calls,
@@ -42,10 +53,10 @@ export class ReadOnlyRunner implements RoundRunner {
       locate: (key) => link.locate(key),
       reach: (shard) => link.nearestOf(shard),
       now: () => readWallTime(clock),
+      waitToQuery: waitForTurn,
     });
-    const lane = RunQueue.of(clock).reads;
     await reader.loadDeclared([job]);
-    await lane.wait();
+    await waitForTurn(0);
     const { parts, finished } = await executor.execute([job], reader);
     calls.throwIfInterrupted();
     const deliver = finished.get(job);

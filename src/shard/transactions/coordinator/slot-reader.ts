@@ -8,7 +8,6 @@ import type { GroupId } from '../../../../raft/index.js';
 import { MiB } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
-import { RunQueue } from '../../../observe/run-queue.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Part, RoundId } from '../../apply/transactions/part.js';
 import { notBootstrappedError } from '../../shard-errors.js';
@@ -56,6 +55,11 @@ export interface SlotReaderOptions {
   /** Undefined if nothing is to be reserved (T8). */
   readonly claim: Claim | undefined;
   readonly now: () => ShardTime;
+  /**
+   * Resolves when the next queries may be sent, given the bytes that earlier ones have returned. If it
+   * rejects, they fail. By default they are sent at the end of the tick.
+   */
+  readonly waitToQuery?: (queriedBytes: number) => Promise<void>;
   /** Returns a known obstacle for these keys, so that the round can stop at once instead of waiting. */
   readonly findBlockage?: (keys: readonly Uint8Array[]) => Blockage | undefined;
 }
@@ -272,18 +276,24 @@ export class SlotReader implements RoundReader {
   private query(shard: GroupId, request: PendingQuery['request']): Promise<SlotAnswer> {
     return new Promise((resolve, reject) => {
       if (addToGroup(this.queries, shard, { request, resolve, reject }) > 1) return;
-      const { clock, claim } = this.options;
-      const send = (): void => {
+      const { clock, waitToQuery } = this.options;
+      const takePending = (): readonly PendingQuery[] => {
         const pending = this.queries.get(shard) ?? [];
         this.queries.delete(shard);
+        return pending;
+      };
+      const send = (): void => {
+        const pending = takePending();
         this.sendQueries(shard, pending).catch((error: unknown) => {
-          for (const each of pending) each.reject(error);
+          rejectAll(pending, error);
         });
       };
-      // A read-only job has no claim, and waits in the run queue. A round does not wait there,
-      // because its reservations keep other jobs waiting.
-      if (claim === undefined) RunQueue.of(clock).reads.add(send);
-      else clock.atEndOfTick(send);
+      // A round does not wait in the run queue, because its reservations keep other jobs waiting.
+      if (waitToQuery === undefined) clock.atEndOfTick(send);
+      else
+        waitToQuery(this.queriedBytes).then(send, (error: unknown) => {
+          rejectAll(takePending(), error);
+        });
     });
   }
 
@@ -315,6 +325,10 @@ export class SlotReader implements RoundReader {
     const error = jobTooLargeError('bytes', this.bytes, readBytesMax);
     this.options.calls.fail({ kind: 'failed', error });
   }
+}
+
+function rejectAll(pending: readonly PendingQuery[], error: unknown): void {
+  for (const { reject } of pending) reject(error);
 }
 
 function ignoreTooLarge(error: unknown): undefined {
