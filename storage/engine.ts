@@ -55,6 +55,8 @@ export interface SnapshotPageOptions extends KeyRange {
   readonly reverse?: boolean;
   /** The maximum number of key-value pairs to return. */
   readonly lengthMax: number;
+  /** Allows empty keys in a page of `lengthMax` pairs. A key costs as much to read as a small value. */
+  readonly mayOmitKeys?: boolean | undefined;
 }
 
 /**

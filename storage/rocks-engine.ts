@@ -23,10 +23,11 @@ import {
 } from './engine.js';
 import { hashKey } from './key-hash.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
+import type { KeyCount } from './reads/disk-monitor.js';
 import { RocksReads, type LookupResult } from './reads/rocks-reads.js';
 import { RecordCache } from './record-cache.js';
 import { createOpenError, createOperationError } from './rocks-errors.js';
-import { RocksEngineIterator, RocksSnapshot } from './rocks-iterators.js';
+import { RocksEngineIterator, RocksSnapshot, type PairParts } from './rocks-iterators.js';
 import { RocksJobs } from './rocks-jobs.js';
 import { toBindingOptions, type RocksEngineOptions } from './rocks-options.js';
 import { writeBackWal } from './wal-write-back.js';
@@ -184,6 +185,7 @@ export class RocksEngine implements Engine {
     { start, end }: KeyRange,
     reverse: boolean,
     fillCache: boolean,
+    parts: PairParts = 'both',
   ): RocksIterator {
     this.flushBuffer();
     return this.db.iterator({
@@ -194,6 +196,8 @@ export class RocksEngine implements Engine {
       reverse,
       keyEncoding: 'buffer',
       valueEncoding: 'buffer',
+      keys: parts !== 'values',
+      values: parts !== 'keys',
       highWaterMarkBytes: snapshotPageBytes,
       fillCache,
     });
@@ -204,8 +208,8 @@ export class RocksEngine implements Engine {
   }
 
   /** Runs a read of an engine snapshot, which counts toward the verdict on the disk's speed. */
-  runSnapshotRead<T>(read: () => T): T {
-    return this.runSync('read', () => this.reads.monitor.watch(1, read));
+  runSnapshotRead<T>(keys: KeyCount<T>, read: () => T): T {
+    return this.runSync('read', () => this.reads.monitor.watch(keys, read));
   }
 
   async openScan(range: KeyRange): Promise<EngineScan> {

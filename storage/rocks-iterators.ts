@@ -9,29 +9,41 @@ import {
   type Pair,
   type SnapshotPageOptions,
 } from './engine.js';
+import { countPageKeys, type KeyCount } from './reads/disk-monitor.js';
 
 const noOptions = {};
-const emptyValue = new Uint8Array();
+const noBytes = new Uint8Array();
 /** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
 const pageLengthMax = 1000;
 
+/** The parts of each pair that a native iterator returns. */
+export type PairParts = 'both' | 'keys' | 'values';
+
 /** The calls of the engine that its iterators and snapshots use. */
 interface IteratorOwner {
-  openNativeIterator(range: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator;
+  openNativeIterator(
+    range: KeyRange,
+    reverse: boolean,
+    fillCache: boolean,
+    parts?: PairParts,
+  ): RocksIterator;
   closeNativeIterator(iterator: RocksIterator): void;
   flushBuffer(): void;
   getSync(key: Uint8Array): Uint8Array | undefined;
-  runSnapshotRead<T>(read: () => T): T;
+  runSnapshotRead<T>(keys: KeyCount<T>, read: () => T): T;
   runAsPromise<T>(operation: string, call: () => T): Promise<T>;
   unregisterIterator(iterator: RocksEngineIterator): void;
   unregisterSnapshot(view: RocksSnapshot): void;
 }
 
-export function rowsToPairs(rows: readonly (Uint8Array | undefined)[]): readonly Pair[] {
+/** The binding returns a page as one list, in which each key is followed by its value. */
+type Rows = readonly (Uint8Array | undefined)[];
+
+export function rowsToPairs(rows: Rows): readonly Pair[] {
   const pairs: Pair[] = [];
   for (let n = 0; n + 1 < rows.length; n += 2) {
     const key = rows[n];
-    if (key !== undefined) pairs.push({ key, value: rows[n + 1] ?? emptyValue });
+    if (key !== undefined) pairs.push({ key, value: rows[n + 1] ?? noBytes });
   }
   return pairs;
 }
@@ -66,35 +78,58 @@ export class RocksSnapshot implements EngineSnapshot {
     const { pinnedIterators, range } = this;
     if (Buffer.compare(key, range.start) < 0 || Buffer.compare(key, range.end) >= 0)
       return undefined;
-    return this.runRead(() => {
+    return this.runRead(1, () => {
       if (pinnedIterators === undefined) return this.engine.getSync(key);
       const [first] = seekAndReadPage(pinnedIterators[0], key, 1);
       return first !== undefined && Buffer.compare(first.key, key) === 0 ? first.value : undefined;
     });
   }
 
-  page({ start, end, reverse = false, lengthMax }: SnapshotPageOptions): readonly Pair[] {
+  page(options: SnapshotPageOptions): readonly Pair[] {
+    const { pinnedIterators } = this;
+    const { start, end, reverse = false, lengthMax, mayOmitKeys = false } = options;
     // Flush before the read is timed, so that the flush is not mistaken for a slow disk.
-    if (this.pinnedIterators === undefined) this.engine.flushBuffer();
-    const found = this.runRead(() => {
-      // A reverse read may include the exclusive end key, so read one extra pair.
-      const length = lengthMax + (reverse ? 1 : 0);
-      if (this.pinnedIterators !== undefined)
-        return seekAndReadPage(
-          this.pinnedIterators[reverse ? 1 : 0],
-          reverse ? end : start,
-          length,
-        );
-      const iterator = this.engine.openNativeIterator({ start, end }, reverse, this.fillsCache);
-      try {
-        return rowsToPairs(iterator._nextvSync(length, noOptions).rows);
-      } finally {
-        this.engine.closeNativeIterator(iterator);
-      }
-    });
-    return found
-      .filter(({ key }) => Buffer.compare(key, end) < 0 && Buffer.compare(key, start) >= 0)
-      .slice(0, lengthMax);
+    if (pinnedIterators === undefined) this.engine.flushBuffer();
+    if (pinnedIterators === undefined && mayOmitKeys && !reverse)
+      return this.runRead(countPageKeys, () => this.readValuesFirst(options));
+    // A reverse read may include the exclusive end key, so read one extra pair.
+    const length = lengthMax + (reverse ? 1 : 0);
+    const found = this.runRead(countPageKeys, () =>
+      pinnedIterators === undefined
+        ? rowsToPairs(this.readLiveRows(options, length, 'both'))
+        : seekAndReadPage(pinnedIterators[reverse ? 1 : 0], reverse ? end : start, length),
+    );
+    // The pairs are sorted, so those outside the range are at the ends of the page.
+    const isInRange = ({ key }: Pair): boolean =>
+      Buffer.compare(key, end) < 0 && Buffer.compare(key, start) >= 0;
+    const first = found.findIndex(isInRange);
+    if (first < 0) return [];
+    return found.slice(first, Math.min(found.findLastIndex(isInRange) + 1, first + lengthMax));
+  }
+
+  /** Reads the values of a page, and its keys only if the page is short. */
+  private readValuesFirst(page: SnapshotPageOptions): readonly Pair[] {
+    const rows = this.readLiveRows(page, page.lengthMax, 'values');
+    const isShort = rows.length > 0 && rows.length < 2 * page.lengthMax;
+    const keys = isShort ? this.readLiveRows(page, rows.length / 2, 'keys') : rows;
+    return Array.from({ length: keys.length / 2 }, (_, n) => ({
+      key: keys[2 * n] ?? noBytes,
+      value: rows[2 * n + 1] ?? noBytes,
+    }));
+  }
+
+  private readLiveRows(page: SnapshotPageOptions, length: number, parts: PairParts): Rows {
+    const iterator = this.engine.openNativeIterator(
+      page,
+      page.reverse ?? false,
+      this.fillsCache,
+      parts,
+    );
+    try {
+      return iterator._nextvSync(length, noOptions).rows;
+    } finally {
+      this.engine.closeNativeIterator(iterator);
+    }
   }
 
   close(): void {
@@ -104,11 +139,11 @@ export class RocksSnapshot implements EngineSnapshot {
     this.engine.unregisterSnapshot(this);
   }
 
-  private runRead<T>(read: () => T): T {
+  private runRead<T>(keys: KeyCount<T>, read: () => T): T {
     // Check for a closed snapshot here, because an exception from the binding would fail the whole
     // engine permanently.
     if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
-    return this.engine.runSnapshotRead(read);
+    return this.engine.runSnapshotRead(keys, read);
   }
 }
 

@@ -15,11 +15,27 @@ import { readThreadCounters, type ThreadCounters } from './thread-counters.js';
  */
 const slowReadBaseMs = 0.3;
 const slowReadMsPerKey = 0.25;
+const pairsPerKey = 8;
 /** One read that waited outweighs this many that did not, because a wait costs more than a thread hop. */
 const scorePerWait = 4;
 /** The disk counts as slow from this score, about three waits in a row, until the score is 0 again. */
 const slowDiskScore = 12;
 const scoreMax = 32;
+
+/** The number of keys of a read, or a function that derives it from the result. */
+export type KeyCount<T> = number | ((result: T) => number);
+
+/**
+ * Returns the key count by which a page is judged. Copying hundreds of pairs takes milliseconds and
+ * often sleeps in a garbage collection, which must not count as a wait for the disk.
+ */
+export function countPageKeys({ length }: { readonly length: number }): number {
+  return 1 + Math.floor(length / pairsPerKey);
+}
+
+function countKeys<T>(keys: KeyCount<T>, result: T): number {
+  return typeof keys === 'number' ? keys : keys(result);
+}
 
 export interface ObservedRead<T> {
   readonly result: T;
@@ -27,12 +43,13 @@ export interface ObservedRead<T> {
   readonly hasWaited: boolean;
 }
 
-/** Runs a synchronous read of `keyCount` keys on any thread, and reports whether it waited for the disk. */
-export function observeRead<T>(keyCount: number, read: () => T): ObservedRead<T> {
+/** Runs a synchronous read on any thread, and reports whether it waited for the disk. */
+export function observeRead<T>(keys: KeyCount<T>, read: () => T): ObservedRead<T> {
   // The timer encloses both samples, so that it includes all run queue time that is subtracted.
   const startMs = performance.now();
   const before = readThreadCounters();
   const result = read();
+  const keyCount = countKeys(keys, result);
   if (!isSlowRead(performance.now() - startMs, keyCount)) return { result, hasWaited: false };
   const after = readThreadCounters();
   const elapsedMs = performance.now() - startMs;
@@ -67,18 +84,18 @@ export class DiskMonitor {
   }
 
   /** Runs a read on the event loop, and counts it. */
-  watch<T>(keyCount: number, read: () => T): T {
+  watch<T>(keys: KeyCount<T>, read: () => T): T {
     // On a slow disk, a worker has fetched the blocks of most reads, so their speed proves nothing.
     if (this.isDiskSlow) return read();
     if (this.isSuspicious) {
-      const { result, hasWaited } = observeRead(keyCount, read);
+      const { result, hasWaited } = observeRead(keys, read);
       this.countRead(hasWaited);
       return result;
     }
     const startMs = performance.now();
     const result = read();
     // The cause is unknown, so only make sure that the next two reads are observed.
-    if (isSlowRead(performance.now() - startMs, keyCount)) this.score = 2;
+    if (isSlowRead(performance.now() - startMs, countKeys(keys, result))) this.score = 2;
     return result;
   }
 

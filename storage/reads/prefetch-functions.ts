@@ -6,7 +6,7 @@
  */
 import type { RocksLevel } from 'rocksdb';
 import type { WorkerFunction } from '../worker-pool.js';
-import { observeRead, type ObservedRead } from './disk-monitor.js';
+import { countPageKeys, observeRead, type ObservedRead } from './disk-monitor.js';
 
 export interface KeysToLoad {
   readonly keys: readonly string[];
@@ -45,17 +45,21 @@ export const loadKeys: WorkerFunction<KeysToLoad, ObservedRead<readonly number[]
     }),
 };
 
+interface PageLength {
+  readonly length: number;
+}
+
 /** Reads the first records of a range, or the last ones with `reverse`. */
-export const loadPage: WorkerFunction<PageToLoad, ObservedRead<void>> = {
+export const loadPage: WorkerFunction<PageToLoad, ObservedRead<PageLength>> = {
   module: import.meta.url,
   name: 'loadPage',
-  run: (db, page) =>
-    observeRead(1, () => {
-      readPage(db, page);
-    }),
+  run: (db, page) => observeRead(countPageKeys, () => readPage(db, page)),
 };
 
-function readPage(db: RocksLevel, { start, end, reverse, lengthMax, bytesMax }: PageToLoad): void {
+function readPage(
+  db: RocksLevel,
+  { start, end, reverse, lengthMax, bytesMax }: PageToLoad,
+): PageLength {
   const iterator = db.iterator({
     gte: decodeKey(start),
     lt: decodeKey(end),
@@ -66,7 +70,7 @@ function readPage(db: RocksLevel, { start, end, reverse, lengthMax, bytesMax }: 
     fillCache: true,
   });
   try {
-    iterator._nextvSync(lengthMax, {});
+    return { length: iterator._nextvSync(lengthMax, {}).rows.length / 2 };
   } finally {
     iterator._closeSync();
     db.detachResource(iterator);

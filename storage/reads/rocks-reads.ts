@@ -8,6 +8,7 @@
  * step (D80). For example, if a key is overwritten while a thread loads it, the caller and the
  * record cache get the new value, because the thread's copy is discarded.
  */
+import { setImmediate as nextTick } from 'node:timers/promises';
 import type { RocksLevel } from 'rocksdb';
 import type { SnapshotPageOptions } from '../engine.js';
 import { cachedBytesMax, type RecordCache } from '../record-cache.js';
@@ -45,6 +46,7 @@ const keysPerSuspiciousCall = 4;
  * 100 ms. If later keys wait for the disk at all, threads load the rest.
  */
 const keysWithAllowanceMax = 400;
+const sliceMs = 5;
 
 export interface RocksReadsOptions {
   readonly cache: RecordCache | undefined;
@@ -69,6 +71,7 @@ export class RocksReads {
   private prefetchesInFlight = 0;
   /** The number of keys that all reads of this event-loop tick have looked up in RocksDB. */
   private keysThisTick = 0;
+  private sliceStartMs: number | undefined;
   private onPrefetchesDone: (() => void) | undefined;
 
   constructor(db: RocksLevel, options: RocksReadsOptions) {
@@ -220,12 +223,28 @@ export class RocksReads {
       this.startWaitingRounds();
     });
     try {
-      return await load();
+      const result = await load();
+      while (!isUrgent && this.isSliceUsedUp()) await nextTick();
+      return result;
     } finally {
       this.keysInFlight -= keyCount;
       this.roundsInFlight--;
       this.startWaitingRounds();
     }
+  }
+
+  /**
+   * Returns true if the readers that resumed in this tick have used up its time slice (R48). Node.js
+   * handles a thread's replies for as long as new ones arrive, which a backlog can extend to seconds.
+   */
+  private isSliceUsedUp(): boolean {
+    const nowMs = performance.now();
+    if (this.sliceStartMs === undefined)
+      setImmediate(() => {
+        this.sliceStartMs = undefined;
+      });
+    this.sliceStartMs ??= nowMs;
+    return nowMs - this.sliceStartMs >= sliceMs;
   }
 
   private startWaitingRounds(): void {

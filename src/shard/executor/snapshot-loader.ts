@@ -56,11 +56,9 @@ export class SnapshotLoader implements KeySource, ReadBudget {
   load(key: Uint8Array): Awaitable<FoundKey> {
     if (++this.job.keys > loadedKeysMax) throw readTooMuchError('undeclared keys', loadedKeysMax);
     const { reader } = this.options;
-    const { prefix, slotInstance, prefetchPage } = reader.source;
+    const { prefix, slotInstance } = reader.source;
     const start = slotKey(prefix, slotInstance, KeyKind.value, key);
-    const waiting =
-      prefetchPage?.(() => ({ start, end: keySuccessor(start), lengthMax: 1 })) ??
-      reader.yieldIfDue();
+    const waiting = reader.preparePage(() => ({ start, end: keySuccessor(start), lengthMax: 1 }));
     return waiting?.then(() => this.read(key, start)) ?? this.read(key, start);
   }
 
@@ -79,13 +77,13 @@ export class SnapshotLoader implements KeySource, ReadBudget {
 
   async scan({ prefix: keyPrefix, after, lengthMax }: KeyPageRange): Promise<KeyPage> {
     const { reader, appliedMs } = this.options;
-    const { prefix, slotInstance, prefetchPage, view } = reader.source;
+    const { prefix, slotInstance, view } = reader.source;
     const all = kindRange(prefix, slotInstance, KeyKind.value, keyPrefix);
     const next = after && keySuccessor(slotKey(prefix, slotInstance, KeyKind.value, after));
     const start = next !== undefined && Buffer.compare(next, all.start) > 0 ? next : all.start;
     if (Buffer.compare(start, all.end) >= 0) return { keys: [], last: undefined };
     const range = { start, end: all.end, lengthMax };
-    await (prefetchPage?.(() => range) ?? reader.yieldIfDue());
+    await reader.preparePage(() => range);
     const found = view.page(range).map(({ key, value }) => {
       reader.countSkipped(1 + value.length / bytesPerEntry);
       return { key: decodeSlotKey(key).userKey, stored: decodeValue(value) };

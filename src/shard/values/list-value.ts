@@ -230,9 +230,13 @@ export class ListValue implements CollectionValue {
       if (content !== undefined) return [content];
     }
     const lengthMax = Math.min(to - from, pageLength);
-    const page = (await this.stored?.page({ from: id, to: encodeElementId(to), lengthMax })) ?? [];
-    // Records are sorted, so if the last one has the expected number, none is missing.
-    if (page.at(-1)?.id.equals(encodeElementId(from + page.length - 1)) !== true)
+    const range = { from: id, to: encodeElementId(from + lengthMax), lengthMax, mayOmitIds: true };
+    const page = (await this.stored?.page(range)) ?? [];
+    // Records are sorted, so none is missing if the page is full or the last has the expected number.
+    if (
+      page.length < lengthMax &&
+      page.at(-1)?.id.equals(encodeElementId(from + page.length - 1)) !== true
+    )
       throw new Error(`the list has no record of each element from number ${from} on`);
     return page.map(({ content }) => content);
   }

@@ -117,6 +117,12 @@ export class ElementReader extends ElementBudget implements ElementOpener {
   openElements(collectionId: Buffer): StoredElements {
     return new EngineElements(this, collectionId);
   }
+
+  /** Yields to the event loop if that is due, and then prefetches the page if the disk is slow. */
+  preparePage(locatePage: () => SnapshotPageOptions): Promise<void> | undefined {
+    const { prefetchPage } = this.source;
+    return this.yieldIfDue()?.then(() => prefetchPage?.(locatePage)) ?? prefetchPage?.(locatePage);
+  }
 }
 
 /** Identifies an element within its collection: the record key after the collection id. */
@@ -136,6 +142,8 @@ export interface ElementRange {
   readonly reverse?: boolean;
   /** The maximum number of elements to read. */
   readonly lengthMax: number;
+  /** Allows empty ids in a page of `lengthMax` elements, which is faster. */
+  readonly mayOmitIds?: boolean;
 }
 
 /** A page of a collection's elements or score index, in engine keys. */
@@ -188,7 +196,7 @@ class EngineElements implements StoredElements {
   }
 
   prepareGet(getId: () => ElementId): Promise<void> | undefined {
-    return this.preparePage(() => {
+    return this.reader.preparePage(() => {
       const start = this.toElementKey(getId());
       return { start, end: Buffer.concat([start, zeroByte]), lengthMax: 1 };
     });
@@ -202,13 +210,13 @@ class EngineElements implements StoredElements {
 
   async page(range: ElementRange): Promise<readonly StoredElement[]> {
     const page = this.locatePage(KeyKind.element, range);
-    await this.preparePage(() => page);
+    await this.reader.preparePage(() => page);
     return this.read(page, true);
   }
 
   async skimPage(range: ElementRange): Promise<readonly StoredElement[]> {
     const page = this.locatePage(KeyKind.element, range);
-    await this.preparePage(() => page);
+    await this.reader.preparePage(() => page);
     return this.read(page, false);
   }
 
@@ -217,7 +225,7 @@ class EngineElements implements StoredElements {
   }
 
   prepareScorePage(range: ElementRange): Promise<void> | undefined {
-    return this.preparePage(() => this.locatePage(KeyKind.score, range));
+    return this.reader.preparePage(() => this.locatePage(KeyKind.score, range));
   }
 
   chargeRetained(bytes: number, records = 0): void {
@@ -235,7 +243,7 @@ class EngineElements implements StoredElements {
 
   private locatePage(
     kind: ElementPage['kind'],
-    { from, to, reverse = false, lengthMax }: ElementRange,
+    { from, to, reverse = false, lengthMax, mayOmitIds }: ElementRange,
   ): ElementPage {
     const { prefix, slotInstance } = this.reader.source;
     const prefixRange = (id: Uint8Array): ReturnType<typeof kindRange> =>
@@ -243,11 +251,7 @@ class EngineElements implements StoredElements {
     const all = prefixRange(new Uint8Array());
     const start = from === undefined ? all.start : prefixRange(from).start;
     const end = to === undefined ? all.end : prefixRange(to).start;
-    return { kind, keyPrefix: all.start, start, end, reverse, lengthMax };
-  }
-
-  private preparePage(locatePage: () => SnapshotPageOptions): Promise<void> | undefined {
-    return this.reader.source.prefetchPage?.(locatePage) ?? this.reader.yieldIfDue();
+    return { kind, keyPrefix: all.start, start, end, reverse, lengthMax, mayOmitKeys: mayOmitIds };
   }
 
   private read(page: ElementPage, isRetained: boolean): readonly StoredElement[] {
@@ -257,8 +261,7 @@ class EngineElements implements StoredElements {
     let bytes = 0;
     const elements = found.map(({ key, value }) => {
       bytes += key.byteLength + value.byteLength;
-      const id =
-        extractKeySuffix(key, keyPrefix) ?? decodeSlotKey(key).userKey.subarray(collectionIdBytes);
+      const id = key.length === 0 ? noBytes : extractElementId(key, keyPrefix);
       const content = kind === KeyKind.score ? noBytes : toBuffer(decodeElementContent(value));
       return { id: toBuffer(id), content };
     });
@@ -270,6 +273,10 @@ class EngineElements implements StoredElements {
 
 const noBytes = Buffer.alloc(0);
 const zeroByte = Buffer.of(0);
+
+function extractElementId(key: Uint8Array, keyPrefix: Uint8Array): Uint8Array {
+  return extractKeySuffix(key, keyPrefix) ?? decodeSlotKey(key).userKey.subarray(collectionIdBytes);
+}
 
 export function toBuffer(bytes: Uint8Array): Buffer {
   if (Buffer.isBuffer(bytes)) return bytes;

@@ -1,5 +1,7 @@
 import { expect } from 'chai';
 import { MemoryEngine, type SnapshotPageOptions } from '../../../storage/index.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { run } from '../support/redis-commands.js';
 import { Replica } from '../support/replica.js';
 import { ServedShard } from '../support/served-shard.js';
@@ -66,6 +68,16 @@ describe('Redis commands whose reads wait for the disk', () => {
     };
     expect(await run(served, 'append k w')).to.equal(':2');
     expect(wasReadAgain).to.equal(true);
+  });
+
+  it('stop reading a large collection once their request has ended', async () => {
+    await run(served, `rpush list ${Array.from({ length: 5000 }, (_, n) => n).join(' ')}`);
+    const commands = ['lrange list 0 -1'.split(' ').map((word) => Buffer.from(word))];
+    const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+    const call = { mayHaveApplied: false, ended: false };
+    engine.duringPrefetch = () => Promise.resolve((call.ended = true));
+    const outcome = await served.shard.executeReadOnly(job, call).catch((error: unknown) => error);
+    expect(outcome).to.have.property('code', 'KV_DEADLINE');
   });
 
   it('prefetch every record of a large collection that they read', async () => {

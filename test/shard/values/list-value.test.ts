@@ -63,6 +63,13 @@ describe('the value of a list', () => {
     }
   });
 
+  it('fails instead of skipping an element whose record is missing', async () => {
+    const collection = await storedList(numbersTo(1200));
+    await collection.loseRecord(499);
+    const outcome = await collection.value.slice(0, 1200).catch((error: unknown) => error);
+    expect(outcome).to.be.an('error').with.property('message').that.includes('has no record');
+  });
+
   it('accepts more elements at once than the JavaScript argument limit', async () => {
     const list = new ListValue();
     await list.splice(0, 0, bytesOf(['first', 'last']));

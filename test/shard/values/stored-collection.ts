@@ -85,6 +85,17 @@ export class StoredCollection<T extends CollectionValue> {
     return changes.length;
   }
 
+  /** Deletes the record of the element at `index` behind the collection's back, as damage would. */
+  async loseRecord(index: number): Promise<void> {
+    const range = kindRange(prefix, place, KeyKind.element);
+    const batch = this.engine.batch();
+    for (const { key } of this.view.page({ ...range, lengthMax: index + 1 }).slice(index))
+      batch.delete(key);
+    await this.engine.write(batch, { sync: true });
+    const damaged = this.engine.openSnapshot(instanceRange(prefix, place));
+    this.view.page = (options) => damaged.page(options);
+  }
+
   /** Discards the changes made since the last `store`. */
   reopen(): void {
     this.value = this.head === undefined ? new this.kind() : this.kind.open(this.head);

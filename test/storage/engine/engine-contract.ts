@@ -205,6 +205,24 @@ export function engineContract(open: () => Promise<Engine>): void {
       expect(() => view.get(bytes('b'))).to.throw(EngineClosed);
     }));
 
+  it('omits keys only from a full page, even if large values end a page early', () =>
+    using(async (engine) => {
+      const large = 'x'.repeat(manyBytes);
+      await put(engine, { a: '1', b: '', c: '3', d: large, e: large, f: large });
+      const view = engine.openSnapshot(everything);
+      const page = (from: string, to: string, lengthMax: number): readonly Pair[] =>
+        view.page({ start: bytes(from), end: bytes(to), lengthMax, mayOmitKeys: true });
+      for (const written of ['before', 'after']) {
+        expect(page('a', 'd', 2).map(({ value }) => textOf(value))).to.deep.equal(['1', '']);
+        expect(page('b', 'd', 3).map(shown), written).to.deep.equal(['b=', 'c=3']);
+        expect(page('aa', 'b', 3)).to.deep.equal([]);
+        const keys = page('d', 'g', 4).map(({ key }) => textOf(key));
+        expect(keys.join('')).to.match(/^d(ef?)?$/);
+        await put(engine, { a: 'changed', bb: 'new' });
+      }
+      view.close();
+    }));
+
   it('D26: deletes a key range at once, and keeps later writes to it', () =>
     using(async (engine) => {
       await put(engine, { a: '1', b: '2', bb: '3', c: '4' });

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { expect } from 'chai';
 import type { RocksLevel } from 'rocksdb';
 import { EngineClosed, EngineFailure, RocksEngine } from '../../../storage/index.js';
-import { DiskMonitor, isDiskWait } from '../../../storage/reads/disk-monitor.js';
+import { countPageKeys, DiskMonitor, isDiskWait } from '../../../storage/reads/disk-monitor.js';
 import { readThreadCounters } from '../../../storage/reads/thread-counters.js';
 import type { WorkerPool } from '../../../storage/worker-pool.js';
 import { bytes, everything, get, put } from './engine-contract.js';
@@ -124,6 +124,20 @@ describe('the RocksDB engine on a slow disk', function () {
     const values = await Promise.all(names.map((name) => read([name])));
     expect(values.flat()).to.deep.equal(names.map((name) => `old ${name}`));
     expect(callsMax).to.equal(32);
+  });
+
+  it('R48: resumes readers for one time slice per tick, even if replies arrive meanwhile', async () => {
+    await slowDown();
+    let [inTick, inTickMax] = [0, 0];
+    const readPage = async (): Promise<void> => {
+      await engine.prefetchPage(() => ({ ...everything, lengthMax: 1 }));
+      if (inTick === 0) setImmediate(() => (inTick = 0));
+      inTickMax = Math.max(inTickMax, ++inTick);
+      sleep(2);
+    };
+    await Promise.all(Array.from({ length: 200 }, readPage));
+    // A slice of 5 ms has room for three readers, and the next may begin before the count is reset.
+    expect(inTickMax).to.be.within(1, 6);
   });
 
   it('lets an urgent read overtake the reads that wait for a thread', async () => {
@@ -248,6 +262,8 @@ describe('the detection of a slow disk', () => {
     ['the same read on a busy CPU', 1, 3.7, 3, true],
     ['reads from a local SSD', 4, 0.9, 0, false],
     ['the same reads on a busy CPU', 4, 3.9, 3, false],
+    ['a short page from a cloud volume', countPageKeys({ length: 7 }), 0.7, 0, true],
+    ['a long page with a garbage collection', countPageKeys({ length: 500 }), 12, 0, false],
   ] as const)
     it(`${isCounted ? 'counts' : 'ignores'} ${what}`, () => {
       const before = { sleeps: 7, runQueueMs: 500 };
