@@ -73,6 +73,14 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [pipelineTests],
   },
   {
+    name: 'probes-for-disconnected-client',
+    breaks: 'A failed pipeline adds to the overload although its client has left',
+    file: 'src/resp/connection/command-batch.ts',
+    find: 'if (context.client.socket.destroyed) return;',
+    replace: '',
+    checks: [pipelineTests],
+  },
+  {
     name: 'pipeline-repeated-after-unknown',
     breaks: 'A pipeline with an unknown outcome is executed again (D04)',
     file: 'src/resp/connection/command-batch.ts',

@@ -101,6 +101,7 @@ export interface CommandContext {
     | 'scan'
     | 'executeJob'
     | 'monotonicMs'
+    | 'waitForTurn'
   >;
   readonly broker: PubSubBroker;
   /** Publishes keyspace notifications. If this field is absent, they cannot be enabled. */

@@ -155,6 +155,9 @@ async function executeAroundUnavailableSlots(
   context: CommandContext,
 ): Promise<void> {
   const { version, database } = context.client;
+  // Under overload, hundreds of batches time out in one tick, and many clients have disconnected.
+  await context.store.waitForTurn();
+  if (context.client.socket.destroyed) return;
   const failures = new Map<Slot, KvError>();
   await Promise.all(
     [...findKeyPerSlot(entries, context)].map(async ([slot, key]) => {

@@ -6,6 +6,7 @@ import { MiB } from '../../bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
+import { RunQueue } from '../../observe/run-queue.js';
 import { checkKey } from '../../router/convert.js';
 import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
 import type { RequestContext, Dispatch, Done, RoutedRequest } from '../../router/dispatch.js';
@@ -107,6 +108,11 @@ export class Store {
 
   monotonicMs(): number {
     return this.options.clock.monotonicMs();
+  }
+
+  /** Waits for a turn in the node's run queue (R48), in the lane of writers, which is the shorter one. */
+  waitForTurn(): Promise<void> {
+    return RunQueue.of(this.options.clock).writes.wait();
   }
 
   /**

@@ -107,6 +107,7 @@ class Stage {
         executeJob: unused,
         limits: defaultLimits,
         monotonicMs: unused,
+        waitForTurn: () => Promise.resolve(),
       },
       scanCursors: new ScanCursors(),
       broker: messages,

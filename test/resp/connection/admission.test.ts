@@ -42,6 +42,7 @@ describe('admission of Redis clients', () => {
           slotOf,
           limits: defaultLimits,
           monotonicMs: () => 0,
+          waitForTurn: () => Promise.resolve(),
           executeJob: unused,
           read: unused,
           write: unused,

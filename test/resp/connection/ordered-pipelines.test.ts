@@ -122,6 +122,20 @@ describe('a pipeline on the plain port', () => {
     expect(store.values.has('c')).to.equal(false);
   });
 
+  it('R48: waits for its turn before it probes slots, and probes none if its client has left', async () => {
+    store.fails = noLeader;
+    let giveTurn: (() => void) | undefined;
+    store.waitForTurn = () => new Promise((resolve) => (giveTurn = resolve));
+    client.socket.write('INCR a\r\nINCR b\r\nINCR c\r\n');
+    await waitUntil('the wait', () => giveTurn !== undefined);
+    const requests = [...store.requests];
+    client.socket.resetAndDestroy();
+    await passTurns();
+    giveTurn?.();
+    await passTurns();
+    expect(store.requests).to.deep.equal(requests);
+  });
+
   it('D178: keeps its order when its last command fails before the others have run', async () => {
     const release = hold('write a');
     const holdWrite = store.hold;

@@ -246,6 +246,7 @@ describe('a Redis client with access control enabled', () => {
           slotOf,
           limits: defaultLimits,
           monotonicMs: () => 0,
+          waitForTurn: () => Promise.resolve(),
           readSnapshot: () => Promise.resolve(undefined),
           commitInOnePhase: () => Promise.resolve(undefined),
           executeJob: work,

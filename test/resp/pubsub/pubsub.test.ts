@@ -37,6 +37,7 @@ async function listenerWith(messages: PubSubBroker): Promise<RespListener> {
         commitInOnePhase: notTested,
         executeJob: notTested,
         monotonicMs: () => 0,
+        waitForTurn: () => Promise.resolve(),
         limits: defaultLimits,
       },
       scanCursors: new ScanCursors(),

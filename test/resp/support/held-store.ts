@@ -28,6 +28,7 @@ export class HeldStore {
 
   slotOf = slotOf;
   readonly monotonicMs = (): number => 0;
+  waitForTurn: Store['waitForTurn'] = () => Promise.resolve();
   readonly limits = defaultLimits;
   readonly scan = (): never => {
     throw new Error('no scan is tested');
