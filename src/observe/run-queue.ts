@@ -23,10 +23,13 @@ export interface Lane {
   readonly wait: () => Promise<void>;
   /**
    * Returns the function with which one long job yields. The job keeps its place in the queue, so long
-   * jobs finish one after another. If they took turns, all would hold their partial results in memory,
-   * and under overload all would time out.
+   * jobs finish one after another, unless they wait for a disk or another node. If they took turns,
+   * all would hold their partial results in memory.
+   *
+   * A job that loads keys goes first, because it may be a script. A script's time limit includes its
+   * waits, and it may occupy the Lua thread that other scripts need.
    */
-  readonly createPause: () => Pause;
+  readonly createPause: (job?: { readonly loadsKeys?: boolean }) => Pause;
 }
 
 type Waiting = (() => void)[];
@@ -66,8 +69,8 @@ export class RunQueue {
   private createLane(): Lane {
     const [starting, yielded]: [Waiting, Waiting] = [[], []];
     this.queues.push(starting, yielded);
-    const createPause = (): Pause => {
-      let count = 0;
+    const createPause: Lane['createPause'] = (job) => {
+      let count = job?.loadsKeys === true ? 1 : 0;
       return () => this.waitIn(yielded, count++ === 0 ? 'back' : 'front');
     };
     return { wait: () => this.waitIn(starting, 'back'), createPause };

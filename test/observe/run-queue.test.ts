@@ -58,4 +58,15 @@ describe('the run queue of jobs', () => {
     await Promise.all([runJob('A', 4), runJob('B', 4), ...shortJobs()]);
     expect(order).to.equal('AABA.A.B.B.B....');
   });
+
+  it('resumes a script before the long jobs that wait', async () => {
+    const { reads } = RunQueue.of(new ManualClock());
+    const order: string[] = [];
+    const resume = async (name: string): Promise<void> => {
+      await reads.createPause({ loadsKeys: name === 'script' })();
+      order.push(name);
+    };
+    await Promise.all(['first', 'second', 'script'].map(resume));
+    expect(order).to.deep.equal(['script', 'first', 'second']);
+  });
 });

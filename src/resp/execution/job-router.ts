@@ -82,8 +82,18 @@ export class JobRouter {
     const { isRead: isReadOnly, growsData } = request;
     const runOnce: RunInRound = <T>(job: Job<T>, call: JobCall) =>
       new Promise<unknown>((resolve, reject) => {
-        const { keys, ignoresValues = false } = job;
-        const roundJob = { keys, ignoresValues, job, call, isReadOnly, growsData, resolve, reject };
+        const { keys, ignoresValues = false, loadsKeys = false } = job;
+        const roundJob = {
+          keys,
+          ignoresValues,
+          loadsKeys,
+          job,
+          call,
+          isReadOnly,
+          growsData,
+          resolve,
+          reject,
+        };
         runner.submit<RedisRoundJob>(roundJob, this.executor);
       }) as Promise<T>;
     return this.blockedJobs

@@ -376,8 +376,9 @@ export class OptimisticExecutor {
     const blockedJobs = takeJobsWithinLimits(this.blockedJobs.findWakeable(declaredKeys)).filter(
       (job) => this.isInSlot(slot, job),
     );
+    const yieldToLoop = lane.createPause({ loadsKeys });
     const read = (keys: readonly Uint8Array[]): Promise<KeySnapshot> =>
-      KeySnapshot.read(machine, { slot, keys, loadsKeys, now, yieldToLoop: lane.createPause() });
+      KeySnapshot.read(machine, { slot, keys, loadsKeys, now, yieldToLoop });
     // If the blocked jobs' keys make the read too large, read only the batch's own keys.
     const values = await read([...declaredKeys, ...blockedJobs.flatMap((job) => job.keys)]).catch(
       (error: unknown) => {

@@ -56,7 +56,7 @@ export class ReadOnlyExecutor {
     const { machine, random, now, wallMs, commitLogTime } = this.options;
     const { keys, execute } = job;
     const lane = machine.runQueue.reads;
-    const pause = lane.createPause();
+    const pause = lane.createPause(job);
     // Under overload, reads that have timed out must not delay the others.
     const throwIfAbandoned = (): void => {
       if (call?.ended === true) throw abandonedError();

@@ -18,6 +18,8 @@ export interface RoundJob {
   readonly isReadOnly: boolean;
   /** True if the job needs only the *heads* of its keys (records without values), and loads no other key. */
   readonly ignoresValues?: boolean;
+  /** True if the job may load keys that it has not declared. */
+  readonly loadsKeys?: boolean;
   /** How long the job has waited before it was submitted, which raises its priority. */
   readonly waitedMs?: number;
   /** Fails the job with an error of the commit protocol, such as a shard without a leader. */

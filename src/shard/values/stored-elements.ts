@@ -260,7 +260,8 @@ class EngineElements implements StoredElements {
     const found = this.reader.source.view.page(page);
     let bytes = 0;
     const elements = found.map(({ key, value }) => {
-      bytes += key.byteLength + value.byteLength;
+      // An omitted key is charged too, so that the limit does not depend on how the page was read.
+      bytes += (key.byteLength || page.start.byteLength) + value.byteLength;
       const id = key.length === 0 ? noBytes : extractElementId(key, keyPrefix);
       const content = kind === KeyKind.score ? noBytes : toBuffer(decodeElementContent(value));
       return { id: toBuffer(id), content };

@@ -41,7 +41,7 @@ export class ReadOnlyRunner implements RoundRunner {
     const { link, clock } = this.options;
     const calls = new RoundCalls(() => undefined);
     const lane = RunQueue.of(clock).reads;
-    const pause = lane.createPause();
+    const pause = lane.createPause(job);
     const waitForTurn = async (queriedBytes: number): Promise<void> => {
       await (queriedBytes < longJobBytesMin ? lane.wait() : pause());
       if (job.call.ended === true) throw abandonedError();
