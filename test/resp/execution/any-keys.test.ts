@@ -8,7 +8,7 @@ import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { grant } from '../../shard/support/leases.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import type { RedisValue } from '../../support/redis-client.js';
-import { WorldRedis, type CommandText } from '../support/world-redis.js';
+import { freezeScriptTime, WorldRedis, type CommandText } from '../support/world-redis.js';
 
 const [a, b, c] = [1, 2, 3].map((shard) => keyOn(shard)) as [string, string, string];
 const numbers = (length: number): number[] => Array.from({ length }, (_, n) => n);
@@ -16,6 +16,7 @@ const members = (length: number): string[] => numbers(length).map((n) => `m${n}`
 const pairs = (length: number): (string | number)[] => numbers(length).flatMap((n) => [n, `m${n}`]);
 
 describe('Redis jobs over the keys of three shards', () => {
+  freezeScriptTime();
   let world: World;
   let redis: WorldRedis;
   beforeEach(async () => {

@@ -5,7 +5,7 @@ import { createKeyLister, ListingStalled } from '../../../src/resp/execution/rou
 import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import type { RedisValue } from '../../support/redis-client.js';
-import { WorldRedis } from '../support/world-redis.js';
+import { freezeScriptTime, WorldRedis } from '../support/world-redis.js';
 
 const [a, b, c] = [1, 2, 3].map((shard) => keyOn(shard)) as [string, string, string];
 const numbers = (length: number): number[] => Array.from({ length }, (_, n) => n);
@@ -13,6 +13,7 @@ const sorted = (keys: RedisValue | undefined): string[] => [...(keys as string[]
 
 describe('jobs that list or visit many keys of three shards', function () {
   this.timeout(30_000);
+  freezeScriptTime();
   let world: World;
   let redis: WorldRedis;
   beforeEach(async () => {

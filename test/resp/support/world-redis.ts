@@ -7,6 +7,7 @@ import { buildJobRequest, type SlotJob } from '../../../src/resp/execution/slot-
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { KeyspaceNotifier } from '../../../src/resp/pubsub/keyspace-notifier.js';
+import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
 import {
   RedisRoundExecutor,
   type RedisRoundJob,
@@ -19,6 +20,16 @@ import { parse, type RedisValue } from '../../support/redis-client.js';
 
 /** A command as its words, or as a line that is split at spaces. */
 export type CommandText = string | readonly (string | number)[];
+
+/**
+ * Stops the real time of scripts during the current suite. On a busy machine, a script would
+ * otherwise move to the worker thread, and the world's manual clock would time out its round meanwhile.
+ */
+export function freezeScriptTime(): void {
+  const { monotonicMs } = stopwatch;
+  before(() => Object.assign(stopwatch, { monotonicMs: () => 0 }));
+  after(() => Object.assign(stopwatch, { monotonicMs }));
+}
 
 export class WorldRedis {
   /** The messages that jobs have sent, as `channel payload`. */
