@@ -55,7 +55,10 @@ export interface SnapshotPageOptions extends KeyRange {
   readonly reverse?: boolean;
   /** The maximum number of key-value pairs to return. */
   readonly lengthMax: number;
-  /** Allows empty keys in a page of `lengthMax` pairs. A key costs as much to read as a small value. */
+  /**
+   * If true, a full page (`lengthMax` pairs) may leave each `key` empty, which saves copying it. A
+   * shorter page always has its keys, so that the caller can tell where it ended.
+   */
   readonly mayOmitKeys?: boolean | undefined;
 }
 

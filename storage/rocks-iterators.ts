@@ -16,7 +16,7 @@ const noBytes = new Uint8Array();
 /** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
 const pageLengthMax = 1000;
 
-/** The parts of each pair that a native iterator returns. */
+/** Selects whether a RocksDB iterator returns keys, values or both. */
 export type PairParts = 'both' | 'keys' | 'values';
 
 /** The calls of the engine that its iterators and snapshots use. */
@@ -107,7 +107,7 @@ export class RocksSnapshot implements EngineSnapshot {
     return found.slice(first, Math.min(found.findLastIndex(isInRange) + 1, first + lengthMax));
   }
 
-  /** Reads the values of a page, and its keys only if the page is short. */
+  /** Reads a page's values. Its keys are read too only if it has fewer than `lengthMax` pairs. */
   private readValuesFirst(page: SnapshotPageOptions): readonly Pair[] {
     const rows = this.readLiveRows(page, page.lengthMax, 'values');
     const isShort = rows.length > 0 && rows.length < 2 * page.lengthMax;

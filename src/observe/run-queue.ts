@@ -19,7 +19,7 @@ const callbacksPerTickMax = 256;
 const groupLengthMax = 32;
 
 export interface Lane {
-  /** Resolves at the end of this tick, or of a later one if other jobs use up the slice. */
+  /** Resolves when the job may run: in this event-loop tick, or later if its 5 ms are used up. */
   readonly wait: () => Promise<void>;
   /**
    * Returns the function with which one long job yields. The job keeps its place in the queue, so long

@@ -15,6 +15,7 @@ import { readThreadCounters, type ThreadCounters } from './thread-counters.js';
  */
 const slowReadBaseMs = 0.3;
 const slowReadMsPerKey = 0.25;
+/** In a page of an iterator, this many pairs get the time allowance of one key. */
 const pairsPerKey = 8;
 /** One read that waited outweighs this many that did not, because a wait costs more than a thread hop. */
 const scorePerWait = 4;

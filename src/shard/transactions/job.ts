@@ -18,7 +18,7 @@ export interface RoundJob {
   readonly isReadOnly: boolean;
   /** True if the job needs only the *heads* of its keys (records without values), and loads no other key. */
   readonly ignoresValues?: boolean;
-  /** True if the job may load keys that it has not declared. */
+  /** True if the job may read keys beyond `keys`, as a Lua script or SORT BY can. */
   readonly loadsKeys?: boolean;
   /** How long the job has waited before it was submitted, which raises its priority. */
   readonly waitedMs?: number;

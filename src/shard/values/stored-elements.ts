@@ -41,7 +41,7 @@ export interface ElementSource {
   /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
   readonly slotInstance: SlotInstance;
-  /** Yields to the event loop. Rejects with KvError if the job should stop. */
+  /** Yields to the event loop. May reject with KvError if the request has timed out. */
   readonly yieldToLoop: () => Promise<void>;
 }
 
@@ -118,7 +118,7 @@ export class ElementReader extends ElementBudget implements ElementOpener {
     return new EngineElements(this, collectionId);
   }
 
-  /** Yields to the event loop if that is due, and then prefetches the page if the disk is slow. */
+  /** Yields to the event loop every `entriesPerTick` entries, and prefetches the page on a slow disk. */
   preparePage(locatePage: () => SnapshotPageOptions): Promise<void> | undefined {
     const { prefetchPage } = this.source;
     return this.yieldIfDue()?.then(() => prefetchPage?.(locatePage)) ?? prefetchPage?.(locatePage);
@@ -142,7 +142,7 @@ export interface ElementRange {
   readonly reverse?: boolean;
   /** The maximum number of elements to read. */
   readonly lengthMax: number;
-  /** Allows empty ids in a page of `lengthMax` elements, which is faster. */
+  /** If true, a full page (`lengthMax` elements) may leave each `id` empty, which saves reading it. */
   readonly mayOmitIds?: boolean;
 }
 

@@ -19,7 +19,10 @@ export interface ReadOnlyRunnerOptions {
   readonly clock: Clock;
 }
 
-/** A job waits in the queue of long jobs once it has read this much from collections. */
+/**
+ * A read counts as long-running after this many bytes of collection elements. It then keeps its place
+ * in the run queue, instead of waiting behind all new commands before each page.
+ */
 const longJobBytesMin = 64 * KiB;
 
 export class ReadOnlyRunner implements RoundRunner {
