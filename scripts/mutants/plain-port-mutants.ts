@@ -49,6 +49,22 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/execution/string-writes')],
   },
   {
+    name: 'coalesced-increments-reply-total',
+    breaks: 'Pipelined increments of one key all reply with its final value',
+    file: 'src/resp/execution/write-coalescing.ts',
+    find: 'result.value - getDelta(total) + getDelta(soFar)',
+    replace: 'result.value + 0 * getDelta(total)',
+    checks: [tests('resp/execution/string-writes')],
+  },
+  {
+    name: 'coalesced-increments-round',
+    breaks: 'A pipelined increment replies with a rounded value',
+    file: 'src/resp/execution/write-coalescing.ts',
+    find: 'earlier.delta * later.delta >= 0 && ',
+    replace: '',
+    checks: [tests('resp/execution/string-writes')],
+  },
+  {
     name: 'one-phase-ignores-locks',
     breaks: 'MSET writes to a slot that a transaction has locked (T10)',
     file: 'src/shard/apply/command-applier.ts',

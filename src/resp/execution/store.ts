@@ -27,13 +27,13 @@ import type {
 } from '../../shard/apply/command.js';
 import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';
-import { toMapKey } from '../../shard/values/packed.js';
 import { findDatabase } from '../../slots/databases.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
 import { buildKeyScan, type KeyPageRequest } from '../commands/support/key-scan.js';
 import type { JobRouter, RoutedJob } from './job-router.js';
 import { RequestBatcher } from './request-batcher.js';
+import { coalesceWrites } from './write-coalescing.js';
 
 export interface StoreOptions {
   /** The request router, which executes a request on the local replica or forwards it. */
@@ -168,20 +168,24 @@ export class Store {
   }
 
   /**
-   * Tries to apply writes atomically in one log entry, which needs distinct keys in one shard that
-   * this node leads. Otherwise nothing is applied, and it resolves to undefined. Rejects with KvError
-   * if the outcome is unknown.
+   * Tries to apply writes atomically in one log entry, which needs their keys in one shard that this
+   * node leads, and distinct unless `mayCoalesce`. Otherwise nothing is applied, and it resolves to
+   * undefined. Rejects with KvError if the outcome is unknown.
    */
   async commitInOnePhase(
     operations: readonly KeyOperation[],
-  ): Promise<readonly OperationOutcome[] | undefined> {
+    { mayCoalesce }: { readonly mayCoalesce: boolean },
+  ): Promise<readonly (OperationOutcome | undefined)[] | undefined> {
     const { dispatch, limits } = this.options;
     const key = operations[0]?.key ?? noKey;
     if (!this.leadsAll(operations) || !fitsFastPath(operations, limits)) return undefined;
+    const coalesced = coalesceWrites(operations);
+    if (coalesced === undefined) return undefined;
+    if (!mayCoalesce && coalesced.operations.length < operations.length) return undefined;
     const operation: Transaction = {
       kind: 'transaction',
       compare: [],
-      then: operations,
+      then: coalesced.operations,
       else: [],
       isOnePhase: true,
     };
@@ -194,7 +198,10 @@ export class Store {
         dispatch.write(Object.assign(this.buildKeyRouting(call, [key]), once), (error, written) => {
           const result = written?.results[0];
           if (result === undefined) fail(error ?? missingResultError());
-          else done(result.kind === 'transaction' ? result.results : undefined);
+          else
+            done(
+              result.kind === 'transaction' ? coalesced.expandResults(result.results) : undefined,
+            );
         });
       });
     } catch (cause) {
@@ -348,8 +355,6 @@ export class Store {
 
 function fitsFastPath(operations: readonly KeyOperation[], limits: ApiLimits): boolean {
   if (operations.length > Math.min(fastKeysMax, limits.batchLengthMax)) return false;
-  // Watchers would see a repeated key twice with one revision. A job reports only its last value.
-  if (new Set(operations.map(({ key }) => toMapKey(key))).size < operations.length) return false;
   let bytes = 0;
   for (const each of operations)
     bytes += each.key.length + (each.kind === 'put' ? each.value.length : 0);

@@ -52,7 +52,9 @@ export async function tryStringWrites(
     firstIndexes.push(operations.length);
     for (const operation of own) operations.push(operation);
   }
-  const results = await context.store.commitInOnePhase(operations);
+  // Each write of a repeated key has its own keyspace notification, which only a job can publish.
+  const mayCoalesce = context.notifier?.isEnabled !== true;
+  const results = await context.store.commitInOnePhase(operations, { mayCoalesce });
   return results && firstIndexes.map((n) => toWriteReply(results[n]));
 }
 

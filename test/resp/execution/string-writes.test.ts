@@ -1,8 +1,12 @@
 import { expect } from 'chai';
+import fc from 'fast-check';
 import { nodeId } from '../../../raft/index.js';
 import { KvError } from '../../../src/errors.js';
+import { KeyspaceNotifier } from '../../../src/resp/pubsub/keyspace-notifier.js';
+import { parseNotificationFlags } from '../../../src/resp/pubsub/notification-flags.js';
 import type { DispatchOptions } from '../../../src/router/dispatch.js';
 import { decodeCommand } from '../../../src/shard/apply/command-codec.js';
+import { listWriteKeys } from '../../../src/shard/apply/write-slot.js';
 import { waitUntil } from '../../api/client-port.js';
 import { grant } from '../../shard/support/leases.js';
 import type { RedisClient } from '../../support/redis-client.js';
@@ -61,11 +65,64 @@ describe('MSET and pipelined writes on the plain port', () => {
     expect(jobs()).to.equal(2);
   });
 
-  it('run as a job if a key repeats, so that watchers see one value per revision', async () => {
+  it('write a repeated key once, so that watchers see one value per revision', async () => {
     await open();
+    const { proposed } = redis.served.group;
+    const { length } = proposed;
     expect(await client.ask('MSET a 2 b 3 a 4')).to.equal('OK');
-    expect(await client.askAll(['INCR a', 'INCR b', 'INCR a'])).to.deep.equal([5, 4, 6]);
-    expect(jobs()).to.equal(2);
+    expect(await client.askAll(['INCR a', 'INCR b', 'INCRBY a 5'])).to.deep.equal([5, 4, 10]);
+    const keys = proposed.slice(length).map((entry) => {
+      const command = decodeCommand(entry);
+      const operation = command.kind === 'writes' ? command.writes[0]?.operation : undefined;
+      return operation && listWriteKeys(operation).join();
+    });
+    expect([jobs(), keys]).to.deep.equal([0, ['a,b', 'a,b']]);
+  });
+
+  it('run as a job if an intermediate value of a counter may be too large for the fast path', async () => {
+    await open();
+    await client.ask(`SET a ${Number.MAX_SAFE_INTEGER}`);
+    await client.askAll(['INCRBY a 2', 'DECRBY a 2']);
+    expect(jobs()).to.equal(1);
+  });
+
+  it('keep only the expiry of the last write of a repeated key', async () => {
+    await open();
+    await client.askAll(['SETEX a 100 1', 'SET a 2', 'SET b 1', 'SETEX b 100 2']);
+    expect(jobs()).to.equal(0);
+    expect(await client.askAll(['TTL a', 'TTL b'])).to.deep.equal([-1, 100]);
+  });
+
+  it('reply as if each command ran alone, whatever keys repeat', async () => {
+    await open();
+    const limit = BigInt(Number.MAX_SAFE_INTEGER);
+    const number = fc.constantFrom(0n, 1n, 2n, -1n, -2n, limit - 1n, limit, -limit);
+    const write = fc.tuple(fc.constantFrom('SET', 'INCRBY'), fc.constantFrom('x', 'y'), number);
+    const values = { x: 0n, y: 0n };
+    await fc.assert(
+      fc.asyncProperty(fc.array(write, { minLength: 2, maxLength: 4 }), async (writes) => {
+        const expected = writes.map(([name, key, amount]) => {
+          values[key] = name === 'SET' ? amount : values[key] + amount;
+          return name === 'SET' ? 'OK' : Number(values[key]);
+        });
+        expect(await client.askAll(writes.map((each) => each.join(' ')))).to.deep.equal(expected);
+        const stored = await client.askAll(['INCRBY x 0', 'INCRBY y 0', 'MGET x y']);
+        expect(stored[2]).to.deep.equal([String(values.x), String(values.y)]);
+      }),
+    );
+  });
+
+  it('run as a job if a key repeats and each write must be notified', async () => {
+    const notifier = new KeyspaceNotifier({
+      broker: { publish: () => 0 },
+      atEndOfTick: setImmediate,
+      storeFlags: () => Promise.resolve(),
+    });
+    notifier.configure(parseNotificationFlags('EA') ?? 0);
+    redis = await ShardRedis.open({ plainOrder: 'connection', notifier });
+    [client, jobs] = [redis.client(), redis.countJobs()];
+    expect([await client.ask('MSET a 2 b 3'), jobs()]).to.deep.equal(['OK', 0]);
+    expect([await client.ask('MSET a 2 a 4'), jobs()]).to.deep.equal(['OK', 1]);
   });
 
   it('leave a malformed MSET, and a key that holds a lease, to a job', async () => {

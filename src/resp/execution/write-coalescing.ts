@@ -1,0 +1,52 @@
+/**
+ * Coalesces the writes of a one-phase commit into one write per key, because watchers must see only
+ * one value of a key per revision. For example, `INCR a`, `SET b 1`, `INCR a`, `SET b 2` becomes
+ * `INCRBY a 2`, `SET b 2`.
+ */
+import type { OperationOutcome } from '../../router/outcomes.js';
+import type { KeyOperation } from '../../shard/apply/command.js';
+import { toMapKey } from '../../shard/values/packed.js';
+
+export interface CoalescedWrites {
+  readonly operations: readonly KeyOperation[];
+  /** Turns the results of `operations` into one result for each original write. */
+  expandResults(results: readonly OperationOutcome[]): readonly (OperationOutcome | undefined)[];
+}
+
+/** Returns undefined if a key has writes that cannot be coalesced. All puts must be unconditional. */
+export function coalesceWrites(writes: readonly KeyOperation[]): CoalescedWrites | undefined {
+  const operations: KeyOperation[] = [];
+  const indexByKey = new Map<string, number>();
+  /** For each write, the index of its key's operation, and that operation up to this write. */
+  const steps: { readonly index: number; readonly soFar: KeyOperation }[] = [];
+  for (const write of writes) {
+    const name = toMapKey(write.key);
+    const index = indexByKey.get(name) ?? operations.length;
+    const earlier = operations[index];
+    const soFar = earlier === undefined ? write : combine(earlier, write);
+    if (soFar === undefined) return undefined;
+    indexByKey.set(name, index);
+    operations[index] = soFar;
+    steps.push({ index, soFar });
+  }
+  const expandResults: CoalescedWrites['expandResults'] = (results) =>
+    steps.map(({ index, soFar }) => {
+      const [result, total] = [results[index], operations[index]];
+      if (total === soFar || result?.kind !== 'increment') return result;
+      return { ...result, value: result.value - getDelta(total) + getDelta(soFar) };
+    });
+  return { operations, expandResults };
+}
+
+function combine(earlier: KeyOperation, later: KeyOperation): KeyOperation | undefined {
+  if (earlier.kind === 'put' && later.kind === 'put') return later;
+  if (earlier.kind !== 'increment' || later.kind !== 'increment') return undefined;
+  // With equal signs, every intermediate value lies between the old and the new one, so it is exact too.
+  const delta = earlier.delta + later.delta;
+  const isExact = earlier.delta * later.delta >= 0 && Number.isSafeInteger(delta);
+  return isExact ? { ...earlier, delta } : undefined;
+}
+
+function getDelta(operation: KeyOperation | undefined): number {
+  return operation?.kind === 'increment' ? operation.delta : 0;
+}
