@@ -186,8 +186,9 @@ export class CommandApplier {
   /** Returns the store for a one-phase commit, or undefined if it cannot have all its slots (rule T10). */
   private openShardStore(transaction: Transaction): ShardStore | undefined {
     const { state } = this;
-    const slots = resolveOnePhaseSlots(transaction, state, (slot) => state.locks.has(slot));
-    return slots && new ShardStore(state, this.values, slots);
+    const keys = listWriteKeys(transaction);
+    const slots = resolveOnePhaseSlots(keys, state, (slot) => state.locks.has(slot));
+    return slots && new ShardStore(state, this.values, keys, slots);
   }
 
   // ---- optimistic commits

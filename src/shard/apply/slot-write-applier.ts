@@ -114,11 +114,17 @@ function* findRejection(
    */
   const pending = new Map<string, CounterValue | number>();
   let counters: ReadonlySet<string> | undefined;
+  const mayRepeatCounter = hasCounters && !haveDistinctSlots(store, operations);
   for (const operation of operations) {
     if (operation.kind === 'get') continue;
     yield operation.key;
     if (store.holdsLease(operation.key)) return 'holdsLease';
-    if (!hasCounters) continue;
+    if (!mayRepeatCounter) {
+      if (operation.kind !== 'increment') continue;
+      const sum = addToCounter(store.read(operation.key), operation.delta);
+      if (typeof sum !== 'number') return sum;
+      continue;
+    }
     const name = toMapKey(operation.key);
     if (operation.kind === 'increment') {
       const sum = addToCounter(pending.get(name) ?? store.read(operation.key), operation.delta);
@@ -133,6 +139,10 @@ function* findRejection(
     }
   }
   return yield* new LeaseApplier(store).findRejection(operations);
+}
+
+function haveDistinctSlots(store: WriteStore, operations: readonly Operation[]): boolean {
+  return new Set(operations.map(({ key }) => store.findSlot(key))).size === operations.length;
 }
 
 function listCounters(operations: readonly Operation[]): ReadonlySet<string> {

@@ -49,11 +49,11 @@ export function isOnePhase(
  * one of them, or if `isBlocked` reports that other work, such as a transaction, holds one.
  */
 export function resolveOnePhaseSlots(
-  transaction: Transaction,
+  keys: readonly Uint8Array[],
   finder: SlotFinder,
   isBlocked: (slot: Slot) => boolean,
 ): readonly Slot[] | undefined {
-  const slots = listWriteKeys(transaction).map((key) => finder.findSlot(key));
+  const slots = keys.map((key) => finder.findSlot(key));
   return slots.every((slot) => isServing(finder.slotState(slot)) && !isBlocked(slot))
     ? slots
     : undefined;
@@ -119,9 +119,16 @@ export function listWriteKeys(operation: WriteOperation | Transaction): readonly
     const lease = findLease(operation);
     return lease === undefined ? [operation.key] : [operation.key, lease.key];
   }
-  const operations = [...operation.then, ...operation.else];
-  const leases = operations.map(findLease).filter((lease) => lease !== undefined);
-  return [...operation.compare, ...operations, ...leases].map((each) => each.key);
+  const keys: Uint8Array[] = [];
+  const leaseKeys: Uint8Array[] = [];
+  for (const { key } of operation.compare) keys.push(key);
+  for (const branch of [operation.then, operation.else])
+    for (const each of branch) {
+      keys.push(each.key);
+      const lease = findLease(each);
+      if (lease !== undefined) leaseKeys.push(lease.key);
+    }
+  return leaseKeys.length === 0 ? keys : keys.concat(leaseKeys);
 }
 
 /** Lists the keys that a write may change, except the key of the lease that a put names. */

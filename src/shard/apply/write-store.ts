@@ -47,7 +47,7 @@ export class SlotStore implements WriteStore {
   private nextOrdinal = 0;
   protected readonly state: WorkingState;
   protected readonly values: StoredValues;
-  protected slot: Slot;
+  private readonly slot: Slot;
 
   constructor(state: WorkingState, values: StoredValues, slot: Slot) {
     this.state = state;
@@ -131,13 +131,21 @@ export class SlotStore implements WriteStore {
 
 /** The `WriteStore` with which `apply` evaluates a one-phase commit on several slots of the shard. */
 export class ShardStore extends SlotStore {
+  private readonly keys: readonly Uint8Array[];
   private readonly slots: readonly Slot[];
   private readonly revisions = new Map<Slot, number>();
-  /** One operation asks for its key's slot several times in a row, so `slot` caches the answer. */
-  private lastKey: Uint8Array | undefined;
+  /** The index of the key that was looked up last. */
+  private cursor = 0;
 
-  constructor(state: WorkingState, values: StoredValues, slots: readonly Slot[]) {
+  /** `slots` holds the slot of each of `keys`. */
+  constructor(
+    state: WorkingState,
+    values: StoredValues,
+    keys: readonly Uint8Array[],
+    slots: readonly Slot[],
+  ) {
     super(state, values, 0 as Slot);
+    this.keys = keys;
     this.slots = slots;
   }
 
@@ -145,12 +153,12 @@ export class ShardStore extends SlotStore {
     return this.slots.includes(this.findSlot(key));
   }
 
+  /** Each pass of the evaluation visits the keys in order, so they need not be hashed again. */
   override findSlot(key: Uint8Array): Slot {
-    if (key !== this.lastKey) {
-      this.lastKey = key;
-      this.slot = this.state.findSlot(key);
-    }
-    return this.slot;
+    const { keys, cursor } = this;
+    if (keys[cursor] !== key) this.cursor = keys[cursor + 1] === key ? cursor + 1 : 0;
+    const known = keys[this.cursor] === key ? this.slots[this.cursor] : undefined;
+    return known ?? this.state.findSlot(key);
   }
 
   override ensureChangeNumber(key: Uint8Array): number {

@@ -9,6 +9,7 @@ import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import {
   isOnePhase,
+  listWriteKeys,
   refused,
   resolveOnePhaseSlots,
   resolveWriteSlot,
@@ -203,7 +204,7 @@ export class ShardWrites {
   private admit(write: Write): WriteResult | undefined {
     const { live } = this.machine;
     if (isOnePhase(write.operation)) {
-      const slots = resolveOnePhaseSlots(write.operation, live, (slot) =>
+      const slots = resolveOnePhaseSlots(listWriteKeys(write.operation), live, (slot) =>
         this.turns.mustWriteWait(slot),
       );
       for (const slot of slots ?? []) this.noteWrite(slot);
