@@ -121,6 +121,15 @@ function buildOtherWorkload(label: string, name: string, depth: number): Workloa
     depth,
     prefersCluster: false,
   });
+  // These tests build no collection. With a fixed count, their rounds would be far too short.
+  if (name === 'incr' || name === 'mset')
+    return {
+      name: formatCaseName(label, name, depth),
+      codePath: name,
+      run: runByDuration(firstCallCount, (server, calls) =>
+        runRedisBenchmark(server, { ...buildTest(0), calls }),
+      ),
+    };
   return {
     name: formatCaseName(label, name, depth),
     codePath: 'set',
