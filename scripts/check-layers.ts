@@ -8,7 +8,7 @@ import { projectRoot } from './project-root.js';
 
 /** The layers, lowest first. A file may import from its own directory and from lower layers. */
 const layers: readonly (readonly string[])[] = [
-  ['src/errors.ts', 'src/command-errors.ts', 'src/bytes.ts', 'proto'],
+  ['src/errors.ts', 'src/command-errors.ts', 'src/bytes.ts', 'src/transient-map.ts', 'proto'],
   ['raft', 'src/slots', 'src/observe', 'src/config'],
   ['src/auth', 'src/overview'],
   ['storage', 'src/wire', 'src/api/http2'],
@@ -47,7 +47,15 @@ const importRules: readonly ImportRule[] = [
   { from: 'storage', may: ['raft'] },
   {
     from: 'src/client',
-    may: ['src/errors.ts', 'src/config/address.ts', 'proto', 'src/auth', 'src/wire', 'src/slots'],
+    may: [
+      'src/errors.ts',
+      'src/transient-map.ts',
+      'src/config/address.ts',
+      'proto',
+      'src/auth',
+      'src/wire',
+      'src/slots',
+    ],
   },
   // The dashboard's page runs in a browser.
   { from: 'src/dashboard/web', may: ['src/dashboard/protocol.ts', 'src/slots'] },

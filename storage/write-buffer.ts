@@ -22,7 +22,7 @@ export class WriteBuffer {
   /** The total size of the keys and values that were added, including replaced ones. */
   private bytes = 0;
   private writes: BufferedWrite[] = [];
-  private readonly writesByHash = new Map<number, BufferedWrite>();
+  private writesByHash = new Map<number, BufferedWrite>();
 
   get isEmpty(): boolean {
     return this.writes.length === 0;
@@ -56,7 +56,8 @@ export class WriteBuffer {
   takeSorted(): readonly EngineOperation[] {
     const { writes } = this;
     this.writes = [];
-    this.writesByHash.clear();
+    // A cleared Map would keep the writes alive until a full garbage collection.
+    this.writesByHash = new Map();
     this.bytes = 0;
     return writes.sort((a, b) => a.order - b.order);
   }

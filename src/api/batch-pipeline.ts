@@ -19,6 +19,7 @@ import { fitResultsToLimit, getReplyBytesMax, countValueBytes } from './reply-si
 import { toErrorDetail, toKvError } from '../wire/status.js';
 import { deadlineError, computeDeadline } from './endpoints/unary-call.js';
 import type { CallContext, RpcEnvironment, UnaryDone } from '../router/unary.js';
+import { TransientSet } from '../transient-map.js';
 
 /**
  * The maximum number of batches in flight per stream. Further requests stay unread, which applies
@@ -43,7 +44,7 @@ export class BatchPipeline {
   /** The stream to which replies are sent. */
   private readonly sink: PipelineSink;
   private readonly replyBudget: ReplyBudget;
-  private readonly batchesInFlight = new Set<Promise<void>>();
+  private readonly batchesInFlight = new TransientSet<Promise<void>>();
   private onStreamError: (error: unknown) => void = () => undefined;
 
   constructor(terms: RpcEnvironment, run: BatchExecutor, sink: PipelineSink) {

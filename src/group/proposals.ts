@@ -7,6 +7,7 @@
  * the outcome is `unknown`.
  */
 import type { LogIndex, RawNode, Term } from '../../raft/index.js';
+import { TransientMap } from '../transient-map.js';
 import type { ProposeOutcome } from './group.js';
 import type { ResultBudget } from './state-machine.js';
 
@@ -28,7 +29,7 @@ export class Proposals<R> {
   /**
    * Pending proposals in index order, which is the order in which entries are appended and applied.
    */
-  private readonly pendingByIndex = new Map<LogIndex, PendingProposal<R>>();
+  private readonly pendingByIndex = new TransientMap<LogIndex, PendingProposal<R>>();
   /** Counts the outcomes of the proposals appended here since the start. */
   readonly outcomes = { applied: 0, overwritten: 0, unknown: 0 };
   /**

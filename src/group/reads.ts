@@ -6,6 +6,7 @@
  * reads in one event-loop tick share one context and one heartbeat round.
  */
 import type { LogIndex, RawNode } from '../../raft/index.js';
+import { TransientMap } from '../transient-map.js';
 import type { ReadOutcome } from './group.js';
 
 export type ReadCallback = (outcome: ReadOutcome) => void;
@@ -55,7 +56,7 @@ export class Reads {
   private queuedReads: WaitingRead[] = [];
   /** The time at which the first read of the current batch arrived. */
   private queuedAt: ReturnType<ReadsOptions['now']> | undefined;
-  private readonly inFlightReadsByContext = new Map<string, WaitingRead[]>();
+  private readonly inFlightReadsByContext = new TransientMap<string, WaitingRead[]>();
   /** Reads that have a read index and wait for it to be applied, in order of arrival. */
   private confirmedReads: ConfirmedReads[] = [];
   private pendingReadCount = 0;
@@ -181,9 +182,7 @@ export class Reads {
     for (const { index, reads, isLeaseValid } of ready) {
       this.options.onFresh(reads[0]?.sinceMs ?? 0);
       const outcome = { kind: 'ready', index, isLeaseValid } as const;
-      // Empty the array to free the reads early. V8's discarded hash tables of
-      // `inFlightReadsByContext` reference the array until a full garbage collection.
-      for (const read of reads.splice(0)) this.completeRead(read, outcome);
+      for (const read of reads) this.completeRead(read, outcome);
     }
   }
 

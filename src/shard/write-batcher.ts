@@ -175,9 +175,7 @@ export class WriteBatcher {
         return;
       }
       const { logTimeMs, results } = outcome.result;
-      // Empty `requests` to free its callbacks early. Discarded hash tables in `Proposals` keep
-      // this closure alive until a full garbage collection.
-      for (const { from, count, done } of requests.splice(0))
+      for (const { from, count, done } of requests)
         done({ kind: 'applied', logTimeMs, results: results.slice(from, from + count) });
     };
     this.group.propose(encoder.finish(this.nowMs()), done, (n, bytes) =>

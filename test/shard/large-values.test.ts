@@ -1,12 +1,11 @@
 /**
  * Tests that applying writes over large previous values bounds memory and yields to the event loop.
  */
-import { setFlagsFromString } from 'node:v8';
-import { runInNewContext } from 'node:vm';
 import { expect } from 'chai';
 import { MemoryEngine } from '../../storage/index.js';
 import { encodeExpire, encodeWrites } from '../../src/shard/apply/command-codec.js';
 import type { WriteResult } from '../../src/shard/apply/command.js';
+import { collectGarbage } from '../support/garbage-collection.js';
 import { entryOf, Replica } from './support/replica.js';
 import { get, put, remove, session, transaction, write } from './support/command-texts.js';
 
@@ -115,13 +114,6 @@ describe('applying writes that overwrite or delete large values', () => {
 class CopyingEngine extends MemoryEngine {
   heldMax = 0;
   private copies: WeakRef<Uint8Array>[] = [];
-  private readonly collect: () => void;
-
-  constructor() {
-    super();
-    setFlagsFromString('--expose-gc');
-    this.collect = runInNewContext('gc') as () => void;
-  }
 
   override async getManyWithinBytes(
     wanted: readonly Uint8Array[],
@@ -140,7 +132,7 @@ class CopyingEngine extends MemoryEngine {
     // A WeakRef that was created or dereferenced in this tick keeps its target alive until the
     // next.
     await new Promise((resolve) => setImmediate(resolve));
-    this.collect();
+    collectGarbage();
     this.copies = this.copies.filter((copy) => copy.deref() !== undefined);
     this.heldMax = Math.max(this.heldMax, this.copies.length);
   };

@@ -9,6 +9,7 @@
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import type { RpcEnvironment } from '../../router/unary.js';
+import { TransientMap, TransientSet } from '../../transient-map.js';
 
 /**
  * The limit on concurrent unauthenticated calls. It is about half the limit on health Watch
@@ -42,9 +43,12 @@ export class RequestBudget {
   readonly bytesMax: number;
   private readonly environment: RpcEnvironment;
   /** The counted requests, ordered by when they last received data, oldest first. */
-  private readonly unfinishedRequests = new Map<Evictable, { bytes: number; sinceMs: number }>();
+  private readonly unfinishedRequests = new TransientMap<
+    Evictable,
+    { bytes: number; sinceMs: number }
+  >();
   /** The unauthenticated calls, oldest first. */
-  private readonly anonymousCalls = new Set<Evictable>();
+  private readonly anonymousCalls = new TransientSet<Evictable>();
   private deferredRejections = 0;
 
   constructor(terms: RpcEnvironment) {

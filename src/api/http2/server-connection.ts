@@ -5,6 +5,7 @@
  */
 import type { Duplex } from 'node:stream';
 import { runAsMicrotask, type Cancel, type Clock } from '../../observe/clock.js';
+import { TransientMap } from '../../transient-map.js';
 import { FrameReader } from './frame-reader.js';
 import { FrameSender, type Slab } from './frame-sender.js';
 import {
@@ -60,7 +61,7 @@ export class ServerConnection implements StreamOwner {
   private readonly reader: FrameReader;
   private readonly decoder: HpackDecoder;
   private readonly sender: FrameSender;
-  private readonly streams = new Map<number, ServerStream>();
+  private readonly streams = new TransientMap<number, ServerStream>();
   /**
    * The ids of closed streams whose late frames are ignored: streams that this side closed while
    * the peer was still sending, and streams that the peer reset. The set keeps the newest `2 *
@@ -124,8 +125,6 @@ export class ServerConnection implements StreamOwner {
         if (!stream.remoteEnded) this.rememberReset(stream.id);
         this.closeStream(stream);
         stream.consumer?.onResponseSent?.();
-        // Drop the consumer now: V8 may keep a deleted Map entry, and so this stream, alive until a
-        // full garbage collection.
         stream.consumer = undefined;
       },
       onOverflow: (what) => {

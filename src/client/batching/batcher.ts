@@ -12,6 +12,7 @@ import { attemptMsMax } from '../attempts.js';
 import { closedError } from '../connections.js';
 import { detachResult, type Operation } from './operation.js';
 import type { Slot } from '../../slots/slot.js';
+import { TransientMap, TransientSet } from '../../transient-map.js';
 import type { Routes } from '../routing/routes.js';
 import type { BatchSender } from './senders.js';
 import { PerSlotWriteLimiter } from './slot-windows.js';
@@ -70,11 +71,11 @@ export interface BatcherOptions {
 
 export class Batcher {
   private readonly options: BatcherOptions;
-  private readonly pendingOperations = new Set<Operation>();
+  private readonly pendingOperations = new TransientSet<Operation>();
   private pendingBytes = 0;
   /** Operations that were submitted, or became due for a retry, in this event-loop tick. */
   private unrouted: Operation[] = [];
-  private readonly queues = new Map<string, BatchQueue>();
+  private readonly queues = new TransientMap<string, BatchQueue>();
   /**
    * The size of the largest recently received value. It shrinks by 5 % with each reply, so that old
    * values stop counting.

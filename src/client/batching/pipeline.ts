@@ -7,6 +7,7 @@
  */
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import { KvError, type ErrorCode } from '../../errors.js';
+import { TransientMap } from '../../transient-map.js';
 import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
 import type { NodeConnection } from '../../wire/node-connection.js';
 import type { Connections } from '../connections.js';
@@ -47,7 +48,7 @@ export class Pipeline {
   private readonly endpoint: string;
   private readonly connections: Connections;
   private stream: PipelineStream | undefined;
-  private readonly inFlight = new Map<number, InFlightBatch>();
+  private readonly inFlight = new TransientMap<number, InFlightBatch>();
   /** The total request size of the batches in flight. */
   private bytes = 0;
   private nextId = 1;

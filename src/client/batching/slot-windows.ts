@@ -8,6 +8,7 @@
  * its retry.
  */
 import type { Slot } from '../../slots/slot.js';
+import { TransientMap } from '../../transient-map.js';
 import type { Operation } from './operation.js';
 
 const writesPerWindowMax = 500;
@@ -24,7 +25,7 @@ interface WriteWindow {
 }
 
 export class PerSlotWriteLimiter {
-  private readonly windowsBySlot = new Map<Slot, WriteWindow>();
+  private readonly windowsBySlot = new TransientMap<Slot, WriteWindow>();
   private readonly onWriteAdmitted: (operation: Operation) => void;
 
   /** `onWriteAdmitted` is called when a write enters the window and may be sent. */

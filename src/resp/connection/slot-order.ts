@@ -4,6 +4,7 @@
  * prefixes), because a pin can be created or removed while a command waits (rule D69).
  */
 import { slotOf, type Slot } from '../../slots/slot.js';
+import { TransientMap } from '../../transient-map.js';
 
 /**
  * A pseudo-slot that no key has. Commands that publish occupy this slot, so that later commands can
@@ -47,7 +48,7 @@ export interface InFlightCommand {
 
 export class PerSlotCommandOrder {
   /** Maps each slot to its latest command in flight. */
-  private readonly latestBySlot = new Map<Slot, InFlightCommand>();
+  private readonly latestBySlot = new TransientMap<Slot, InFlightCommand>();
   /**
    * A single command in flight is kept here instead of in the map, because V8 allocates a new table
    * whenever a Map becomes empty.
@@ -66,7 +67,7 @@ export class PerSlotCommandOrder {
     if (this.isEmpty) return [];
     this.moveSoleCommandToMap();
     const predecessors: Promise<void>[] = [];
-    for (const slot of slots ?? this.latestBySlot.keys()) {
+    for (const slot of slots ?? Array.from(this.latestBySlot, ([each]) => each)) {
       const command = this.latestBySlot.get(slot);
       if (command !== undefined) predecessors.push(whenAnswered(command));
     }

@@ -1,5 +1,6 @@
 /** Executes the commands of one connection that must wait for earlier ones, in batches if possible. */
 import type { Slot } from '../../slots/slot.js';
+import { TransientMap } from '../../transient-map.js';
 import {
   findBlocking,
   type Argv,
@@ -18,7 +19,7 @@ export class WaitingCommands {
   private readonly context: CommandContext;
   private readonly unreadBytesMax: number;
   /** For each slot, the latest batch of pipelined commands, which later commands may join. */
-  private readonly openBatches = new Map<Slot, CommandBatch>();
+  private readonly openBatches = new TransientMap<Slot, CommandBatch>();
 
   constructor(context: CommandContext, unreadBytesMax: number) {
     this.context = context;

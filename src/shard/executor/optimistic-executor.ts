@@ -11,6 +11,7 @@ import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Lane } from '../../observe/run-queue.js';
 import { noKey, type Slot } from '../../slots/slot.js';
+import { TransientMap } from '../../transient-map.js';
 import { keysPerTick } from '../apply/overlay.js';
 import { resolveKeysSlot } from '../apply/write-slot.js';
 import type { CommitResult } from '../apply/command.js';
@@ -116,7 +117,7 @@ const conflictsBeforeLock = 3;
 export class OptimisticExecutor {
   private readonly options: OptimisticExecutorOptions;
   /** Queued jobs by slot. A slot has an entry for as long as `drainQueue` runs for it. */
-  private readonly queues = new Map<Slot, QueuedJob[]>();
+  private readonly queues = new TransientMap<Slot, QueuedJob[]>();
   private readonly blockedJobs: BlockedJobs<QueuedJob>;
   private readonly receipts: JobReceipts;
   /** Incremented whenever leadership is lost or the shard's slots change. */

@@ -5,10 +5,9 @@ import { once } from 'node:events';
 import { mkdtempSync, readdirSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { extname, join } from 'node:path';
-import { setFlagsFromString } from 'node:v8';
-import { runInNewContext } from 'node:vm';
 import rocksdb, { type RocksLevel } from 'rocksdb';
 import { EngineFailure, EngineLocked, RocksEngine } from '../../../storage/index.js';
+import { collectGarbage } from '../../support/garbage-collection.js';
 import { bytes, everything, get, list, put } from './engine-contract.js';
 
 const writer = join(import.meta.dirname, `killed-writer${extname(import.meta.filename)}`);
@@ -38,11 +37,7 @@ function attachedTo(engine: RocksEngine): number {
 
 /** Returns the used JavaScript heap in bytes after a full garbage collection. */
 function heapInUse(): number {
-  setFlagsFromString('--expose-gc');
-  const collect: unknown = runInNewContext('gc');
-  if (typeof collect !== 'function')
-    throw new Error('this Node cannot be asked to collect garbage');
-  Reflect.apply(collect, undefined, []);
+  collectGarbage();
   return process.memoryUsage().heapUsed;
 }
 

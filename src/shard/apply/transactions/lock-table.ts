@@ -1,5 +1,6 @@
 /** The rounds that a shard has prepared, and the slots that they have locked (rule T2). */
 import type { Slot } from '../../../slots/slot.js';
+import { TransientMap } from '../../../transient-map.js';
 import { formatRoundId, type Prepare, type RoundId } from './part.js';
 
 export interface PreparedRound extends Prepare {
@@ -17,8 +18,8 @@ export class LockTable {
   size = 0;
   /** The stored size of all prepared parts. */
   bytes = 0;
-  private readonly bySlot = new Map<Slot, PreparedRound>();
-  private readonly byRound = new Map<string, PreparedRound>();
+  private readonly bySlot = new TransientMap<Slot, PreparedRound>();
+  private readonly byRound = new TransientMap<string, PreparedRound>();
 
   has(slot: Slot): boolean {
     return this.size > 0 && this.bySlot.has(slot);

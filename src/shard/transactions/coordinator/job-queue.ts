@@ -4,6 +4,7 @@
  */
 import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
+import { TransientSet } from '../../../transient-map.js';
 import { findGiveUpMs } from '../../../wire/give-up-time.js';
 import { listDeclaredKeys, type RoundExecutor, type RoundJob } from '../job.js';
 import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js';
@@ -40,7 +41,7 @@ const roundLengthMax = 256;
 const blockedMsMax = 1000;
 
 export class JobQueue {
-  private readonly entries = new Set<QueuedJob>();
+  private readonly entries = new TransientSet<QueuedJob>();
   private readonly clock: Clock;
   private readonly checkOwnership: JobQueueOptions['checkOwnership'];
   private readonly obstacles: Obstacles;

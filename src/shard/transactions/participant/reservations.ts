@@ -10,6 +10,7 @@ import type { GroupId } from '../../../../raft/index.js';
 import type { KvError } from '../../../errors.js';
 import { runAsMicrotask, type Cancel, type Clock } from '../../../observe/clock.js';
 import type { Slot } from '../../../slots/slot.js';
+import { TransientMap } from '../../../transient-map.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import type { RoundId } from '../../apply/transactions/part.js';
 import { slotLockedError, writeError } from '../../shard-errors.js';
@@ -74,7 +75,7 @@ export interface ReservationsOptions {
 export class Reservations {
   private readonly options: ReservationsOptions;
   private readonly latestByCoordinator = new Map<GroupId, Reservation>();
-  private readonly holders = new Map<Slot, Reservation>();
+  private readonly holders = new TransientMap<Slot, Reservation>();
   /** The waiting requests, oldest round first. */
   private requests: readonly Request[] = [];
   private readonly exclusions = new Set<ActiveExclusion>();

@@ -1,0 +1,87 @@
+/**
+ * A Map and a Set for short-lived entries of a long-lived owner, such as the requests in flight.
+ *
+ * When V8 clears or rehashes a Map, the discarded hash table keeps its entries and points to its
+ * successor. Once one table is in the old generation, it keeps all later tables and their entries
+ * alive until a full garbage collection (nepotism). These classes break that chain by moving their
+ * entries to a new Map from time to time.
+ */
+
+/** The Map is copied after this many deletions more than it has entries, so copies cost little. */
+const deletionsMin = 16;
+
+/** Behaves like a Map, also if entries are added or deleted during an iteration. */
+export class TransientMap<K, V> {
+  private map = new Map<K, V>();
+  private deletions = 0;
+  /** An open iterator would not follow the entries to a new Map. */
+  private openIterators = 0;
+
+  get size(): number {
+    return this.map.size;
+  }
+
+  has(key: K): boolean {
+    return this.map.has(key);
+  }
+
+  get(key: K): V | undefined {
+    return this.map.get(key);
+  }
+
+  set(key: K, value: V): void {
+    this.map.set(key, value);
+  }
+
+  delete(key: K): boolean {
+    if (!this.map.delete(key)) return false;
+    if (++this.deletions >= this.map.size + deletionsMin) this.renew();
+    return true;
+  }
+
+  clear(): void {
+    this.map.clear();
+    this.renew();
+  }
+
+  *[Symbol.iterator](): Generator<[K, V], void> {
+    this.openIterators++;
+    try {
+      yield* this.map;
+    } finally {
+      this.openIterators--;
+    }
+  }
+
+  *values(): Generator<V, void> {
+    for (const [, value] of this) yield value;
+  }
+
+  private renew(): void {
+    if (this.openIterators > 0) return;
+    const map = new Map<K, V>();
+    this.map.forEach((value, key) => map.set(key, value));
+    this.map = map;
+    this.deletions = 0;
+  }
+}
+
+export class TransientSet<T> {
+  private readonly map = new TransientMap<T, T>();
+
+  get size(): number {
+    return this.map.size;
+  }
+
+  add(value: T): void {
+    this.map.set(value, value);
+  }
+
+  delete(value: T): boolean {
+    return this.map.delete(value);
+  }
+
+  [Symbol.iterator](): Generator<T, void> {
+    return this.map.values();
+  }
+}
