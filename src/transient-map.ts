@@ -7,7 +7,7 @@
  * entries to a new Map from time to time.
  */
 
-/** The Map is copied after this many deletions more than it has entries, so copies cost little. */
+/** The Map is copied once the deletions exceed its size by this much, so the copies cost little. */
 const deletionsMin = 16;
 
 /** Behaves like a Map, also if entries are added or deleted during an iteration. */
@@ -35,13 +35,15 @@ export class TransientMap<K, V> {
 
   delete(key: K): boolean {
     if (!this.map.delete(key)) return false;
-    if (++this.deletions >= this.map.size + deletionsMin) this.renew();
+    this.deletions++;
+    this.renewIfDue();
     return true;
   }
 
   clear(): void {
     this.map.clear();
-    this.renew();
+    this.deletions = Infinity;
+    this.renewIfDue();
   }
 
   *[Symbol.iterator](): Generator<[K, V], void> {
@@ -50,15 +52,20 @@ export class TransientMap<K, V> {
       yield* this.map;
     } finally {
       this.openIterators--;
+      this.renewIfDue();
     }
+  }
+
+  *keys(): Generator<K, void> {
+    for (const [key] of this) yield key;
   }
 
   *values(): Generator<V, void> {
     for (const [, value] of this) yield value;
   }
 
-  private renew(): void {
-    if (this.openIterators > 0) return;
+  private renewIfDue(): void {
+    if (this.deletions < this.map.size + deletionsMin || this.openIterators > 0) return;
     const map = new Map<K, V>();
     this.map.forEach((value, key) => map.set(key, value));
     this.map = map;

@@ -44,7 +44,7 @@ describe('TransientMap', () => {
     );
   });
 
-  for (const how of ['delete', 'clear'] as const)
+  for (const how of ['delete', 'clear', 'delete in a loop'] as const)
     it(`lets entries die young after ${how}, although it is old itself`, () => {
       const [rounds, entries, entryBytesMin] = [50, 20, 4000];
       const map: AnyMap<readonly number[]> = new TransientMap();
@@ -59,7 +59,7 @@ describe('TransientMap', () => {
         const keys = Array.from({ length: entries }, (_, n) => 1 + round * entries + n);
         for (const each of keys) map.set(each, new Array<number>(entryBytesMin / 4).fill(0));
         if (how === 'clear') map.clear();
-        else for (const each of keys) map.delete(each);
+        else for (const each of how === 'delete' ? keys : map.keys()) map.delete(each);
       };
       for (let round = 0; round < rounds; round++) runRound(round);
       collectGarbage('minor');

@@ -125,6 +125,7 @@ export class ServerConnection implements StreamOwner {
         if (!stream.remoteEnded) this.rememberReset(stream.id);
         this.closeStream(stream);
         stream.consumer?.onResponseSent?.();
+        // The response is complete, so the consumer gets no further calls.
         stream.consumer = undefined;
       },
       onOverflow: (what) => {

@@ -67,7 +67,7 @@ export class PerSlotCommandOrder {
     if (this.isEmpty) return [];
     this.moveSoleCommandToMap();
     const predecessors: Promise<void>[] = [];
-    for (const slot of slots ?? Array.from(this.latestBySlot, ([each]) => each)) {
+    for (const slot of slots ?? this.latestBySlot.keys()) {
       const command = this.latestBySlot.get(slot);
       if (command !== undefined) predecessors.push(whenAnswered(command));
     }

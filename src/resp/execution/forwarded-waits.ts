@@ -7,6 +7,7 @@
  */
 import type { CallContext } from '../../router/unary.js';
 import { toMapKey } from '../../shard/values/packed.js';
+import { TransientMap } from '../../transient-map.js';
 
 /**
  * The most ids that are remembered from requests to end an unknown wait. A wait is unknown if its
@@ -17,7 +18,7 @@ const unmatchedAbortIdsMax = 10_000;
 type RpcStatus = Pick<CallContext, 'ended'>;
 
 export class ForwardedBlockingCommands {
-  private readonly waitsById = new Map<
+  private readonly waitsById = new TransientMap<
     string,
     { readonly controller: AbortController; readonly call: RpcStatus }
   >();

@@ -169,8 +169,9 @@ export class Store {
 
   /**
    * Tries to apply writes atomically in one log entry, which needs their keys in one shard that this
-   * node leads, and distinct unless `mayCoalesce`. Otherwise nothing is applied, and it resolves to
-   * undefined. Rejects with KvError if the outcome is unknown.
+   * node leads. A repeated key needs `mayCoalesce`, and writes that `coalesceWrites` accepts.
+   * Otherwise nothing is applied, and it resolves to undefined. Rejects with KvError if the outcome
+   * is unknown.
    */
   async commitInOnePhase(
     operations: readonly KeyOperation[],

@@ -67,7 +67,7 @@ export class SlotJournal {
   /** Maps each slot to the number of the journal record that holds its newest state. */
   private readonly newestRecordBySlot = new SlotTable<number>();
   /** The per-slot records to write at the end of the current batch. */
-  private readonly pendingSlotRecords = new Map<Slot, Uint8Array>();
+  private pendingSlotRecords = new Map<Slot, Uint8Array>();
   private stateCount = 0;
   private totalBytes = 0;
 
@@ -123,7 +123,7 @@ export class SlotJournal {
     if (this.pendingSlotRecords.size === 0) return;
     for (const [slot, stored] of this.pendingSlotRecords)
       batch.put(stateMachineKey(this.prefix, `${slotKeyPrefix}${slot}`), stored);
-    this.pendingSlotRecords.clear();
+    this.pendingSlotRecords = new Map();
   }
 
   private get isOverLimit(): boolean {

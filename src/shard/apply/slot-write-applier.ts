@@ -141,6 +141,7 @@ function* findRejection(
   return yield* new LeaseApplier(store).findRejection(operations);
 }
 
+/** Keys in different slots differ, and slots are cheaper to compare than keys. */
 function haveDistinctSlots(store: WriteStore, operations: readonly Operation[]): boolean {
   return new Set(operations.map(({ key }) => store.findSlot(key))).size === operations.length;
 }

@@ -153,7 +153,7 @@ export class ShardStore extends SlotStore {
     return this.slots.includes(this.findSlot(key));
   }
 
-  /** Each pass of the evaluation visits the keys in order, so they need not be hashed again. */
+  /** The evaluation visits `keys` in order, so the cursor finds their slots. Any other key is hashed. */
   override findSlot(key: Uint8Array): Slot {
     const { keys, cursor } = this;
     if (keys[cursor] !== key) this.cursor = keys[cursor + 1] === key ? cursor + 1 : 0;

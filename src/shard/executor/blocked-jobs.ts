@@ -6,6 +6,7 @@
  */
 import { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
+import { TransientMap } from '../../transient-map.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
 import { listWrittenKeys } from '../apply/transactions/part.js';
 import type { RoundEvent } from '../apply/transactions/round-records.js';
@@ -53,8 +54,8 @@ interface BlockedEntry {
 
 export class BlockedJobs<J extends BlockableJob> {
   private readonly clock: Clock;
-  private readonly jobsByKey = new Map<string, J[]>();
-  private readonly entries = new Map<J, BlockedEntry>();
+  private readonly jobsByKey = new TransientMap<string, J[]>();
+  private readonly entries = new TransientMap<J, BlockedEntry>();
 
   constructor(clock: Clock) {
     this.clock = clock;

@@ -8,6 +8,7 @@
 import type { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Slot } from '../../slots/slot.js';
+import { TransientMap } from '../../transient-map.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { formatRoundId, type RoundId } from '../apply/transactions/part.js';
 import { slotLockedError } from '../shard-errors.js';
@@ -25,7 +26,7 @@ interface RoundWait {
 export class LockWaits {
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
-  private readonly waitsByRound = new Map<string, RoundWait>();
+  private readonly waitsByRound = new TransientMap<string, RoundWait>();
 
   constructor(machine: ShardMachine, clock: Clock) {
     this.machine = machine;

@@ -11,6 +11,7 @@ import type { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import { SlotTable } from '../../slots/slot-table.js';
+import { TransientMap } from '../../transient-map.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { slotLockedError, writeError } from '../shard-errors.js';
@@ -43,7 +44,7 @@ export class SlotTurns {
   private readonly reserved = new Map<Slot, GroupId>();
   /** The slots to which a batch of jobs has exclusive access. */
   private readonly exclusive = new Set<Slot>();
-  private readonly waitersBySlot = new Map<Slot, Set<Waiter>>();
+  private readonly waitersBySlot = new TransientMap<Slot, Set<Waiter>>();
   private waiterCount = 0;
   /** The number of job batches and expiry entries that are under way for each slot. */
   private readonly workCounts = new Map<Slot, number>();

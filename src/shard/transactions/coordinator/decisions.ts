@@ -8,6 +8,7 @@
 import type { GroupId } from '../../../../raft/index.js';
 import type { Group } from '../../../group/group.js';
 import type { Cancel, Clock } from '../../../observe/clock.js';
+import { TransientMap } from '../../../transient-map.js';
 import type { CommandResult } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { encodeForgetCommand } from '../../apply/transactions/commands.js';
@@ -34,7 +35,7 @@ const intervalMs = 100;
 
 export class Decisions {
   private readonly options: DecisionsOptions;
-  private readonly deliveries = new Map<string, Delivery>();
+  private readonly deliveries = new TransientMap<string, Delivery>();
   private isLeading = false;
   private isForgetting = false;
   private stopTicks: Cancel | undefined;

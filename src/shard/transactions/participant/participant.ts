@@ -13,6 +13,7 @@ import type { Group, ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../observe/clock.js';
 import type { Log } from '../../../observe/log.js';
 import type { Slot } from '../../../slots/slot.js';
+import { TransientMap } from '../../../transient-map.js';
 import type { CommandResult } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { encodePrepare } from '../../apply/transactions/part-codec.js';
@@ -75,7 +76,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   private readonly resolver: LockResolver;
   private readonly keyWaits: KeyWaits;
   /** The prepares that are not applied yet, by round. */
-  private readonly preparing = new Map<string, Promise<ProposeOutcome<Vote>>>();
+  private readonly preparing = new TransientMap<string, Promise<ProposeOutcome<Vote>>>();
   private preparingBytes = 0;
   /** The latest term in which this leader is known to have applied all entries of earlier leaders. */
   private caughtUpTerm = 0;
