@@ -191,8 +191,7 @@ export class LuaMachine {
         return body(state, original);
       } catch (cause) {
         if (!(cause instanceof LuaError)) throw cause;
-        // Error level 2 adds the line of the script that called the function.
-        return this.raise(state, cause.message, 2);
+        return this.raise(state, cause.message, cause.level);
       }
     });
     this.writeUint32(this.evaluate(`return ${path}`) + structLayout.closure.function, pointer);

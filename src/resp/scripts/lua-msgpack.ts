@@ -155,8 +155,13 @@ class MsgpackDecoder {
 
   private decodeMap(size: number, usedSlots: number): LuaTable {
     const table = new Map<LuaValue, LuaValue>();
-    for (let at = 0; at < size; at++)
-      table.set(this.decode(usedSlots + 1), this.decode(usedSlots + 2));
+    for (let at = 0; at < size; at++) {
+      const key = this.decode(usedSlots + 1);
+      table.set(key, this.decode(usedSlots + 2));
+      // Redis stores each pair at once, so Lua's error for its key precedes any in the later input.
+      if (key === undefined || Number.isNaN(key))
+        throw new LuaError(`table index is ${key === undefined ? 'nil' : 'NaN'}`, { level: 0 });
+    }
     return table;
   }
 

@@ -18,6 +18,13 @@ export interface OpaqueLuaValue {
 /** A library function throws LuaError to raise an error in the calling script. */
 export class LuaError extends Error {
   override readonly name = 'LuaError';
+  /** Lua's error level: 2 adds the line of the script that called the function, and 0 adds nothing. */
+  readonly level: 0 | 2;
+
+  constructor(message: string, { level = 2 }: { readonly level?: 0 | 2 } = {}) {
+    super(message);
+    this.level = level;
+  }
 }
 
 /**
