@@ -66,13 +66,26 @@ export function isNil(reply: Reply): boolean {
 export function formatDouble(value: number, digitsMax = 17): string {
   if (!Number.isFinite(value)) return value > 0 ? 'inf' : value < 0 ? '-inf' : 'nan';
   if (Number.isSafeInteger(value) && Math.abs(value) < 10 ** digitsMax) return String(value + 0);
-  const isSmall = Math.abs(value) < 1e-4;
-  const [digits = '', exponent] = (
+  // C chooses the notation after it has rounded.
+  const isSmall = Math.abs(value) < 1e-4 && Math.abs(Number(value.toPrecision(digitsMax))) < 1e-4;
+  const [rounded = '', exponent] = (
     isSmall ? value.toExponential(digitsMax - 1) : value.toPrecision(digitsMax)
   ).split('e');
+  // JavaScript rounds half away from zero, and C rounds half to even.
+  const last = Number(rounded.at(-1));
+  const mustRoundDown = last % 2 === 1 && isTieAfterEvenDigit(value, digitsMax);
+  const digits = mustRoundDown ? `${rounded.slice(0, -1)}${last - 1}` : rounded;
   const short = digits.includes('.') ? digits.replace(/\.?0+$/, '') : digits;
   if (exponent === undefined) return short;
   return `${short}e${exponent.slice(0, 1)}${exponent.slice(1).padStart(2, '0')}`;
+}
+
+/** Returns true if the last of a number's first `digits` digits is even, and only a 5 follows it. */
+function isTieAfterEvenDigit(value: number, digits: number): boolean {
+  // A number with more binary places has more than 18 significant digits.
+  if (!Number.isInteger(value * 2 ** 26)) return false;
+  const exact = Math.abs(value).toExponential(100).replace('.', '');
+  return /^[02468]50*e/.test(exact.slice(digits - 1));
 }
 
 /**
