@@ -7,7 +7,7 @@
  * entries to a new Map from time to time.
  */
 
-/** The Map is copied once the deletions exceed its size by this much, so the copies cost little. */
+/** The entries move to a new Map after `size + deletionsMin` deletions, which costs amortized O(1). */
 const deletionsMin = 16;
 
 /** Behaves like a Map, also if entries are added or deleted during an iteration. */

@@ -17,7 +17,10 @@ export interface CoalescedWrites {
 export function coalesceWrites(writes: readonly KeyOperation[]): CoalescedWrites | undefined {
   const operations: KeyOperation[] = [];
   const indexByKey = new Map<string, number>();
-  /** For each write, the index of its key's operation, and that operation up to this write. */
+  /**
+   * One entry per original write. `index` points into `operations`, and `soFar` combines the key's
+   * writes up to this one. After `INCR a`, `INCR a`, the second entry has `INCRBY a 2`.
+   */
   const steps: { readonly index: number; readonly soFar: KeyOperation }[] = [];
   for (const write of writes) {
     const name = toMapKey(write.key);

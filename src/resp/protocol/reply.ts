@@ -80,7 +80,10 @@ export function formatDouble(value: number, digitsMax = 17): string {
   return `${short}e${exponent.slice(0, 1)}${exponent.slice(1).padStart(2, '0')}`;
 }
 
-/** Returns true if the last of a number's first `digits` digits is even, and only a 5 follows it. */
+/**
+ * Returns true if rounding to `digits` significant digits is a tie that half to even rounds toward
+ * zero. For example, 2.5 with one digit is such a tie, and 3.5 is not.
+ */
 function isTieAfterEvenDigit(value: number, digits: number): boolean {
   // A number with more binary places has more than 18 significant digits.
   if (!Number.isInteger(value * 2 ** 26)) return false;

@@ -141,7 +141,7 @@ function* findRejection(
   return yield* new LeaseApplier(store).findRejection(operations);
 }
 
-/** Keys in different slots differ, and slots are cheaper to compare than keys. */
+/** A cheap check that no key repeats: if all hash slots differ, then so do all keys. */
 function haveDistinctSlots(store: WriteStore, operations: readonly Operation[]): boolean {
   return new Set(operations.map(({ key }) => store.findSlot(key))).size === operations.length;
 }

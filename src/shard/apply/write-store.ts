@@ -153,7 +153,10 @@ export class ShardStore extends SlotStore {
     return this.slots.includes(this.findSlot(key));
   }
 
-  /** The evaluation visits `keys` in order, so the cursor finds their slots. Any other key is hashed. */
+  /**
+   * A transaction's keys are looked up in order, so the slot is usually the known one at `cursor` or
+   * the next. Only otherwise is it computed from the key.
+   */
   override findSlot(key: Uint8Array): Slot {
     const { keys, cursor } = this;
     if (keys[cursor] !== key) this.cursor = keys[cursor + 1] === key ? cursor + 1 : 0;
