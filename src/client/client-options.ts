@@ -24,6 +24,11 @@ export interface ClientOptions extends AuthOptions {
    * Defaults to true. If false, each operation is a separate RPC.
    */
   readonly batching?: boolean;
+  /**
+   * The longest time for which a write waits for a larger batch, which it does only while more than
+   * 16 writes are in flight. Defaults to 5, and is at most 1,000; 0 disables the wait.
+   */
+  readonly lingerMs?: number;
 }
 
 /** Returns the endpoints as host:port. Throws RangeError if there are none or one is malformed. */

@@ -34,6 +34,7 @@ import type {
 import { invalid, type KvError } from '../errors.js';
 import { AdminClient } from './admin-client.js';
 import type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
+import { lingerMsDefault } from './batching/write-linger.js';
 import { Batcher } from './batching/batcher.js';
 import { closedError } from './connections.js';
 import { defaultLeaseTtlMs, LeaseKeeper, type Lease } from './coordination/lease.js';
@@ -95,7 +96,7 @@ export abstract class KvClient extends AdminClient {
   constructor(options: ClientOptions) {
     super(options);
     const { routes, connections } = this;
-    const { batching = true } = options;
+    const { batching = true, lingerMs = lingerMsDefault } = options;
     this.batching = batching;
     this.topologyCache = new TopologyCache(routes, connections);
     const alone = new UnarySender(connections);
@@ -103,7 +104,13 @@ export abstract class KvClient extends AdminClient {
     const onReply = ({ header }: ReplyWithHeader): void => {
       this.recordLogTime(header);
     };
-    this.batcher = new Batcher({ routes, batchSender: together, unarySender: alone, onReply });
+    this.batcher = new Batcher({
+      routes,
+      batchSender: together,
+      unarySender: alone,
+      lingerMs: batching ? lingerMs : 0,
+      onReply,
+    });
     const findShard = (key: Uint8Array): number | undefined =>
       routes.findShard(routes.findSlot(key));
     this.leases = new LeaseKeeper({ calls: this, closed: connections.closed, findShard });

@@ -1,3 +1,4 @@
+import { setImmediate as nextTick } from 'node:timers/promises';
 import { expect } from 'chai';
 import type { BatchRequest, OperationMessage, PutReply } from '../../proto/messages.js';
 import { attemptMsMax } from '../../src/client/attempts.js';
@@ -86,6 +87,32 @@ describe('client batching of operations started in one event-loop tick', () => {
       expect((await second).value).to.equal(10);
       held[0]?.answer();
       expect((await first).value).to.equal(11);
+    }));
+
+  it('holds new writes behind many in flight until those are answered, but never a read', () =>
+    withNodes({ lingerMs: 1000 }, async ({ client, node }) => {
+      await puts(client, 1);
+      const held: BatchCall[] = [];
+      node.onBatch = (call) => held.push(call);
+      const writeLater = async (key: string): Promise<{ reply: Promise<PutReply> }> => {
+        const reply = client.put({ key: bytes(key), value: bytes('v') });
+        for (let tick = 0; tick < 3; tick++) await nextTick();
+        return { reply };
+      };
+      const many = puts(client, 17);
+      await until('the first batch', () => held.length === 1);
+      const lingering = [await writeLater('a'), await writeLater('b')];
+      const got = client.get({ key: bytes('a') });
+      await until('the read', () => held.length === 2);
+      lingering.push(await writeLater('c'), await writeLater('d'));
+      for (const call of held) call.answer();
+      await until('the last writes', () => held.length === 3);
+      held[2]?.answer();
+      await Promise.all([many, got, ...lingering.map(({ reply }) => reply)]);
+      expect(held.slice(1).map(({ request }) => shown(request))).to.deep.equal([
+        ['put a', 'put b', 'get a'],
+        ['put c', 'put d'],
+      ]);
     }));
 
   it('fails only the rejected operation of a batch', () =>

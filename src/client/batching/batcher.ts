@@ -2,6 +2,7 @@
  * Automatic batching: operations that start in the same event-loop tick are sent together.
  * Operations for the same node and shard share a queue. Batches are taken from a queue whenever its
  * sender has capacity. For example, 100 concurrent puts to two shards become two batches.
+ * Behind many writes in flight, new ones may first linger (write-linger.ts).
  *
  * There are limits on the number and size of pending operations, on the length and size of a batch,
  * and on the batches in flight per stream.
@@ -16,6 +17,7 @@ import { TransientMap, TransientSet } from '../../transient-map.js';
 import type { Routes } from '../routing/routes.js';
 import type { BatchSender } from './senders.js';
 import { PerSlotWriteLimiter } from './slot-windows.js';
+import { WriteLinger } from './write-linger.js';
 import { detailToError } from '../../wire/status.js';
 import { unwrapResult } from '../../wire/operations.js';
 
@@ -65,6 +67,8 @@ export interface BatcherOptions {
   readonly batchSender: BatchSender;
   /** Sends the operations that must not share a batch. */
   readonly unarySender: BatchSender;
+  /** The longest time for which writes wait for a larger batch. */
+  readonly lingerMs: number;
   /** Called with the reply to each batch, before its operations are resolved. */
   readonly onReply: (reply: BatchReply) => void;
 }
@@ -73,8 +77,10 @@ export class Batcher {
   private readonly options: BatcherOptions;
   private readonly pendingOperations = new TransientSet<Operation>();
   private pendingBytes = 0;
-  /** Operations that were submitted, or became due for a retry, in this event-loop tick. */
+  /** Operations that were submitted, or became due for a retry, in this tick or while writes linger. */
   private unrouted: Operation[] = [];
+  private isRoutingScheduled = false;
+  private readonly linger: WriteLinger;
   private readonly queues = new TransientMap<string, BatchQueue>();
   /**
    * The size of the largest recently received value. It shrinks by 5 % with each reply, so that old
@@ -88,6 +94,9 @@ export class Batcher {
 
   constructor(options: BatcherOptions) {
     this.options = options;
+    this.linger = new WriteLinger(options.lingerMs, () => {
+      this.routeAndSendOperations();
+    });
   }
 
   submit(operation: Operation): void {
@@ -120,26 +129,36 @@ export class Batcher {
       operation.fail(closedError(operation.inFlight ? 'unknown' : 'notApplied'));
     }
     this.unrouted = [];
+    this.linger.cancel();
     this.queues.clear();
     this.options.batchSender.close();
     this.options.unarySender.close();
   }
 
   private enqueue(operation: Operation): void {
-    // Flushing in a microtask would miss the operations that callers start in response to this
-    // tick's replies.
-    if (this.unrouted.length === 0) setImmediate(this.routeAndSendOperations);
     this.unrouted.push(operation);
+    this.scheduleRouting();
   }
 
-  private readonly routeAndSendOperations = (): void => {
+  private scheduleRouting(): void {
+    if (this.isRoutingScheduled || this.unrouted.length === 0) return;
+    this.isRoutingScheduled = true;
+    // Flushing in a microtask would miss the operations that callers start in response to this
+    // tick's replies.
+    setImmediate(() => {
+      this.isRoutingScheduled = false;
+      if (!this.linger.holds(this.unrouted)) this.routeAndSendOperations();
+    });
+  }
+
+  private routeAndSendOperations(): void {
     const { unrouted } = this;
     this.unrouted = [];
     for (const operation of unrouted) {
       if (!operation.settled) this.selectQueue(operation).operations.push(operation);
     }
     this.sendReadyBatches();
-  };
+  }
 
   private selectQueue(operation: Operation): BatchQueue {
     const { sendAlone, bytes, attempts, anyReplica } = operation;
@@ -199,7 +218,10 @@ export class Batcher {
       operations: batch.map(({ message }) => message),
       timeoutMs: Math.max(1, Math.min(attemptMsMax, deadline - Date.now())),
     };
+    const endBatch = this.linger.beginBatch(batch);
     queue.sender.send({ endpoint: queue.endpoint, request, deadline }, (error, reply) => {
+      endBatch();
+      this.scheduleRouting();
       for (const operation of batch) operation.inFlight = false;
       if (reply !== undefined) this.handleReply(queue.endpoint, batch, reply);
       else if (error !== undefined) this.handleBatchFailure(queue.endpoint, batch, error);

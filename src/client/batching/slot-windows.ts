@@ -14,14 +14,10 @@ import type { Operation } from './operation.js';
 const writesPerWindowMax = 500;
 
 interface WriteWindow {
-  /** The position that the next write gets, counting from 0. */
-  nextPosition: number;
-  /** All writes below this position have finished. */
-  lowestOpenPosition: number;
-  readonly positionByOperation: Map<Operation, number>;
-  readonly openPositions: Set<number>;
-  /** Writes that wait for space in the window, oldest first. */
-  readonly waiting: Set<Operation>;
+  /** The admitted writes in order, from the oldest unanswered one. A finished one leaves a gap. */
+  readonly admitted: (Operation | undefined)[];
+  /** Writes that wait for space in the window, oldest first. Most windows never have any. */
+  waiting: Set<Operation> | undefined;
 }
 
 export class PerSlotWriteLimiter {
@@ -34,48 +30,32 @@ export class PerSlotWriteLimiter {
   }
 
   addWrite(slot: Slot, operation: Operation): void {
-    let window = this.windowsBySlot.get(slot);
+    const window = this.windowsBySlot.get(slot);
     if (window === undefined) {
-      window = {
-        nextPosition: 0,
-        lowestOpenPosition: 0,
-        positionByOperation: new Map(),
-        openPositions: new Set(),
-        waiting: new Set(),
-      };
-      this.windowsBySlot.set(slot, window);
-    }
-    window.waiting.add(operation);
-    this.admitWaitingWrites(slot, window);
+      this.windowsBySlot.set(slot, { admitted: [operation], waiting: undefined });
+      this.onWriteAdmitted(operation);
+    } else if (window.admitted.length < writesPerWindowMax) this.admit(window, operation);
+    else (window.waiting ??= new Set()).add(operation);
   }
 
   /** Removes a write that the client will not send again, whether or not it was answered. */
   removeWrite(slot: Slot, operation: Operation): void {
     const window = this.windowsBySlot.get(slot);
     if (window === undefined) return;
-    window.waiting.delete(operation);
-    const position = window.positionByOperation.get(operation);
-    if (position === undefined) return;
-    window.positionByOperation.delete(operation);
-    window.openPositions.delete(position);
-    while (
-      window.lowestOpenPosition < window.nextPosition &&
-      !window.openPositions.has(window.lowestOpenPosition)
-    )
-      window.lowestOpenPosition += 1;
-    this.admitWaitingWrites(slot, window);
+    const { admitted, waiting } = window;
+    if (waiting?.delete(operation) === true) return;
+    admitted[admitted.indexOf(operation)] = undefined;
+    while (admitted.length > 0 && admitted[0] === undefined) admitted.shift();
+    for (const next of waiting ?? []) {
+      if (admitted.length === writesPerWindowMax) break;
+      waiting?.delete(next);
+      this.admit(window, next);
+    }
+    if (admitted.length === 0) this.windowsBySlot.delete(slot);
   }
 
-  private admitWaitingWrites(slot: Slot, window: WriteWindow): void {
-    for (const operation of window.waiting) {
-      if (window.nextPosition - window.lowestOpenPosition >= writesPerWindowMax) return;
-      window.waiting.delete(operation);
-      const position = window.nextPosition++;
-      window.positionByOperation.set(operation, position);
-      window.openPositions.add(position);
-      this.onWriteAdmitted(operation);
-    }
-    if (window.positionByOperation.size === 0 && window.waiting.size === 0)
-      this.windowsBySlot.delete(slot);
+  private admit({ admitted }: WriteWindow, operation: Operation): void {
+    admitted.push(operation);
+    this.onWriteAdmitted(operation);
   }
 }

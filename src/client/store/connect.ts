@@ -1,6 +1,7 @@
 /** `connect()`, the high-level client API. docs/client.md is its guide. */
 import { invalid, messageOf } from '../../errors.js';
 import type { ClientOptions } from '../client-options.js';
+import { isLingerMs, lingerRange } from '../batching/write-linger.js';
 import { QuorateClient } from '../quorate-client.js';
 import type { SessionToken } from '../session-token.js';
 import type { TlsFiles } from '../tls.js';
@@ -30,6 +31,8 @@ export interface ConnectOptions {
   readonly timeoutMs?: number | undefined;
   /** Sends the operations of one event-loop tick as a batch. Default: true. */
   readonly batching?: boolean | undefined;
+  /** How long a write may wait for a larger batch while over 16 are in flight, up to 1,000. Default: 5. */
+  readonly lingerMs?: number | undefined;
 }
 
 const defaultEndpoint = '127.0.0.1:7400';
@@ -48,6 +51,7 @@ const connectRules: OptionRules<ConnectOptions> = {
   sessionToken: requestRules.sessionToken,
   timeoutMs: requestRules.timeoutMs,
   batching: booleanRule,
+  lingerMs: { expected: lingerRange, accepts: isLingerMs },
 };
 
 function isTlsFiles(value: unknown): boolean {
@@ -131,6 +135,7 @@ export function resolveClientOptions(
     tlsName = readVariable('QUORATE_TLS_NAME'),
     authToken = readVariable('QUORATE_TOKEN'),
     timeoutMs,
+    lingerMs,
     batching = true,
   } = options;
   return {
@@ -141,5 +146,6 @@ export function resolveClientOptions(
     ...(tlsName !== undefined && { tlsName }),
     ...(authToken !== undefined && { authToken }),
     ...(timeoutMs !== undefined && { timeoutMs }),
+    ...(lingerMs !== undefined && { lingerMs }),
   };
 }

@@ -1,0 +1,79 @@
+/**
+ * Decides whether new writes linger in the client for a larger batch. Callers usually write again
+ * as soon as they get a reply, and those writes scatter over all shards. Sent at once, they would
+ * make many batches of two or three, and the nodes would spend their time on the fixed costs.
+ *
+ * Writes linger only behind many others of this client, so a lightly loaded client never waits.
+ */
+import { KiB } from '../../bytes.js';
+import type { Operation } from './operation.js';
+
+export const lingerMsDefault = 5;
+export const lingerRange = 'a whole number of milliseconds from 0 to 1000';
+/** Writes linger while more than this many are in flight. */
+const writesInFlightMax = 16;
+/** Waiting for more writes or bytes than this would gain nothing. */
+const [lengthMax, bytesMax] = [128, 64 * KiB];
+
+type Queued = Pick<Operation, 'isWrite' | 'bytes'>;
+
+export class WriteLinger {
+  private readonly lingerMs: number;
+  private readonly send: () => void;
+  private inFlight = { writes: 0 };
+  private timer: NodeJS.Timeout | undefined;
+
+  /** `send` is called when writes have lingered for `lingerMs`. A time of 0 disables lingering. */
+  constructor(lingerMs: number, send: () => void) {
+    if (!isLingerMs(lingerMs))
+      throw new RangeError(`lingerMs must be ${lingerRange}, got ${String(lingerMs)}`);
+    this.lingerMs = lingerMs;
+    this.send = send;
+  }
+
+  /** Counts the writes of a batch as in flight, until the returned function is called. */
+  beginBatch(batch: readonly Queued[]): () => void {
+    const { inFlight } = this;
+    const writes = batch.reduce((count, { isWrite }) => count + Number(isWrite), 0);
+    inFlight.writes += writes;
+    return () => {
+      inFlight.writes -= writes;
+    };
+  }
+
+  /**
+   * Returns true if the queued operations must wait. A read never waits, and takes the writes
+   * along. The caller must ask again after each new operation and each reply.
+   */
+  holds(queued: readonly Queued[]): boolean {
+    const isBusy = this.lingerMs > 0 && this.inFlight.writes > writesInFlightMax;
+    if (isBusy && isSmallWriteBatch(queued)) this.timer ??= setTimeout(this.expire, this.lingerMs);
+    else this.cancel();
+    return this.timer !== undefined;
+  }
+
+  cancel(): void {
+    clearTimeout(this.timer);
+    this.timer = undefined;
+  }
+
+  private readonly expire = (): void => {
+    this.timer = undefined;
+    // The writes in flight stop counting. Otherwise a stalled shard would delay every later write.
+    this.inFlight = { writes: 0 };
+    this.send();
+  };
+}
+
+export function isLingerMs(value: unknown): boolean {
+  return typeof value === 'number' && Number.isInteger(value) && value >= 0 && value <= 1000;
+}
+
+function isSmallWriteBatch(queued: readonly Queued[]): boolean {
+  return (
+    queued.length > 0 &&
+    queued.length < lengthMax &&
+    queued.every(({ isWrite }) => isWrite) &&
+    queued.reduce((sum, { bytes }) => sum + bytes, 0) < bytesMax
+  );
+}

@@ -1,0 +1,63 @@
+import { expect } from 'chai';
+import { WriteLinger } from '../../src/client/batching/write-linger.js';
+import { connect, QuorateClient } from '../../src/client/index.js';
+
+const write = { isWrite: true, bytes: 100 };
+const read = { isWrite: false, bytes: 100 };
+const repeat = <T>(count: number, item: T): T[] => Array.from({ length: count }, () => item);
+const failOnExpiry = (): void => {
+  throw new Error('the linger time has expired');
+};
+
+describe('the lingering of writes in the client', () => {
+  it('holds a write only while more than 16 are in flight', () => {
+    const linger = new WriteLinger(1000, failOnExpiry);
+    linger.beginBatch([...repeat(16, write), ...repeat(100, read)]);
+    expect(linger.holds([write])).to.equal(false);
+    const endBatch = linger.beginBatch([write]);
+    expect(linger.holds([write])).to.equal(true);
+    endBatch();
+    expect(linger.holds([write])).to.equal(false);
+  });
+
+  it('does not hold a read, 128 writes, 64 KiB or an empty queue', () => {
+    const linger = new WriteLinger(1000, failOnExpiry);
+    linger.beginBatch(repeat(17, write));
+    for (const queued of [[write, read], repeat(128, write), [{ ...write, bytes: 65_536 }], []]) {
+      expect(linger.holds(repeat(127, write))).to.equal(true);
+      expect(linger.holds(queued)).to.equal(false);
+    }
+  });
+
+  it('holds nothing with a linger time of 0', () => {
+    const linger = new WriteLinger(0, failOnExpiry);
+    linger.beginBatch(repeat(1000, write));
+    expect(linger.holds([write])).to.equal(false);
+  });
+
+  it('waits only once for writes that a stalled shard does not answer', async () => {
+    let onExpiry = failOnExpiry;
+    const linger = new WriteLinger(1, () => {
+      onExpiry();
+    });
+    const endStalled = linger.beginBatch(repeat(17, write));
+    expect(linger.holds([write])).to.equal(true);
+    await new Promise<void>((resolve) => (onExpiry = resolve));
+    expect(linger.holds([write])).to.equal(false);
+    // The late reply must not be subtracted from the writes that were sent since.
+    linger.beginBatch(repeat(17, write));
+    endStalled();
+    expect(linger.holds([write])).to.equal(true);
+    linger.cancel();
+  });
+
+  for (const lingerMs of [-1, 0.5, 1001, Number.NaN])
+    it(`rejects a linger time of ${lingerMs}`, () => {
+      const options = { endpoints: ['127.0.0.1:1'], lingerMs };
+      expect(() => new QuorateClient(options)).to.throw(
+        RangeError,
+        /lingerMs must be .* 0 to 1000/,
+      );
+      expect(() => connect(options)).to.throw(/lingerMs.* 0 to 1000/);
+    });
+});
