@@ -41,6 +41,22 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [snapshotTests],
   },
   {
+    name: 'snapshot-from-several-lookups',
+    breaks: 'MGET at a leader mixes values of different times (D191)',
+    file: 'src/shard/shard-reads.ts',
+    find: 'fetch > 0 && fetch === lookups[0]?.fetch',
+    replace: 'fetch > 0',
+    checks: [snapshotTests],
+  },
+  {
+    name: 'snapshot-during-flush',
+    breaks: 'MGET at a leader sees half of a flush (D191)',
+    file: 'src/shard/shard-reads.ts',
+    find: 'machine.isFlushing ? 0 : ++this.fetches',
+    replace: '++this.fetches',
+    checks: [snapshotTests],
+  },
+  {
     name: 'one-phase-ignores-level',
     breaks: 'A node of version 0.2.0 receives a one-phase commit (T10)',
     file: 'src/resp/execution/string-writes.ts',

@@ -1,16 +1,19 @@
 /**
  * Reads keys of any shards atomically from this node's replicas, with one ReadIndex round per shard.
  *
- * Invariant (D191): every returned value was current at the moment when the read began. The
- * replicas had applied it before that moment, and a linearizable read still found it afterwards.
- * For example, if a put overwrites one of the keys during the read, the read returns nothing.
+ * Invariant (D191): all returned values were current at one moment during the read.
+ * - Usually that is the start: the replicas had applied each value before it, and a linearizable
+ *   read still found it afterwards. If a put overwrites a key meanwhile, the read returns nothing.
+ * - If this node leads the only shard, it is the one engine lookup that returns all values.
  */
 import type { KeyValue } from '../shard/apply/command.js';
 import type { KeyCheck } from '../shard/key-check.js';
+import type { ReadResult } from '../shard/shard-reads.js';
 import type { Route, ShardAccess } from './dispatch-types.js';
 import type { CallContext } from './unary.js';
 
 export type SnapshotValues = readonly (KeyValue | undefined)[];
+type Done = (values: SnapshotValues | undefined) => void;
 
 interface ShardRead {
   readonly keys: Uint8Array[];
@@ -28,10 +31,47 @@ export function readSnapshot(
   keys: readonly Uint8Array[],
   findRoute: (key: Uint8Array) => Route,
   call: CallContext,
-  done: (values: SnapshotValues | undefined) => void,
+  done: Done,
+): void {
+  const shards: ShardAccess[] = [];
+  for (const key of keys) {
+    const route = findRoute(key);
+    if (route.kind === 'local') shards.push(route.shard);
+  }
+  const [first] = shards;
+  if (first === undefined || shards.length < keys.length) done(undefined);
+  else if (!first.isLeader || shards.some((shard) => shard !== first))
+    readWithChecks(keys, shards, call, done);
+  else
+    first.read(keys, linearizable, call, (_error, result) => {
+      if (result?.keyErrors.size !== 0) done(undefined);
+      else if (isSnapshot(result)) done(result.values);
+      // The values may have needed several lookups because they are large.
+      else {
+        if (call.replyBudget !== undefined) call.replyBudget.bytes = 0;
+        readWithChecks(keys, shards, call, done);
+      }
+    });
+}
+
+/** A key that is due to expire does not count, because no log entry has decided that yet. */
+function isSnapshot({ isAtomic = false, values, logTimeMs }: ReadResult): boolean {
+  return (
+    isAtomic &&
+    logTimeMs > 0 &&
+    values.every((kv) => kv === undefined || kv.expiresAtMs === 0 || kv.expiresAtMs > logTimeMs)
+  );
+}
+
+/** `shards` holds the replica of each key. */
+function readWithChecks(
+  keys: readonly Uint8Array[],
+  shards: readonly ShardAccess[],
+  call: CallContext,
+  done: Done,
 ): void {
   // All checks must begin before the first read does.
-  const reads = beginChecks(keys, findRoute);
+  const reads = beginChecks(keys, shards);
   if (reads === undefined) {
     done(undefined);
     return;
@@ -54,18 +94,17 @@ export function readSnapshot(
 
 function beginChecks(
   keys: readonly Uint8Array[],
-  findRoute: (key: Uint8Array) => Route,
+  shards: readonly ShardAccess[],
 ): ReadonlyMap<ShardAccess, ShardRead> | undefined {
   const reads = new Map<ShardAccess, ShardRead>();
   for (const [index, key] of keys.entries()) {
-    const route = findRoute(key);
-    if (route.kind !== 'local') return undefined;
-    const check = route.shard.beginKeyCheck(key);
-    if (check === undefined) return undefined;
-    let read = reads.get(route.shard);
-    if (read === undefined) reads.set(route.shard, (read = { keys: [], checks: [] }));
+    const shard = shards[index];
+    const check = shard?.beginKeyCheck(key);
+    if (shard === undefined || check === undefined) return undefined;
+    let read = reads.get(shard);
+    if (read === undefined) reads.set(shard, (read = { keys: [], checks: [] }));
     read.keys.push(key);
     read.checks.push({ index, check });
   }
-  return reads.size > 0 ? reads : undefined;
+  return reads;
 }

@@ -54,6 +54,8 @@ export interface ReadResult {
   readonly positionsAt: (index: number) => readonly SlotPosition[];
   /** The shard's current log time, or 0 on a follower. */
   readonly logTimeMs: number;
+  /** True if all values are known to be from the same point in the shard's log. */
+  readonly isAtomic?: boolean;
 }
 
 export type ReadCallback = (error: KvError | undefined, result: ReadResult | undefined) => void;
@@ -87,6 +89,8 @@ interface KeyLookup {
   visible: VisibleValue | undefined;
   /** The bytes reserved in the reply budget. They are released if the value is not returned. */
   bytes: number;
+  /** The number of the engine lookup that returned the value, or 0 if a flush was half done. */
+  fetch: number;
   /** Set while the key waits for a transaction's lock. It becomes an error if the wait fails. */
   lock: 'waiting' | KvError | undefined;
 }
@@ -122,6 +126,7 @@ export class ShardReads {
    */
   private readonly pendingLocalReads: PendingRead[] = [];
   private keysAwaitingEngine = 0;
+  private fetches = 0;
 
   constructor(sources: ReadDependencies) {
     this.dependencies = sources;
@@ -237,6 +242,7 @@ export class ShardReads {
       budget,
       visible: undefined,
       bytes: 0,
+      fetch: 0,
       lock: undefined,
     };
   }
@@ -255,6 +261,7 @@ export class ShardReads {
     this.keysAwaitingEngine -= keys.length;
     // If a slot was locked meanwhile, log time may have passed an expiry that the transaction removes.
     const hasLocks = machine.locks.size > 0;
+    const fetch = machine.isFlushing ? 0 : ++this.fetches;
     let n = 0;
     for (const lookup of lookups) {
       const value = stored[n++];
@@ -263,6 +270,7 @@ export class ShardReads {
       // look expired.
       lookup.visible = decodeVisibleValue(lookup.key, value, machine.logTimeMs);
       lookup.bytes = value?.length ?? 0;
+      lookup.fetch = fetch;
       if (lookup.budget !== undefined) lookup.budget.bytes += lookup.bytes;
     }
     return hadLocks || hasLocks;
@@ -307,6 +315,7 @@ export class ShardReads {
         keyErrors: refused ?? noErrors,
         positionsAt,
         logTimeMs,
+        isAtomic: lookups.every(({ fetch }) => fetch > 0 && fetch === lookups[0]?.fetch),
       });
     }
   }

@@ -115,6 +115,49 @@ describe('a snapshot read', () => {
     expect(await read(['a', '{b}'])).to.equal(undefined);
   });
 
+  describe('of one shard at its leader', () => {
+    it('sees a write that precedes its engine lookup, after one ReadIndex round', async () => {
+      const writeBoth = (): Promise<unknown> =>
+        second.written(write(put('{b}', 'new')), write(put('c', 'new')));
+      expect(await read(['{b}', 'c', 'none'], writeBoth)).to.deep.equal(['new', 'new', undefined]);
+      expect(second.group.reads).to.have.length(1);
+    });
+
+    it('D191: returns nothing for a key that is due to expire', async () => {
+      await second.written(write(put('brief', '5', { ttlMs: 1000 })));
+      second.group.readsAtOnce = true;
+      expect(await read(['{b}', 'brief'])).to.deep.equal(['2', '5']);
+      second.group.atOnce = false;
+      second.clock.jump(1000);
+      expect(await read(['{b}', 'brief'])).to.equal(undefined);
+    });
+
+    it('D191: does not mix values from before and after the wait for a lock', async () => {
+      await second.written(write(put('c', 'old')));
+      const finish = await lock(second.replica, store('{b}', 'new'));
+      second.group.readsAtOnce = true;
+      const writeInOrder = async (): Promise<void> => {
+        await second.settle();
+        await second.written(write(put('c', 'new')));
+        await finish();
+      };
+      expect(await read(['c', '{b}'], writeInOrder)).to.deep.equal(['new', 'new']);
+    });
+
+    it('D191: does not trust an engine lookup in the middle of a flush', async () => {
+      second.group.readsAtOnce = true;
+      second.replica.machine.isFlushing = true;
+      expect(await read(['{b}', 'c'])).to.equal(undefined);
+    });
+
+    it('returns values that are too large for one engine lookup', async () => {
+      const values = ['x', 'y', 'z'].map((letter) => letter.repeat(700_000));
+      for (const [n, value] of values.entries()) await second.written(write(put(`k${n}`, value)));
+      second.group.readsAtOnce = true;
+      expect(await read(['k0', 'k1', 'k2'])).to.deep.equal(values);
+    });
+  });
+
   it('returns nothing if a shard cannot confirm the read, or has no replica here', async () => {
     expect(await read(['a', '{b}'], () => second.group.releaseReads('restoring'))).to.equal(
       undefined,

@@ -16,19 +16,20 @@ export async function tryStringReads(
   if (!keepsConnectionOrder(context)) return undefined;
   const { database } = context.client;
   const keys: Uint8Array[] = [];
-  const builders: ((strings: readonly Reply[]) => Reply)[] = [];
+  /** The keys of the n-th command end at `ends[n]`. */
+  const ends: number[] = [];
   for (const { command, argv } of commands) {
-    const { replyWithStrings } = command;
-    if (replyWithStrings === undefined) return undefined;
-    const start = keys.length;
+    if (command.replyWithStrings === undefined) return undefined;
     for (const key of extractKeys(command, argv)) keys.push(toStoredKey(database, key));
-    const end = keys.length;
-    builders.push((strings) => replyWithStrings(strings.slice(start, end)));
+    ends.push(keys.length);
   }
   const values = await context.store.readSnapshot(keys);
   if (values === undefined) return undefined;
   const strings = keys.map((key, n) => toStringReply(key, values[n], context));
-  return builders.map((build) => build(strings));
+  return commands.map(
+    ({ command }, n) =>
+      command.replyWithStrings?.(strings.slice(n === 0 ? 0 : ends[n - 1], ends[n])) ?? nil,
+  );
 }
 
 /** Returns the reply for a string that was read outside a job, and counts the hit or miss. */
