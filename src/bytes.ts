@@ -43,6 +43,16 @@ export function copyBytes(bytes: Uint8Array): Buffer {
   return copy;
 }
 
+/**
+ * Encodes a short ASCII text, such as a number, for which a loop is faster than a native call.
+ * `extraBytes` uninitialised bytes follow it.
+ */
+export function encodeAscii(text: string, extraBytes = 0): Buffer {
+  const bytes = Buffer.allocUnsafe(text.length + extraBytes);
+  for (let at = 0; at < text.length; at++) bytes[at] = text.charCodeAt(at);
+  return bytes;
+}
+
 /** Writes the low 32 bits, without the checks of `writeUInt32BE`. */
 function putU32(bytes: Uint8Array, at: number, value: number): void {
   bytes[at] = value >>> 24;

@@ -200,7 +200,8 @@ export class LogWriter {
     };
     const records: LogRecord[] = [];
     const offsets: number[] = [];
-    this.sink.clear(batchBytesMax);
+    // A full batch slightly exceeds its limit, and must not need a new buffer each time.
+    this.sink.clear(2 * batchBytesMax);
     for (const { records: added } of writes) {
       for (const record of added) {
         const start = beginFrame(this.sink);

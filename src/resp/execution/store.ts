@@ -33,7 +33,7 @@ import type { Reply } from '../protocol/reply.js';
 import { buildKeyScan, type KeyPageRequest } from '../commands/support/key-scan.js';
 import type { JobRouter, RoutedJob } from './job-router.js';
 import { RequestBatcher } from './request-batcher.js';
-import { coalesceWrites } from './write-coalescing.js';
+import { coalesceWrites, keepWrites } from './write-coalescing.js';
 
 export interface StoreOptions {
   /** The request router, which executes a request on the local replica or forwards it. */
@@ -179,8 +179,12 @@ export class Store {
   ): Promise<readonly (OperationOutcome | undefined)[] | undefined> {
     const { dispatch, limits } = this.options;
     const key = operations[0]?.key ?? noKey;
-    if (!this.leadsAll(operations) || !fitsFastPath(operations, limits)) return undefined;
-    const coalesced = coalesceWrites(operations);
+    if (!fitsFastPath(operations, limits)) return undefined;
+    const slots = new Set(operations.map((each) => this.slotOf(each.key)));
+    if (!this.leadsAll(key, slots)) return undefined;
+    // Keys of different slots differ, so most pipelines need no comparison of their keys.
+    const coalesced =
+      slots.size < operations.length ? coalesceWrites(operations) : keepWrites(operations);
     if (coalesced === undefined) return undefined;
     if (!mayCoalesce && coalesced.operations.length < operations.length) return undefined;
     const operation: Transaction = {
@@ -211,14 +215,13 @@ export class Store {
     }
   }
 
-  private leadsAll(operations: readonly KeyOperation[]): boolean {
-    const { findKeyRoute } = this.options.dispatch;
-    const route = findKeyRoute(operations[0]?.key ?? noKey);
+  /** Returns true if this node leads the key's shard, and that shard owns all the slots. */
+  private leadsAll(key: Uint8Array, slots: ReadonlySet<Slot>): boolean {
+    const { dispatch } = this.options;
+    const route = dispatch.findKeyRoute(key);
     if (route.kind !== 'local' || !route.shard.isLeader) return false;
-    return operations.every(({ key }) => {
-      const other = findKeyRoute(key);
-      return other.kind === 'local' && other.shard === route.shard;
-    });
+    for (const slot of slots) if (dispatch.getOwnerIdentity(slot) !== route.shard) return false;
+    return true;
   }
 
   private readBatch(

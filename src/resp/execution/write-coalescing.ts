@@ -13,6 +13,11 @@ export interface CoalescedWrites {
   expandResults(results: readonly OperationOutcome[]): readonly (OperationOutcome | undefined)[];
 }
 
+/** Returns writes of distinct keys as they are. */
+export function keepWrites(operations: readonly KeyOperation[]): CoalescedWrites {
+  return { operations, expandResults: (results) => results };
+}
+
 /** Returns undefined if a key has writes that cannot be coalesced. All puts must be unconditional. */
 export function coalesceWrites(writes: readonly KeyOperation[]): CoalescedWrites | undefined {
   const operations: KeyOperation[] = [];

@@ -1,4 +1,5 @@
 /** The replies to Redis clients, and their encoding in RESP2 and RESP3. */
+import { encodeAscii } from '../../bytes.js';
 
 export type Reply =
   | { readonly kind: 'status'; readonly text: string }
@@ -141,10 +142,11 @@ const okBytes = Buffer.from('+OK\r\n');
 const nilBytes = { 2: Buffer.from('$-1\r\n'), 3: Buffer.from('_\r\n') };
 
 export function encodeReply(reply: Reply, version: RespVersion): Buffer {
-  // OK, nil and bulk strings are by far the most frequent replies, so they have fast paths.
+  // OK, nil, bulk strings and integers are by far the most frequent replies, so they have fast paths.
   if (reply === ok) return okBytes;
   if (reply === nil) return nilBytes[version];
   if (reply.kind === 'bulk') return encodeBulk(reply.value);
+  if (reply.kind === 'integer') return encodeAscii(`:${reply.value}\r\n`);
   const chunks: Uint8Array[] = [];
   appendReply(chunks, reply, version);
   return Buffer.concat(chunks);
@@ -152,11 +154,9 @@ export function encodeReply(reply: Reply, version: RespVersion): Buffer {
 
 function encodeBulk(value: Uint8Array): Buffer {
   const header = `$${value.length}\r\n`;
-  const end = header.length + value.length;
-  const bytes = Buffer.allocUnsafe(end + lineEnd.length);
-  for (let index = 0; index < header.length; index++) bytes[index] = header.charCodeAt(index);
+  const bytes = encodeAscii(header, value.length + lineEnd.length);
   bytes.set(value, header.length);
-  bytes.set(lineEnd, end);
+  bytes.set(lineEnd, header.length + value.length);
   return bytes;
 }
 

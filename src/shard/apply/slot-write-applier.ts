@@ -2,6 +2,7 @@
  * Evaluates a gRPC write: a put, delete, increment, transaction or lease operation. Its operations
  * share one change number in each slot.
  */
+import { encodeAscii } from '../../bytes.js';
 import { noKey } from '../../slots/slot.js';
 import { toMapKey } from '../values/packed.js';
 import type { ApplySteps } from './apply-steps.js';
@@ -249,7 +250,7 @@ function increment(
   const sum = addToCounter(old, delta);
   if (typeof sum !== 'number') return refused(sum);
   const revision = store.ensureChangeNumber(key);
-  const bytes = Buffer.from(String(sum));
+  const bytes = encodeAscii(String(sum));
   const ordinal = store.takeOrdinal();
   // An increment keeps the counter's existing expiry.
   const expiresAtMs = old?.expiresAtMs ?? store.computeExpiry(key, ttlMs);
