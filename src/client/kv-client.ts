@@ -34,7 +34,7 @@ import type {
 import { invalid, type KvError } from '../errors.js';
 import { AdminClient } from './admin-client.js';
 import type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
-import { lingerMsDefault } from './batching/write-linger.js';
+import { checkLingerMs, lingerMsDefault } from './batching/write-linger.js';
 import { Batcher } from './batching/batcher.js';
 import { closedError } from './connections.js';
 import { defaultLeaseTtlMs, LeaseKeeper, type Lease } from './coordination/lease.js';
@@ -97,6 +97,7 @@ export abstract class KvClient extends AdminClient {
     super(options);
     const { routes, connections } = this;
     const { batching = true, lingerMs = lingerMsDefault } = options;
+    checkLingerMs(lingerMs);
     this.batching = batching;
     this.topologyCache = new TopologyCache(routes, connections);
     const alone = new UnarySender(connections);

@@ -4,7 +4,7 @@
  * Invariant (D191): all returned values were current at one moment during the read.
  * - Usually that is the start: the replicas had applied each value before it, and a linearizable
  *   read still found it afterwards. If a put overwrites a key meanwhile, the read returns nothing.
- * - If this node leads the only shard, it is the one engine lookup that returns all values.
+ * - If all keys are in one shard that this node leads, it is the moment of a single engine lookup.
  */
 import type { KeyValue } from '../shard/apply/command.js';
 import type { KeyCheck } from '../shard/key-check.js';
@@ -46,15 +46,19 @@ export function readSnapshot(
     first.read(keys, linearizable, call, (_error, result) => {
       if (result?.keyErrors.size !== 0) done(undefined);
       else if (isSnapshot(result)) done(result.values);
-      // The values may have needed several lookups because they are large.
       else {
+        // This happens with large values or a locked slot, for example. The first read's values are
+        // discarded, so they no longer count against the size limit.
         if (call.replyBudget !== undefined) call.replyBudget.bytes = 0;
         readWithChecks(keys, shards, call, done);
       }
     });
 }
 
-/** A key that is due to expire does not count, because no log entry has decided that yet. */
+/**
+ * Returns true if a leader's result is atomic and none of its keys is due to expire, which only a
+ * log entry may decide. A log time of 0 means that the replica no longer leads.
+ */
 function isSnapshot({ isAtomic = false, values, logTimeMs }: ReadResult): boolean {
   return (
     isAtomic &&

@@ -2,8 +2,8 @@ import { expect } from 'chai';
 import { WriteLinger } from '../../src/client/batching/write-linger.js';
 import { connect, QuorateClient } from '../../src/client/index.js';
 
-const write = { isWrite: true, bytes: 100 };
-const read = { isWrite: false, bytes: 100 };
+const write = { isWrite: true, bytes: 100, deadline: Infinity };
+const read = { ...write, isWrite: false };
 const repeat = <T>(count: number, item: T): T[] => Array.from({ length: count }, () => item);
 const failOnExpiry = (): void => {
   throw new Error('the linger time has expired');
@@ -27,6 +27,13 @@ describe('the lingering of writes in the client', () => {
       expect(linger.holds(repeat(127, write))).to.equal(true);
       expect(linger.holds(queued)).to.equal(false);
     }
+  });
+
+  it('does not hold a write that would miss its deadline', () => {
+    const linger = new WriteLinger(1000, failOnExpiry);
+    linger.beginBatch(repeat(17, write));
+    expect(linger.holds([write, { ...write, deadline: Date.now() + 60_000 }])).to.equal(true);
+    expect(linger.holds([write, { ...write, deadline: Date.now() + 1500 }])).to.equal(false);
   });
 
   it('holds nothing with a linger time of 0', () => {
@@ -53,7 +60,7 @@ describe('the lingering of writes in the client', () => {
 
   for (const lingerMs of [-1, 0.5, 1001, Number.NaN])
     it(`rejects a linger time of ${lingerMs}`, () => {
-      const options = { endpoints: ['127.0.0.1:1'], lingerMs };
+      const options = { endpoints: ['127.0.0.1:1'], lingerMs, batching: lingerMs > 0 };
       expect(() => new QuorateClient(options)).to.throw(
         RangeError,
         /lingerMs must be .* 0 to 1000/,

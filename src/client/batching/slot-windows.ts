@@ -43,8 +43,9 @@ export class PerSlotWriteLimiter {
     const window = this.windowsBySlot.get(slot);
     if (window === undefined) return;
     const { admitted, waiting } = window;
-    if (waiting?.delete(operation) === true) return;
-    admitted[admitted.indexOf(operation)] = undefined;
+    const index = waiting?.delete(operation) === true ? -1 : admitted.indexOf(operation);
+    if (index < 0) return;
+    admitted[index] = undefined;
     while (admitted.length > 0 && admitted[0] === undefined) admitted.shift();
     for (const next of waiting ?? []) {
       if (admitted.length === writesPerWindowMax) break;

@@ -5,7 +5,7 @@
  *
  * Writes linger only behind many others of this client, so a lightly loaded client never waits.
  */
-import { KiB } from '../../bytes.js';
+import { inspect } from 'node:util';
 import type { Operation } from './operation.js';
 
 export const lingerMsDefault = 5;
@@ -13,9 +13,9 @@ export const lingerRange = 'a whole number of milliseconds from 0 to 1000';
 /** Writes linger while more than this many are in flight. */
 const writesInFlightMax = 16;
 /** Waiting for more writes or bytes than this would gain nothing. */
-const [lengthMax, bytesMax] = [128, 64 * KiB];
+const [lengthMax, bytesMax] = [128, 64 * 1024];
 
-type Queued = Pick<Operation, 'isWrite' | 'bytes'>;
+type Queued = Pick<Operation, 'isWrite' | 'bytes' | 'deadline'>;
 
 export class WriteLinger {
   private readonly lingerMs: number;
@@ -25,8 +25,6 @@ export class WriteLinger {
 
   /** `send` is called when writes have lingered for `lingerMs`. A time of 0 disables lingering. */
   constructor(lingerMs: number, send: () => void) {
-    if (!isLingerMs(lingerMs))
-      throw new RangeError(`lingerMs must be ${lingerRange}, got ${String(lingerMs)}`);
     this.lingerMs = lingerMs;
     this.send = send;
   }
@@ -47,7 +45,7 @@ export class WriteLinger {
    */
   holds(queued: readonly Queued[]): boolean {
     const isBusy = this.lingerMs > 0 && this.inFlight.writes > writesInFlightMax;
-    if (isBusy && isSmallWriteBatch(queued)) this.timer ??= setTimeout(this.expire, this.lingerMs);
+    if (isBusy && this.canWait(queued)) this.timer ??= setTimeout(this.expire, this.lingerMs);
     else this.cancel();
     return this.timer !== undefined;
   }
@@ -55,6 +53,17 @@ export class WriteLinger {
   cancel(): void {
     clearTimeout(this.timer);
     this.timer = undefined;
+  }
+
+  private canWait(queued: readonly Queued[]): boolean {
+    // Lingering may use up at most half of the time that a write has left.
+    const deadlineMin = Date.now() + 2 * this.lingerMs;
+    return (
+      queued.length > 0 &&
+      queued.length < lengthMax &&
+      queued.every(({ isWrite, deadline }) => isWrite && deadline >= deadlineMin) &&
+      queued.reduce((sum, { bytes }) => sum + bytes, 0) < bytesMax
+    );
   }
 
   private readonly expire = (): void => {
@@ -69,11 +78,8 @@ export function isLingerMs(value: unknown): boolean {
   return typeof value === 'number' && Number.isInteger(value) && value >= 0 && value <= 1000;
 }
 
-function isSmallWriteBatch(queued: readonly Queued[]): boolean {
-  return (
-    queued.length > 0 &&
-    queued.length < lengthMax &&
-    queued.every(({ isWrite }) => isWrite) &&
-    queued.reduce((sum, { bytes }) => sum + bytes, 0) < bytesMax
-  );
+/** Throws RangeError for an invalid `lingerMs` option. */
+export function checkLingerMs(value: unknown): void {
+  if (!isLingerMs(value))
+    throw new RangeError(`lingerMs must be ${lingerRange}, got ${inspect(value)}`);
 }

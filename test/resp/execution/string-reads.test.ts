@@ -45,7 +45,7 @@ describe('MGET and pipelined GETs on the plain port', () => {
     expect(jobs()).to.equal(1);
   });
 
-  it('D191: run as a job if a key changes during the read', async () => {
+  it('D191: need no job at the leader of their one shard, even if a key changes during the read', async () => {
     const { served } = redis;
     served.group.readsAtOnce = false;
     const replies = client.askAll(['GET a', 'GET b']);
@@ -54,6 +54,6 @@ describe('MGET and pipelined GETs on the plain port', () => {
     served.group.readsAtOnce = true;
     served.group.releaseReads();
     expect(await replies).to.deep.equal(['1', 'new']);
-    expect(jobs()).to.equal(1);
+    expect(jobs()).to.equal(0);
   });
 });
