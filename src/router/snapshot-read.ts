@@ -4,7 +4,7 @@
  * Invariant (D191): all returned values were current at one moment during the read.
  * - Usually that is the start: the replicas had applied each value before it, and a linearizable
  *   read still found it afterwards. If a put overwrites a key meanwhile, the read returns nothing.
- * - If all keys are in one shard that this node leads, it is the moment of a single engine lookup.
+ * - If all keys are in one shard that this node leads, it is the moment of one storage read of all keys.
  */
 import type { KeyValue } from '../shard/apply/command.js';
 import type { KeyCheck } from '../shard/key-check.js';

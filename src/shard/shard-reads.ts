@@ -89,7 +89,10 @@ interface KeyLookup {
   visible: VisibleValue | undefined;
   /** The bytes reserved in the reply budget. They are released if the value is not returned. */
   bytes: number;
-  /** The number of the engine lookup that returned the value, or 0 if a flush was half done. */
+  /**
+   * The sequence number of the storage read that returned the value. Values with equal numbers are
+   * from one point in time. It is 0 before that read, and if a FLUSHALL was being applied during it.
+   */
   fetch: number;
   /** Set while the key waits for a transaction's lock. It becomes an error if the wait fails. */
   lock: 'waiting' | KvError | undefined;

@@ -14,7 +14,10 @@ import type { Operation } from './operation.js';
 const writesPerWindowMax = 500;
 
 interface WriteWindow {
-  /** The admitted writes in order, from the oldest unanswered one. A finished one leaves a gap. */
+  /**
+   * The writes that may be sent, in order, starting with the oldest unanswered one. A later write
+   * that has finished is replaced by undefined, because it still takes up its place in the window.
+   */
   readonly admitted: (Operation | undefined)[];
   /** Writes that wait for space in the window, oldest first. Most windows never have any. */
   waiting: Set<Operation> | undefined;

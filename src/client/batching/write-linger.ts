@@ -10,9 +10,9 @@ import type { Operation } from './operation.js';
 
 export const lingerMsDefault = 5;
 export const lingerRange = 'a whole number of milliseconds from 0 to 1000';
-/** Writes linger while more than this many are in flight. */
+/** New writes wait for a larger batch only while more than this many writes are in flight. */
 const writesInFlightMax = 16;
-/** Waiting for more writes or bytes than this would gain nothing. */
+/** The queued writes are sent without further waiting once they reach this count or size. */
 const [lengthMax, bytesMax] = [128, 64 * 1024];
 
 type Queued = Pick<Operation, 'isWrite' | 'bytes' | 'deadline'>;
@@ -40,8 +40,8 @@ export class WriteLinger {
   }
 
   /**
-   * Returns true if the queued operations must wait. A read never waits, and takes the writes
-   * along. The caller must ask again after each new operation and each reply.
+   * Returns true if the queued operations must wait. A queued read makes all of them be sent at
+   * once. The caller must ask again after each new operation and each reply.
    */
   holds(queued: readonly Queued[]): boolean {
     const isBusy = this.lingerMs > 0 && this.inFlight.writes > writesInFlightMax;

@@ -31,7 +31,7 @@ export interface ConnectOptions {
   readonly timeoutMs?: number | undefined;
   /** Sends the operations of one event-loop tick as a batch. Default: true. */
   readonly batching?: boolean | undefined;
-  /** How long a write may wait for a larger batch while over 16 are in flight, up to 1,000. Default: 5. */
+  /** The longest wait of a write for a larger batch, from 0 to 1,000 ms. Only a busy client waits. Default: 5. */
   readonly lingerMs?: number | undefined;
 }
 

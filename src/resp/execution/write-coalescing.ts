@@ -13,7 +13,7 @@ export interface CoalescedWrites {
   expandResults(results: readonly OperationOutcome[]): readonly (OperationOutcome | undefined)[];
 }
 
-/** Returns writes of distinct keys as they are. */
+/** Replaces `coalesceWrites` when no key repeats: the writes and their results stay unchanged. */
 export function keepWrites(operations: readonly KeyOperation[]): CoalescedWrites {
   return { operations, expandResults: (results) => results };
 }
