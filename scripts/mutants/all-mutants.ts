@@ -23,6 +23,7 @@ import { scriptMutants } from './script-mutants.js';
 import { redisMutants } from './redis-mutants.js';
 import { redisRoundMutants } from './redis-round-mutants.js';
 import { serviceMutants } from './service-mutants.js';
+import { sessionBufferMutants } from './session-buffer-mutants.js';
 import { speedMutants } from './speed-mutants.js';
 import { storageMutants } from './storage-mutants.js';
 import { timeMutants } from './time-mutants.js';
@@ -65,6 +66,7 @@ export const allMutants: readonly Mutant[] = [
   ...linkMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...sessionBufferMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
   ...participantMutants,
   ...largeShardMutants,

@@ -177,8 +177,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'no-dedup',
     breaks: 'A repeated write is applied again (R50)',
-    file: 'src/shard/apply/command-applier.ts',
-    find: "if (verdict.kind === 'repeated') return answerRetry(operation, verdict.result);",
+    file: 'src/shard/apply/stored-sessions.ts',
+    find: "if (verdict.kind === 'repeated') return answerRetry(this.write.operation, verdict.result);",
     replace: '',
     checks: [sessionTests],
   },
@@ -575,8 +575,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'forgotten-result-answered-as-empty',
     breaks: 'A retry reads an empty result when the old one was not kept (D21)',
-    file: 'src/shard/apply/command-applier.ts',
-    find: 'answerRetry(operation, verdict.result)',
+    file: 'src/shard/apply/stored-sessions.ts',
+    find: 'answerRetry(this.write.operation, verdict.result)',
     replace: 'verdict.result',
     checks: [sessionTests],
   },

@@ -24,6 +24,9 @@ export const leaseLevel = 5;
 /** The level that enables transactions over keys of several slots. */
 export const transactionLevel = 5;
 
+/** The level that enables the session buffer. */
+export const sessionBufferLevel = 5;
+
 /**
  * Decodes the level field of a message. Old versions omit the field, which protobuf decodes as 0.
  */

@@ -38,6 +38,7 @@ import {
   SlotOwnership,
 } from '../../src/shard/migration/slot-state.js';
 import { encodeSessionRecord, encodeValue } from '../../src/shard/apply/value-codec.js';
+import { BufferedSession } from '../../src/shard/apply/session-buffer.js';
 import * as rounds from '../../src/shard/apply/transactions/commands.js';
 import { encodePrepare } from '../../src/shard/apply/transactions/part-codec.js';
 import type { Part } from '../../src/shard/apply/transactions/part.js';
@@ -105,6 +106,7 @@ const session = {
 };
 const writes: Readonly<Record<string, Write>> = {
   put: { operation: operations.put, session },
+  opensSessionBuffer: { operation: operations.put, session, opensSessionBuffer: true },
   delete: { operation: operations.delete, session: undefined },
   increment: { operation: operations.increment, session: undefined },
   transaction: { operation: transaction, session: undefined },
@@ -123,6 +125,14 @@ const writes: Readonly<Record<string, Write>> = {
   },
   leasedPut: { operation: { ...operations.put, lease: { key, revision: 5 } }, session: undefined },
 };
+
+function encodeBufferedSession(): Uint8Array {
+  const buffered = new BufferedSession(key, session.clientId);
+  buffered.advance(session);
+  const result = { kind: 'increment', value: 4, revision: 5 } as const;
+  buffered.results.push({ slot: home, sequence: 3, hash: 6, length: 7, result });
+  return buffered.encode();
+}
 
 const round = { shard: groupId(2), generation: 1, term: 3, counter: 4 };
 const part: Part = {
@@ -463,6 +473,7 @@ export function codesNow(): Codes {
     'stored garbage': hex(encodeGarbageMarker({ change: 5, dueMs: 9 })),
     'stored value': hex(encodeValue({ revision: 5, ordinal: 1, expiresAtMs: 9, bytes: value })),
     'stored session': hex(encodeSessionRecord(record)),
+    'stored buffered session': hex(encodeBufferedSession()),
     'metadata command init with restoring': Buffer.from(
       encodeMetaCommand({ ...metaCommands.init, level: 4, restoring: 'backup' }),
     ).toString(),

@@ -21,11 +21,10 @@ import type {
   WriteResult,
 } from './command.js';
 import { collectionIdBytes } from '../values/element-codec.js';
-import { buildSessionExpiry } from './expiry-index.js';
 import { isSettled, storeReceipt } from './receipts.js';
-import { computeFingerprint, answerRetry, classifyWrite, rememberResult } from './sessions.js';
+import { expireSession, SessionWrite } from './stored-sessions.js';
 import { isServing } from '../migration/slot-state.js';
-import { getCollectionId, decodeSessionRecord, encodeSessionRecord } from './value-codec.js';
+import { getCollectionId } from './value-codec.js';
 import {
   evaluateOperation,
   evaluateTransaction,
@@ -38,8 +37,8 @@ import { applyRoundCommand } from './transactions/round-applier.js';
 import type { WorkingState } from './working-state.js';
 import {
   isOnePhase,
+  isSingleKey,
   listWriteKeys,
-  readsLeaseMembers,
   refused,
   refuseInSlot,
   resolveOnePhaseSlots,
@@ -67,20 +66,17 @@ export class CommandApplier {
     // Log time is monotonic, even if a new leader's clock is behind (rule D22).
     this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);
     const { logTimeMs } = this.state;
+    this.state.sessionBuffer.dropExpired(logTimeMs, this.state.batch);
     switch (command.kind) {
       case 'writes': {
         const results: WriteResult[] = [];
         const reserveBytes: ReserveBytes = (bytes) => reserveResult(results.length, bytes);
         for (const write of command.writes) {
-          const { operation, session } = write;
+          const { operation } = write;
           // Fast path for simple writes: a nested generator would cost as much as the write itself.
-          if (
-            session === undefined &&
-            operation.kind !== 'transaction' &&
-            !readsLeaseMembers(operation)
-          ) {
+          if (operation.kind !== 'transaction' && isSingleKey(operation)) {
             yield operation.key;
-            results.push(omitIfOverBudget(this.applyOperation(operation), reserveBytes));
+            results.push(this.applyOperation(operation, write, reserveBytes));
           } else if (isOnePhase(operation)) {
             const store = this.openShardStore(operation);
             if (store === undefined) results.push(refused('tooManySlots'));
@@ -136,11 +132,21 @@ export class CommandApplier {
 
   // ---- single writes
 
-  private applyOperation(operation: WriteOperation): WriteResult {
+  private applyOperation(
+    operation: WriteOperation,
+    write: DecodedWrite,
+    reserveBytes: ReserveBytes,
+  ): WriteResult {
     const { slot, rejection } = resolveSlot(this.state.findSlot(operation.key), this.state);
     if (rejection !== undefined) return rejection;
     if (this.state.locks.has(slot)) return refuseInSlot(slot, 'moving');
-    return evaluateOperation(new SlotStore(this.state, this.values, slot), operation);
+    const attempt = write.session && new SessionWrite(this.state, slot, write, write.session);
+    const answer = attempt?.findAnswer();
+    if (answer !== undefined) return answer;
+    const store = new SlotStore(this.state, this.values, slot);
+    const result = evaluateOperation(store, operation);
+    attempt?.remember(result, store.ensureChangeNumber(operation.key));
+    return omitIfOverBudget(result, reserveBytes);
   }
 
   private *applyWrite(write: DecodedWrite, reserveBytes: ReserveBytes): ApplySteps<WriteResult> {
@@ -156,30 +162,20 @@ export class CommandApplier {
     // A write without keys has no slot and was rejected above, so `noKey` is never used.
     const [key = noKey] = listWriteKeys(operation);
     yield key;
-    const store = new SlotStore(this.state, this.values, slot);
-    if (session === undefined)
-      return (
-        routingRejection ??
-        omitIfOverBudget(yield* evaluateWrite(store, operation, reserveBytes), reserveBytes)
-      );
-    const stored = this.state.get(slot, KeyKind.session, session.clientId);
-    const record = stored === undefined ? undefined : decodeSessionRecord(stored);
-    const operationFingerprint = computeFingerprint(write.operationBytes);
-    const verdict = classifyWrite(record, session, operationFingerprint, this.state.logTimeMs);
-    if (verdict.kind === 'refused') return refused(verdict.refusal);
-    if (verdict.kind === 'repeated') return answerRetry(operation, verdict.result);
+    const attempt = session && new SessionWrite(this.state, slot, write, session);
+    const answer = attempt?.findAnswer();
+    if (answer !== undefined) return answer;
     // Reject only after the session check: this may be the retry of a write that was applied before
     // its keys were split across slots.
     if (routingRejection !== undefined) return routingRejection;
+    const store = new SlotStore(this.state, this.values, slot);
     const result = yield* evaluateWrite(store, operation, reserveBytes);
     // The lease has keys in other slots. Store no result, because a round retries with this session.
     if (spansSlots(result)) return result;
-    yield key;
-    const change = store.ensureChangeNumber(key);
-    const remembered = rememberResult(record, session, operationFingerprint, { result, change });
-    const { clientId } = session;
-    this.state.put(slot, KeyKind.session, clientId, encodeSessionRecord(remembered));
-    if (record === undefined) this.scheduleSessionExpiry(slot, clientId, remembered.lastNotAfterMs);
+    if (attempt !== undefined) {
+      yield key;
+      attempt.remember(result, store.ensureChangeNumber(key));
+    }
     return omitIfOverBudget(result, reserveBytes);
   }
 
@@ -256,7 +252,7 @@ export class CommandApplier {
     }
     this.state.unscheduleExpiry(slot, due);
     if (isKey) this.expireKey(slot, due);
-    else if (due.kind === 'session') this.expireSession(slot, due.key);
+    else if (due.kind === 'session') expireSession(this.state, slot, due.key);
     else this.removeGarbage(slot, KeyKind.garbage, due.key);
   }
 
@@ -291,21 +287,5 @@ export class CommandApplier {
     const value = this.values.readIncludingExpired(slot, due.key);
     if (value?.revision !== due.revision || value.expiresAtMs !== due.dueMs) return;
     this.values.expireValue(slot, due.key, value);
-  }
-
-  private expireSession(slot: Slot, clientId: Uint8Array): void {
-    const stored = this.state.get(slot, KeyKind.session, clientId);
-    if (stored === undefined) return;
-    const { lastNotAfterMs } = decodeSessionRecord(stored);
-    if (lastNotAfterMs >= this.state.logTimeMs) {
-      this.scheduleSessionExpiry(slot, clientId, lastNotAfterMs);
-      return;
-    }
-    this.state.nextChange(slot);
-    this.state.remove(slot, KeyKind.session, clientId);
-  }
-
-  private scheduleSessionExpiry(slot: Slot, clientId: Uint8Array, lastNotAfterMs: number): void {
-    this.state.scheduleExpiry(slot, buildSessionExpiry(clientId, lastNotAfterMs));
   }
 }

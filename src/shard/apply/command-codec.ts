@@ -3,8 +3,8 @@
  * payload of the Raft entry on the wire and on every disk. Integers are big-endian.
  *
  *   command     = version u8, kind u8, log time u64, body
- *   writes (1)    count u32, then each: flags u8 (1: session), [client id 16, sequence u64,
- *                 first unacknowledged u64, not after u64], operation
+ *   writes (1)    count u32, then each: session u8 (0 none, 1 plain, 2 opens the session buffer),
+ *                 [client id 16, sequence u64, first unacknowledged u64, not after u64], operation
  *   expire (2)    count u32, then each: slot u16, due u64, kind u8 (1 key, 2 session, 3 garbage,
  *                 5 element), revision u64, key
  *   time (3)      (empty)
@@ -81,6 +81,7 @@ const operationKind = {
   leasedPut: 9,
   onePhase: 10,
 } as const;
+const sessionKind = { none: 0, plain: 1, opensBuffer: 2 } as const;
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
 const noBytes = Buffer.alloc(0);
@@ -202,10 +203,11 @@ export class WritesEncoder {
     this.count = count;
   }
 
-  private add({ operation, session }: Write): void {
-    this.writer.u8(session === undefined ? 0 : 1);
-    if (session !== undefined) {
+  private add({ operation, session, opensSessionBuffer = false }: Write): void {
+    if (session === undefined) this.writer.u8(sessionKind.none);
+    else {
       if (isOnePhase(operation)) throw new RangeError('a one-phase commit has no session');
+      this.writer.u8(opensSessionBuffer ? sessionKind.opensBuffer : sessionKind.plain);
       encodeSession(this.writer, session);
     }
     encodeOperation(this.writer, operation);
@@ -376,13 +378,17 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
 }
 
 function decodeWrite(reader: ByteReader): DecodedWrite {
-  const session = reader.bool() ? decodeSession(reader) : undefined;
+  const kind = reader.u8();
+  if (kind > sessionKind.opensBuffer)
+    throw new UnknownCommand(`session kind ${kind}: use a newer program`);
+  const session = kind === sessionKind.none ? undefined : decodeSession(reader);
   const from = reader.position;
   const operation = decodeOperation(reader);
   if (operation.kind === 'get') throw new RangeError('a get is no write');
   return {
     session,
     operation,
+    opensSessionBuffer: kind === sessionKind.opensBuffer,
     operationBytes: session === undefined ? noBytes : reader.bytesSince(from),
   };
 }

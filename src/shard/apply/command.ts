@@ -91,6 +91,8 @@ export interface Session {
 export interface Write {
   readonly operation: WriteOperation | Transaction;
   readonly session: Session | undefined;
+  /** Set by the leader for a busy client; see session-buffer.ts. Requires cluster level 5. */
+  readonly opensSessionBuffer?: boolean;
 }
 
 export interface KeyValue {

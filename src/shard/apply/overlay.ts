@@ -52,6 +52,8 @@ export interface OverlayOptions {
   readonly nextTick: () => Promise<void>;
   /** `evictClean` evicts nothing until this many bytes have been read. */
   readonly keptBytesMax: number;
+  /** Names the records that need no loading, because the engine cannot have them. */
+  readonly plan: { isKnownAbsent(name: Pick<RecordId, 'slot' | 'kind'>): boolean };
 }
 
 export class Overlay {
@@ -154,6 +156,7 @@ export class Overlay {
   /** Returns a loaded record. Throws if the batch did not load it first. */
   find(name: RecordId): CachedRecord {
     const record = this.getOrCreateRecord(name);
+    record.isLoaded ||= this.options.plan.isKnownAbsent(name);
     if (!record.isLoaded) throw new RangeError('overlay: a key was not loaded before it was read');
     return record;
   }

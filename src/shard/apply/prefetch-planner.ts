@@ -68,6 +68,16 @@ export class PrefetchPlanner {
     return this.recordIds;
   }
 
+  /**
+   * Returns true for a session record of a slot without expiry entries, since every session record
+   * has one. Such a slot is the rule while all clients use the session buffer.
+   */
+  isKnownAbsent({ slot, kind }: Pick<RecordId, 'slot' | 'kind'>): boolean {
+    // A step may import records, which the states before the batch do not show.
+    if (kind !== KeyKind.session || this.newInstancesBySlot !== undefined) return false;
+    return !this.states.slotState(slot as Slot).expiring;
+  }
+
   private addCommand(command: Command): void {
     if (command.kind === 'writes') {
       for (const write of command.writes) this.addWrite(write);
@@ -141,6 +151,7 @@ export class PrefetchPlanner {
   }
 
   private addRecordId(slot: Slot, kind: RecordKind, key: Uint8Array): void {
+    if (this.isKnownAbsent({ slot, kind })) return;
     this.recordIds.push({ slot, instance: this.states.slotState(slot).instance, kind, key });
     // A slot that is created or imported in this batch is accessed under its new instance.
     const incoming = this.newInstancesBySlot?.get(slot);

@@ -40,7 +40,7 @@ export function encodeResult(result: WriteResult): Uint8Array {
   return writer.finish();
 }
 
-function writeResult(writer: ByteWriter, result: WriteResult): void {
+export function writeResult(writer: ByteWriter, result: WriteResult): void {
   if (result.kind === 'leftOut') throw new TypeError('a result without its value cannot be stored');
   if (result.kind === 'refused' && result.remembered !== undefined) {
     const { succeeded, hasWritten, revision } = result.remembered;
@@ -108,7 +108,7 @@ export function decodeResult(bytes: Uint8Array): WriteResult {
   return result;
 }
 
-function readResult(reader: ByteReader): WriteResult {
+export function readResult(reader: ByteReader): WriteResult {
   const kind = reader.u8();
   if (kind === resultKindCodes.transaction) {
     const [succeeded, revision] = [reader.bool(), reader.u64()];

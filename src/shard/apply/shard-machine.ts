@@ -70,6 +70,8 @@ import {
   type DecisionRecord,
   type RoundEvent,
 } from './transactions/round-records.js';
+import { SessionBuffer } from './session-buffer.js';
+import { listSlotsToWriteBack, writeBackSessions } from './stored-sessions.js';
 import { SlotJournal } from './slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
 import { EventHistory } from '../watch/event-history.js';
@@ -151,6 +153,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   private readonly summaryKey: Uint8Array;
   private readonly rounds: RoundRecords;
   private readonly roundListeners = new Set<(event: RoundEvent) => void>();
+  private readonly sessionBuffer: SessionBuffer;
   private journal: SlotJournal;
   private summary: ShardSummary = emptySummary;
   /** The slots assigned at bootstrap. An entry in `slots` overrides this initial state. */
@@ -181,6 +184,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.range = stateMachineRange(prefix);
     this.journal = new SlotJournal(prefix);
     this.summaryKey = stateMachineKey(prefix, 'summary');
+    this.sessionBuffer = new SessionBuffer(prefix);
     this.rounds = new RoundRecords(prefix);
     this.locks = this.rounds.locks;
     this.decisions = this.rounds.decisions;
@@ -300,6 +304,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { index } = await readAppliedMarker(this.engine, this.prefix);
     const pause = timeSlice(this.clock);
     await this.rounds.load(this.engine, pause);
+    await this.sessionBuffer.load(this.engine, pause);
     const states = await this.journal.load(this.engine, pause);
     this.removals = new RecentRemovals(states);
     for (const [slot, state] of states) {
@@ -334,8 +339,14 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const decoded = entries.map((entry) => ({ entry, command: decodeCommand(entry.data) }));
     const commands = decoded.map(({ command }) => command);
     const { engine, prefix, summary, initialSlots } = this;
-    const overlay = new Overlay({ engine, prefix, nextTick, keptBytesMax: this.oldBytesMax });
     const needed = new PrefetchPlanner(this.live, this.locks, commands);
+    const overlay = new Overlay({
+      engine,
+      prefix,
+      nextTick,
+      keptBytesMax: this.oldBytesMax,
+      plan: needed,
+    });
     let isLoaded = await prefetchRecords(overlay, needed.listRecords(commands), nextTick);
     const state = new WorkingState({
       prefix,
@@ -348,6 +359,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       removals: this.removals,
       events: this.history.beginBatch(),
       rounds: this.rounds,
+      sessionBuffer: this.sessionBuffer,
     });
     const run = new CommandApplier(state);
     const results: CommandResult[] = [];
@@ -355,6 +367,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
     for (const [n, { entry, command }] of decoded.entries()) {
       const room = budgets[n] ?? unlimitedBudget;
       state.entryTerm = entry.term;
+      for (const slot of listSlotsToWriteBack(command))
+        await writeBackSessions(state, overlay, slot);
       // Loading on demand may evict records, so all later commands must do the same.
       isLoaded &&= canPrefetch(command);
       if (isLoaded) {
@@ -380,6 +394,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     }
     overlay.writeTo(batch);
     this.journal.writeTo(batch);
+    this.sessionBuffer.writeTo(batch);
     if (commands.length > 0) batch.put(this.summaryKey, encodeSummary(state));
     if (state.initialSlots !== undefined && state.initialSlots !== initialSlots)
       batch.put(stateMachineKey(prefix, bootstrapKeyName), encodeInitialSlots(state.initialSlots));

@@ -5,7 +5,8 @@
  *   summary = version u8, log time u64, key count u64, and from version 4: has journal u8
  *
  * Version 2 means that the shard has records of cluster level 4, such as collections. Version 3
- * means that it also has a slot journal, and version 4 that it has taken part in a round.
+ * means that it also has a slot journal, and version 4 that it has taken part in a round or
+ * buffered a session.
  */
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { ShardSummary } from './working-state.js';

@@ -28,6 +28,7 @@ import type { Lease } from './leases/lease-codec.js';
 import type { CachedRecord, Overlay, RecordId } from './overlay.js';
 import type { InsertedKey } from './prefix-bitmaps.js';
 import type { RecentRemovals } from './recent-removals.js';
+import type { SessionBuffer } from './session-buffer.js';
 import type { Locks } from './transactions/lock-table.js';
 import type { RoundRecords } from './transactions/round-records.js';
 import { decodeValue } from './value-codec.js';
@@ -56,7 +57,7 @@ export interface ShardSummary {
   readonly hasLevel4Records: boolean;
   /** Whether the slot journal is enabled (see slot-journal.ts). */
   readonly hasJournal: boolean;
-  /** Whether the shard has taken part in a round. Older binaries would ignore its locks. */
+  /** Whether the shard may have locks or buffered sessions, which older binaries would ignore. */
   readonly hasLevel5Records: boolean;
 }
 
@@ -76,6 +77,7 @@ export interface WorkingStateOptions {
   readonly removals: Pick<RecentRemovals, 'add'>;
   readonly events: EventBatch | undefined;
   readonly rounds: RoundRecords;
+  readonly sessionBuffer: SessionBuffer;
 }
 
 /**
@@ -107,6 +109,7 @@ export class WorkingState {
   /** The Raft term of the entry that is being applied. */
   entryTerm = 0;
   readonly rounds: RoundRecords;
+  readonly sessionBuffer: SessionBuffer;
   /** The locked slots, including the changes of this batch. No command may change one (T2). */
   readonly locks: Locks;
   /** The slots assigned at bootstrap, or undefined if the shard is not bootstrapped yet. */
@@ -149,6 +152,7 @@ export class WorkingState {
     this.hasJournal = summary.hasJournal;
     this.hasLevel5Records = summary.hasLevel5Records;
     this.rounds = options.rounds;
+    this.sessionBuffer = options.sessionBuffer;
     this.locks = options.rounds.workingLocks;
     this.initialSlots = initialSlots;
     this.getStateBefore = getStateBefore;

@@ -150,6 +150,11 @@ export function readsLeaseMembers(operation: Operation | Write['operation']): bo
   return operation.kind === 'revoke' || findLease(operation) !== undefined;
 }
 
+/** Returns whether a write needs only the record of its own key. Such a write never runs in a round. */
+export function isSingleKey(operation: Write['operation']): boolean {
+  return operation.kind !== 'transaction' && !readsLeaseMembers(operation);
+}
+
 /** Returns true if a write may need disk space. The others are allowed on a nearly full disk. */
 export function growsData(operation: Write['operation']): boolean {
   if (operation.kind === 'delete') return false;

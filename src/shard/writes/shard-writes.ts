@@ -1,5 +1,5 @@
 /** The leader checks the writes that need no two-phase commit here, and proposes them in batches. */
-import { transactionLevel } from '../../config/level.js';
+import { sessionBufferLevel, transactionLevel } from '../../config/level.js';
 import { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';
 import type { Slot } from '../../slots/slot.js';
@@ -47,6 +47,8 @@ export interface ShardWritesOptions {
  * it.
  */
 const writesBeforeJournal = 64;
+/** The session buffer has room for few clients, so those that send fewer writes at once stay out. */
+const busyClientWritesMin = 4;
 
 export class ShardWrites {
   private readonly options: ShardWritesOptions;
@@ -94,7 +96,7 @@ export class ShardWrites {
     this.maybeEnableJournal(writes.length);
     call.mayHaveApplied = true;
     const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
-    this.writeBatcher.add(stamped, replyBudget, (outcome) => {
+    this.writeBatcher.add(this.markBusyClient(stamped), replyBudget, (outcome) => {
       this.turns.onWriteAnswered();
       if (outcome.kind === 'applied') {
         done(undefined, this.toAppliedWrites(outcome));
@@ -104,6 +106,14 @@ export class ShardWrites {
       done(writeError(outcome), undefined);
     });
     this.turns.onWriteProposed();
+  }
+
+  /** Lets the first write of a large request open the session buffer for its client. */
+  private markBusyClient(writes: readonly Write[]): readonly Write[] {
+    const [first] = writes;
+    if (first?.session === undefined || writes.length < busyClientWritesMin) return writes;
+    if (this.options.level() < sessionBufferLevel) return writes;
+    return writes.with(0, { ...first, opensSessionBuffer: true });
   }
 
   private toAppliedWrites({ logTimeMs, results }: CommandResult): AppliedWrites {

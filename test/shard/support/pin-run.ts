@@ -78,7 +78,8 @@ class PinClient {
     if (random.chance(0.2)) return { operation, session: undefined };
     const sequence = ++this.sequence;
     const more = { firstUnacknowledged: Math.max(0, sequence - 6), notAfterMs: nowMs + 5000 };
-    const write = { operation, session: session(this.number, sequence, more) };
+    const opensSessionBuffer = this.number % 2 === 1;
+    const write = { operation, session: session(this.number, sequence, more), opensSessionBuffer };
     this.recent = [...this.recent, write].slice(-6);
     return write;
   }

@@ -1,0 +1,156 @@
+/**
+ * Reads and writes the sessions of single-slot writes during apply. What the shard knows about a
+ * client's writes to a slot is the union of the slot's session record and the session buffer.
+ */
+import { KeyKind } from '../../../storage/index.js';
+import { slotOf, type Slot } from '../../slots/slot.js';
+import { SlotOwnership, type SlotState } from '../migration/slot-state.js';
+import type { Command, DecodedWrite } from './command-codec.js';
+import type { Session, Write, WriteResult } from './command.js';
+import { buildSessionExpiry } from './expiry-index.js';
+import type { Overlay } from './overlay.js';
+import { bufferedResultsMax, type BufferedSession } from './session-buffer.js';
+import {
+  answerRetry,
+  classifyWrite,
+  computeFingerprint,
+  mergeSessions,
+  rememberResult,
+  type Fingerprint,
+} from './sessions.js';
+import { decodeSessionRecord, encodeSessionRecord, type SessionRecord } from './value-codec.js';
+import type { WorkingState } from './working-state.js';
+import { isSingleKey, refused } from './write-slot.js';
+
+/** One attempt of a write with a session, and what the shard knew about its client before it. */
+export class SessionWrite {
+  private readonly state: WorkingState;
+  private readonly slot: Slot;
+  private readonly write: Write;
+  private readonly session: Session;
+  private readonly fingerprint: Fingerprint;
+  private readonly record: SessionRecord | undefined;
+  private readonly buffered: BufferedSession | undefined;
+
+  /** The slot's session record must be loaded. */
+  constructor(state: WorkingState, slot: Slot, write: DecodedWrite, session: Session) {
+    this.state = state;
+    this.slot = slot;
+    this.write = write;
+    this.session = session;
+    this.fingerprint = computeFingerprint(write.operationBytes);
+    this.record = readRecord(state, slot, session.clientId);
+    this.buffered = state.sessionBuffer.find(session.clientId);
+  }
+
+  /** Returns the answer to a retry or to a write that is too late, or undefined for a new write. */
+  findAnswer(): WriteResult | undefined {
+    const { record, buffered, session } = this;
+    const known =
+      buffered === undefined || session.sequence > buffered.highestSequence
+        ? record
+        : mergeSessions(buffered.toRecord(this.slot), record, 0);
+    const verdict = classifyWrite(known, session, this.fingerprint, this.state.logTimeMs);
+    if (verdict.kind === 'refused') return refused(verdict.refusal);
+    if (verdict.kind === 'repeated') return answerRetry(this.write.operation, verdict.result);
+    return undefined;
+  }
+
+  /** Stores the result of a new write, whose change number is `change`. */
+  remember(result: WriteResult, change: number): void {
+    if (this.tryToBuffer(result)) return;
+    const { state, slot, session, fingerprint, record } = this;
+    const remembered = rememberResult(record, session, fingerprint, { result, change });
+    storeRecord(state, slot, session.clientId, { old: record, record: remembered });
+  }
+
+  private tryToBuffer(result: WriteResult): boolean {
+    const { state, slot, session, write } = this;
+    const buffered =
+      this.buffered ??
+      (write.opensSessionBuffer === true ? state.sessionBuffer.open(session.clientId) : undefined);
+    if (buffered === undefined) return false;
+    state.hasLevel5Records = true;
+    buffered.advance(session);
+    // A round sees only the slots' records, and may execute the retry of any other operation.
+    if (!isSingleKey(write.operation) || !usesBuffer(state.slot(slot))) return false;
+    if ('previous' in result && result.previous !== undefined) return false;
+    if (buffered.results.length === bufferedResultsMax) return false;
+    const { hash, length } = this.fingerprint;
+    buffered.results.push({ slot, sequence: session.sequence, hash, length, result });
+    return true;
+  }
+}
+
+/** Returns false for a slot whose records may be copied to another shard, or to or from a pin. */
+function usesBuffer({ ownership, pins }: SlotState): boolean {
+  return ownership === SlotOwnership.owned && pins.length === 0;
+}
+
+/** Lists the slots whose session records a command may begin to copy. */
+export function listSlotsToWriteBack(command: Command): readonly Slot[] {
+  if (command.kind === 'pin') return command.step.kind === 'pin' ? [slotOf(command.step.key)] : [];
+  if (command.kind !== 'step' || command.step.kind !== 'exportBegin') return [];
+  return command.step.slots.map(({ slot }) => slot);
+}
+
+/**
+ * Merges every buffered session into the slot's session record (D192). A session without results
+ * for the slot counts too, because its floor rejects late duplicates of acknowledged writes.
+ *
+ * No change number is allocated, because a prepared round may have assigned the slot's next ones.
+ * None is needed, because the copy that follows scans all records.
+ */
+export async function writeBackSessions(
+  state: WorkingState,
+  overlay: Overlay,
+  slot: Slot,
+): Promise<void> {
+  const { sessions } = state.sessionBuffer;
+  const { instance, change } = state.slot(slot);
+  // Every write with a session takes a change number, so a slot without one has had none.
+  if (!usesBuffer(state.slot(slot)) || change === 0) return;
+  await overlay.load(
+    sessions.map(({ clientId }) => ({ slot, instance, kind: KeyKind.session, key: clientId })),
+  );
+  for (const buffered of sessions) {
+    const old = readRecord(state, slot, buffered.clientId);
+    const record = mergeSessions(buffered.toRecord(slot), old, change);
+    storeRecord(state, slot, buffered.clientId, { old, record });
+  }
+}
+
+/** Removes a session record that is due, or schedules it again if its client has written since. */
+export function expireSession(state: WorkingState, slot: Slot, clientId: Uint8Array): void {
+  const record = readRecord(state, slot, clientId);
+  if (record === undefined) return;
+  if (record.lastNotAfterMs >= state.logTimeMs) {
+    state.scheduleExpiry(slot, buildSessionExpiry(clientId, record.lastNotAfterMs));
+    return;
+  }
+  state.nextChange(slot);
+  state.remove(slot, KeyKind.session, clientId);
+}
+
+function readRecord(
+  state: WorkingState,
+  slot: Slot,
+  clientId: Uint8Array,
+): SessionRecord | undefined {
+  // Every session record has an expiry.
+  if (!state.slot(slot).expiring) return undefined;
+  const stored = state.get(slot, KeyKind.session, clientId);
+  return stored === undefined ? undefined : decodeSessionRecord(stored);
+}
+
+function storeRecord(
+  state: WorkingState,
+  slot: Slot,
+  clientId: Uint8Array,
+  { old, record }: { readonly old: SessionRecord | undefined; readonly record: SessionRecord },
+): void {
+  state.put(slot, KeyKind.session, clientId, encodeSessionRecord(record));
+  // An existing record already has an expiry entry, which is rechecked when it becomes due.
+  if (old === undefined)
+    state.scheduleExpiry(slot, buildSessionExpiry(clientId, record.lastNotAfterMs));
+}
