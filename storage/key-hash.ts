@@ -12,9 +12,12 @@ setEnvironmentData(seedName, hashSeed);
 
 /** Returns a 30-bit hash of `key`, which V8 stores as a small integer without allocation. */
 export function hashKey(key: Uint8Array): number {
-  let hash = hashSeed;
-  for (let at = 0; at < key.length; at++) {
-    hash = Math.imul(hash ^ (key[at] ?? 0), 0x9e3779b1);
+  const { length } = key;
+  let hash = Math.imul(hashSeed ^ length, 0x9e3779b1);
+  // Each round takes two bytes. With four, some keys would collide whatever the seed.
+  for (let at = 0; at < length; at += 2) {
+    const second = at + 1 < length ? (key[at + 1] ?? 0) : 0;
+    hash = Math.imul(hash ^ (key[at] ?? 0) ^ (second << 8), 0x9e3779b1);
     hash ^= hash >>> 15;
   }
   return hash >>> 2;

@@ -14,10 +14,18 @@ import { allocateScratch } from './scratch.js';
 export const cachedBytesMax = 4096;
 const [capacityOffset, lengthOffset, headerBytes] = [2, 4, 6];
 const absentValueLength = 0xffff;
+/** Up to this length, a loop copies a value faster than a view can be created. */
+const loopCopyBytesMax = 48;
 /** A hash bucket has eight entries of two numbers each: the key's hash and the record's position. */
 const numbersPerBucket = 16;
-/** The hash table has one bucket for this many bytes of the ring buffer. */
+/** At its full size, the hash table has one bucket for this many bytes of the ring buffer. */
 const ringBytesPerBucket = 1024;
+/**
+ * The hash table starts small, and doubles once full buckets have lost this many records. Spread
+ * over a table of the full size, a few keys would miss the processor's caches at every lookup.
+ */
+const overflowsBeforeGrowth = 16;
+const initialBuckets = 1024;
 
 export class RecordCache {
   hits = 0;
@@ -26,6 +34,9 @@ export class RecordCache {
   private readonly ringBuffer: Uint8Array;
   private readonly dataView: DataView;
   private readonly hashTable: Float64Array;
+  /** The length of the part of `hashTable` that is in use, a power of two. */
+  private usedLength: number;
+  private overflows = 0;
   /** The position of the oldest valid record. Positions count all bytes ever appended; 0 means no record. */
   private oldestPosition = 1;
   private nextPosition = 1;
@@ -37,6 +48,7 @@ export class RecordCache {
     this.ringBuffer = new Uint8Array(this.memory);
     this.dataView = new DataView(this.memory);
     this.hashTable = new Float64Array((bytes / ringBytesPerBucket) * numbersPerBucket);
+    this.usedLength = Math.min(this.hashTable.length, initialBuckets * numbersPerBucket);
   }
 
   /**
@@ -53,7 +65,9 @@ export class RecordCache {
     const length = this.dataView.getUint16(at + lengthOffset);
     if (length === absentValueLength) return undefined;
     const value = allocateScratch(length);
-    value.set(new Uint8Array(this.memory, at + headerBytes + key.length, length));
+    const from = at + headerBytes + key.length;
+    if (length > loopCopyBytesMax) value.set(new Uint8Array(this.memory, from, length));
+    else for (let n = 0; n < length; n++) value[n] = this.ringBuffer[from + n] ?? 0;
     return value;
   }
 
@@ -70,8 +84,29 @@ export class RecordCache {
     let entry = first;
     for (let other = first + 2; other < first + numbersPerBucket; other += 2)
       if (this.readPosition(other) < this.readPosition(entry)) entry = other;
+    if (this.readPosition(entry) >= this.oldestPosition) this.overflows++;
     this.hashTable[entry] = hash;
     this.hashTable[entry + 1] = this.append(key, value);
+    if (this.overflows >= overflowsBeforeGrowth) this.grow();
+  }
+
+  /** Doubles the used part of the hash table, by splitting each bucket on one more bit of the hash. */
+  private grow(): void {
+    const { hashTable, usedLength } = this;
+    this.overflows = 0;
+    if (usedLength === hashTable.length) return;
+    this.usedLength *= 2;
+    for (let first = 0; first < usedLength; first += numbersPerBucket) {
+      let [low, high] = [first, first + usedLength];
+      for (let entry = first; entry < first + numbersPerBucket; entry += 2) {
+        const [hash, position] = [hashTable[entry] ?? 0, this.readPosition(entry)];
+        if (position === 0) continue;
+        hashTable[entry + 1] = 0;
+        const target = this.findBucket(hash) === first ? (low += 2) : (high += 2);
+        hashTable[target - 2] = hash;
+        hashTable[target - 1] = position;
+      }
+    }
   }
 
   /**
@@ -136,7 +171,7 @@ export class RecordCache {
   }
 
   private findBucket(hash: number): number {
-    return (hash * numbersPerBucket) & (this.hashTable.length - 1);
+    return (hash * numbersPerBucket) & (this.usedLength - 1);
   }
 
   private readPosition(entry: number): number {

@@ -15,8 +15,8 @@ interface BufferedWrite {
   readonly next: BufferedWrite | undefined;
 }
 
-/** Passing a full buffer to RocksDB blocks the event loop for about 5 ms. */
-const [lengthMax, bytesMax] = [1000, 512 * 1024];
+/** Passing a full buffer to RocksDB blocks the event loop for 5 to 10 ms. */
+const [lengthMax, bytesMax] = [3000, 512 * 1024];
 
 export class WriteBuffer {
   /** The total size of the keys and values that were added, including replaced ones. */

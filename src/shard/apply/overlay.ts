@@ -12,6 +12,7 @@ import {
   type KeyKind,
   type SlotInstance,
 } from '../../../storage/index.js';
+import type { StoredValue } from './value-codec.js';
 
 /**
  * The bytes of values read per event-loop tick. Reading and checksumming 1 MiB takes 1 to 5 ms, and
@@ -27,11 +28,13 @@ export interface RecordId extends SlotInstance {
   readonly key: Uint8Array;
 }
 
-/** A record in the overlay. Modify it only through `Overlay.set`. */
+/** A record in the overlay. Change its value only through `Overlay.set`. */
 export interface CachedRecord {
   readonly value: Uint8Array | undefined;
   /** The record's contribution to the slot checksum, if this batch has computed it. */
   readonly checksum: number | undefined;
+  /** The decoded form of a value record, once a reader has needed it. */
+  decoded: StoredValue | undefined;
   /** False before the record is loaded and after it is evicted. */
   readonly isLoaded: boolean;
 }
@@ -147,6 +150,7 @@ export class Overlay {
     for (const record of this.readSinceEviction) {
       if (record.isChanged) continue;
       record.value = undefined;
+      record.decoded = undefined;
       record.isLoaded = false;
     }
     this.readSinceEviction = [];
@@ -167,6 +171,7 @@ export class Overlay {
     const own = record as MutableRecord;
     if (!own.isChanged) this.dirtyRecords.push(own);
     own.value = value;
+    own.decoded = undefined;
     own.checksum = checksum;
     own.isLoaded = true;
     own.isChanged = true;
@@ -195,6 +200,7 @@ export class Overlay {
       engineKey,
       next,
       value: undefined,
+      decoded: undefined,
       checksum: undefined,
       isLoaded: false,
       isChanged: false,

@@ -55,8 +55,7 @@ export class StoredValues {
   }
 
   readIncludingExpired(slot: Slot, key: Uint8Array): StoredValue | undefined {
-    const stored = this.state.get(slot, KeyKind.value, key);
-    return stored === undefined ? undefined : decodeValue(stored);
+    return this.state.getValue(slot, key);
   }
 
   holdsLease(slot: Slot, key: Uint8Array): boolean {

@@ -31,7 +31,7 @@ import type { RecentRemovals } from './recent-removals.js';
 import type { SessionBuffer } from './session-buffer.js';
 import type { Locks } from './transactions/lock-table.js';
 import type { RoundRecords } from './transactions/round-records.js';
-import { decodeValue } from './value-codec.js';
+import { decodeValue, type StoredValue } from './value-codec.js';
 import type { EventBatch } from '../watch/event-batch.js';
 import { findSlotOfKey } from '../migration/slot-lookup.js';
 import { encodeChangeKey, getChangeRange, type RecordKind } from '../migration/change-index.js';
@@ -290,6 +290,11 @@ export class WorkingState {
 
   get(slot: Slot, kind: RecordKind, key: Uint8Array): Uint8Array | undefined {
     return this.find(slot, kind, key).value;
+  }
+
+  getValue(slot: Slot, key: Uint8Array): StoredValue | undefined {
+    const record = this.find(slot, KeyKind.value, key);
+    return record.value && (record.decoded ??= decodeValue(record.value));
   }
 
   /** Looks up a record. Memoizes the last one per kind, as a write repeats the same lookups. */

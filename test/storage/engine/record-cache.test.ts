@@ -57,6 +57,22 @@ describe('RocksDB with a record cache', () => {
     await engine.close();
   });
 
+  it('keeps its records, and can still update and forget them, while its hash table grows', () => {
+    const cache = new RecordCache(64 << 20);
+    const keys = Array.from({ length: 50_000 }, (_, n) => bytes(`k${n}`));
+    for (const key of keys) cache.add(key, key);
+    const kept = keys.filter((key) => cache.has(key));
+    // The first table has room for 8,192 records, and each doubling is preceded by a few losses.
+    expect(kept.length).to.be.above(49_800);
+    expect(
+      kept.filter((key) => textOf(cache.get(key) ?? undefined) !== textOf(key)),
+    ).to.have.length(0);
+    for (const key of kept) cache.update(key, undefined);
+    expect(kept.filter((key) => cache.get(key) !== undefined)).to.have.length(0);
+    for (const key of kept) cache.forget(hashKey(key));
+    expect(kept.filter((key) => cache.has(key))).to.have.length(0);
+  });
+
   it('does not modify a previously returned value when its key is overwritten', () => {
     const cache = new RecordCache(8192);
     cache.add(bytes('a'), bytes('old'));
