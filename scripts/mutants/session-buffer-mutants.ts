@@ -50,8 +50,8 @@ export const sessionBufferMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'buffer-holds-transactions',
     breaks: 'A round cannot see that its transaction was already applied (T7)',
     file: sessions,
-    find: '!isSingleKey(write.operation) ||',
-    replace: '(!isSingleKey(write.operation) && slot < 0) ||',
+    find: '!isSingleKey(write.operation)',
+    replace: '!isSingleKey(write.operation) && slot < 0',
     checks,
   },
   {

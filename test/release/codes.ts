@@ -128,9 +128,8 @@ const writes: Readonly<Record<string, Write>> = {
 
 function encodeBufferedSession(): Uint8Array {
   const buffered = new BufferedSession(key, session.clientId);
-  buffered.advance(session);
   const result = { kind: 'increment', value: 4, revision: 5 } as const;
-  buffered.results.push({ slot: home, sequence: 3, hash: 6, length: 7, result });
+  buffered.tryAdd(session, { slot: home, sequence: 3, hash: 6, length: 7, result });
   return buffered.encode();
 }
 

@@ -1,6 +1,10 @@
 import { expect } from 'chai';
 import { KeyKind, MemoryEngine } from '../../storage/index.js';
-import { decodeCommand, encodeTimeCommand } from '../../src/shard/apply/command-codec.js';
+import {
+  decodeCommand,
+  encodeTimeCommand,
+  encodeWrites,
+} from '../../src/shard/apply/command-codec.js';
 import type { Session, Write, WriteResult } from '../../src/shard/apply/command.js';
 import {
   BufferedSession,
@@ -25,7 +29,7 @@ import {
 import { plain } from './support/model.js';
 import { pinAt, unpinAt } from './support/pinning.js';
 import { lock, store } from './support/planted-locks.js';
-import { Replica } from './support/replica.js';
+import { entryOf, Replica } from './support/replica.js';
 import { ServedShard } from './support/served-shard.js';
 import { TwoShards } from './support/two-shards.js';
 
@@ -104,6 +108,10 @@ describe('the session buffer', () => {
     expect(await replica.count('b', KeyKind.session)).to.equal(1);
     for (const n of [0, writes.length - 1])
       expect(await replica.write(writes.slice(n, n + 1))).to.deep.equal([first[n]]);
+    const batch = replica.engine.batch();
+    const stalled = encodeWrites([addOne('b', 1500)], 1000);
+    await (await Replica.load(replica.engine)).machine.apply([entryOf(stalled, 9)], batch);
+    expect(batch.bytes, 'the full session is not stored again').to.be.below(1000);
     await replica.one(addOne('c', 2000, { firstUnacknowledged: 2000 }));
     expect(await replica.count('c', KeyKind.session)).to.equal(0);
   });

@@ -69,8 +69,8 @@ export class PrefetchPlanner {
   }
 
   /**
-   * Returns true for a session record of a slot without expiry entries, since every session record
-   * has one. Such a slot is the rule while all clients use the session buffer.
+   * Returns true for a session record of a slot that has never had an expiry entry, since every
+   * session record has one. Most slots qualify if all clients use the session buffer.
    */
   isKnownAbsent({ slot, kind }: Pick<RecordId, 'slot' | 'kind'>): boolean {
     // A step may import records, which the states before the batch do not show.

@@ -29,9 +29,9 @@ const formatVersion = 1;
 const keyPrefix = 'session/';
 
 // These two limits determine the stored bytes, so changing one needs a new command (D16).
-/** A migration writes back up to this many records for each slot. */
+/** The maximum number of clients. A migration writes a record for each of them in every slot. */
 export const bufferedSessionsMax = 64;
-/** Each batch stores all results of a session again. Further ones go to their slots' records. */
+/** The maximum number of results per client. A batch that adds one stores all of them again. */
 export const bufferedResultsMax = 1024;
 
 /** The encoded size of a session without results, and that of a put's result. */
@@ -52,7 +52,7 @@ export class BufferedSession {
   lastNotAfterMs = 0;
   isChanged = false;
   /** The results in log order. They hold no values, and so keep no buffers alive. */
-  readonly results: BufferedResult[] = [];
+  private readonly results: BufferedResult[] = [];
   readonly clientId: Uint8Array;
   readonly engineKey: Uint8Array;
 
@@ -63,13 +63,21 @@ export class BufferedSession {
     );
   }
 
-  /** Notes a new write, and drops the oldest results if it acknowledges them. */
-  advance({ sequence, firstUnacknowledged, notAfterMs }: Session): void {
-    this.floor = Math.max(this.floor, firstUnacknowledged);
-    this.highestSequence = Math.max(this.highestSequence, sequence, this.floor);
+  /**
+   * Adds the result of a new write, and drops the oldest results if the write acknowledges them.
+   * A full session stays unchanged and returns false, so that a stalled client causes no rewrites.
+   */
+  tryAdd({ firstUnacknowledged, notAfterMs }: Session, added: BufferedResult): boolean {
+    const { results } = this;
+    const floor = Math.max(this.floor, firstUnacknowledged);
+    while ((results[0]?.sequence ?? Infinity) < floor) results.shift();
+    if (results.length === bufferedResultsMax) return false;
+    results.push(added);
+    this.floor = floor;
+    this.highestSequence = Math.max(this.highestSequence, added.sequence, floor);
     this.lastNotAfterMs = Math.max(this.lastNotAfterMs, notAfterMs);
     this.isChanged = true;
-    while ((this.results[0]?.sequence ?? Infinity) < this.floor) this.results.shift();
+    return true;
   }
 
   /** Returns the session as a record of one slot. */

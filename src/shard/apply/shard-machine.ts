@@ -393,13 +393,19 @@ export class ShardMachine implements StateMachine<CommandResult> {
       this.lastCommandIndex = entry.index;
     }
     overlay.writeTo(batch);
-    this.journal.writeTo(batch);
-    this.sessionBuffer.writeTo(batch);
-    if (commands.length > 0) batch.put(this.summaryKey, encodeSummary(state));
-    if (state.initialSlots !== undefined && state.initialSlots !== initialSlots)
-      batch.put(stateMachineKey(prefix, bootstrapKeyName), encodeInitialSlots(state.initialSlots));
+    this.writeMachineRecords(state, commands.length > 0);
     this.unwrittenState = state;
     return { results, clears: state.listRangesToClear() };
+  }
+
+  /** Adds the records that belong to no slot to the batch. */
+  private writeMachineRecords(state: WorkingState, hasCommands: boolean): void {
+    const { batch, initialSlots } = state;
+    this.journal.writeTo(batch);
+    this.sessionBuffer.writeTo(batch);
+    if (hasCommands) batch.put(this.summaryKey, encodeSummary(state));
+    if (initialSlots !== undefined && initialSlots !== this.initialSlots)
+      batch.put(stateMachineKey(this.prefix, bootstrapKeyName), encodeInitialSlots(initialSlots));
   }
 
   private async flush(

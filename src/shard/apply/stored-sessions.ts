@@ -9,7 +9,7 @@ import type { Command, DecodedWrite } from './command-codec.js';
 import type { Session, Write, WriteResult } from './command.js';
 import { buildSessionExpiry } from './expiry-index.js';
 import type { Overlay } from './overlay.js';
-import { bufferedResultsMax, type BufferedSession } from './session-buffer.js';
+import type { BufferedSession } from './session-buffer.js';
 import {
   answerRetry,
   classifyWrite,
@@ -66,19 +66,17 @@ export class SessionWrite {
 
   private tryToBuffer(result: WriteResult): boolean {
     const { state, slot, session, write } = this;
+    // A transaction or lease write may be retried in a round, which reads only the slots' records.
+    if (!isSingleKey(write.operation)) return false;
+    if ('previous' in result && result.previous !== undefined) return false;
+    if (!usesBuffer(state.slot(slot))) return false;
     const buffered =
       this.buffered ??
       (write.opensSessionBuffer === true ? state.sessionBuffer.open(session.clientId) : undefined);
     if (buffered === undefined) return false;
     state.hasLevel5Records = true;
-    buffered.advance(session);
-    // A round sees only the slots' records, and may execute the retry of any other operation.
-    if (!isSingleKey(write.operation) || !usesBuffer(state.slot(slot))) return false;
-    if ('previous' in result && result.previous !== undefined) return false;
-    if (buffered.results.length === bufferedResultsMax) return false;
     const { hash, length } = this.fingerprint;
-    buffered.results.push({ slot, sequence: session.sequence, hash, length, result });
-    return true;
+    return buffered.tryAdd(session, { slot, sequence: session.sequence, hash, length, result });
   }
 }
 
@@ -108,7 +106,7 @@ export async function writeBackSessions(
 ): Promise<void> {
   const { sessions } = state.sessionBuffer;
   const { instance, change } = state.slot(slot);
-  // Every write with a session takes a change number, so a slot without one has had none.
+  // Change number 0 means that the slot has never had a write with a session.
   if (!usesBuffer(state.slot(slot)) || change === 0) return;
   await overlay.load(
     sessions.map(({ clientId }) => ({ slot, instance, kind: KeyKind.session, key: clientId })),
