@@ -2,10 +2,15 @@
  * Batches the single-key requests that arrive from all connections in one event-loop tick, with one
  * batch per shard. Each request still gets its own result or error. For example, 50 clients that
  * each send a GET to one shard cause one read request.
+ *
+ * Forwarded writes also follow Nagle's algorithm: while a batch is in flight to a shard, small ones
+ * wait for its reply. They would wait for its log entry at the leader anyway.
  */
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
+import type { Cancel, Clock } from '../../observe/clock.js';
 import { isRoutingError } from '../../router/dispatch.js';
+import { TransientMap } from '../../transient-map.js';
 import { toKvError } from '../../wire/status.js';
 
 export interface RequestBatcherOptions<Q, A> {
@@ -19,6 +24,9 @@ export interface RequestBatcherOptions<Q, A> {
   readonly sendBatch: (requests: readonly Q[]) => Promise<readonly (A | KvError)[]>;
   /** Schedules `run` for the end of the current event-loop tick. */
   readonly atEndOfTick: (run: () => void) => void;
+  /** Returns true if the request's batch, once in flight, makes later small ones wait. */
+  readonly usesNagle: (request: Q) => boolean;
+  readonly clock: Pick<Clock, 'after'>;
 }
 
 interface PendingRequest<Q, A> {
@@ -26,12 +34,28 @@ interface PendingRequest<Q, A> {
   readonly done: (result: A | KvError) => void;
 }
 
+interface Batch<Q, A> {
+  readonly key: unknown;
+  readonly requests: PendingRequest<Q, A>[];
+  bytes: number;
+}
+
+/** The requests that wait for a batch in flight. */
+interface NagleQueue<Q, A> {
+  readonly requests: PendingRequest<Q, A>[];
+  cancelTimer: Cancel | undefined;
+}
+
+/** The limits of Nagle's algorithm. The time limit keeps a blocked slot from delaying its shard. */
+export const [nagleCountMax, nagleMsMax] = [32, 5];
+
 /** The size limits of one batch. A request that exceeds the byte limit is sent alone. */
 const [countMax, bytesMax] = [256, 64 * KiB];
 
 export class RequestBatcher<Q, A> {
   private readonly options: RequestBatcherOptions<Q, A>;
   private pendingRequests: PendingRequest<Q, A>[] = [];
+  private readonly nagleQueues = new TransientMap<unknown, NagleQueue<Q, A>>();
 
   constructor(options: RequestBatcherOptions<Q, A>) {
     this.options = options;
@@ -41,37 +65,68 @@ export class RequestBatcher<Q, A> {
    * Adds a request to the current tick's batch. Calls `done` exactly once and never synchronously.
    */
   add(request: Q, done: PendingRequest<Q, A>['done']): void {
-    if (this.pendingRequests.push({ request, done }) > 1) return;
+    this.enqueue({ request, done });
+  }
+
+  private enqueue(entry: PendingRequest<Q, A>): void {
+    if (this.pendingRequests.push(entry) > 1) return;
     this.options.atEndOfTick(() => {
-      const { pendingRequests } = this;
+      const batches = this.splitIntoBatches(this.pendingRequests);
       this.pendingRequests = [];
-      for (const batch of this.splitIntoBatches(pendingRequests)) void this.sendBatch(batch);
+      // All are checked before the first is sent, so that none waits for a batch of the same tick.
+      for (const batch of batches.filter((each) => !this.tryToQueue(each))) this.startBatch(batch);
     });
   }
 
-  private splitIntoBatches(
-    all: readonly PendingRequest<Q, A>[],
-  ): Iterable<readonly PendingRequest<Q, A>[]> {
+  private splitIntoBatches(all: readonly PendingRequest<Q, A>[]): readonly Batch<Q, A>[] {
     const { getBatchKey, measureBytes } = this.options;
-    const groups: PendingRequest<Q, A>[][] = [];
-    const openBatches = new Map<
-      unknown,
-      { readonly group: PendingRequest<Q, A>[]; bytes: number }
-    >();
+    const batches: Batch<Q, A>[] = [];
+    const openBatches = new Map<unknown, Batch<Q, A>>();
     for (const entry of all) {
-      const owner = getBatchKey(entry.request);
+      const key = getBatchKey(entry.request);
       const bytes = measureBytes(entry.request);
-      const last = openBatches.get(owner);
-      if (last !== undefined && last.group.length < countMax && last.bytes + bytes <= bytesMax) {
-        last.group.push(entry);
+      const last = openBatches.get(key);
+      if (last !== undefined && last.requests.length < countMax && last.bytes + bytes <= bytesMax) {
+        last.requests.push(entry);
         last.bytes += bytes;
       } else {
-        const group = [entry];
-        groups.push(group);
-        openBatches.set(owner, { group, bytes });
+        const batch = { key, requests: [entry], bytes };
+        batches.push(batch);
+        openBatches.set(key, batch);
       }
     }
-    return groups;
+    return batches;
+  }
+
+  /** Returns true if the batch now waits for the one in flight. */
+  private tryToQueue({ key, requests }: Batch<Q, A>): boolean {
+    const queue = this.nagleQueues.get(key);
+    if (queue === undefined || queue.requests.length + requests.length > nagleCountMax)
+      return false;
+    queue.requests.push(...requests);
+    queue.cancelTimer ??= this.options.clock.after(nagleMsMax, () => {
+      this.releaseQueue(key, queue);
+    });
+    return true;
+  }
+
+  private startBatch({ key, requests }: Batch<Q, A>): void {
+    const [first] = requests;
+    const sent = this.sendBatch(requests);
+    if (first === undefined || this.nagleQueues.has(key) || !this.options.usesNagle(first.request))
+      return;
+    const queue = { requests: [], cancelTimer: undefined };
+    this.nagleQueues.set(key, queue);
+    void sent.then(() => {
+      this.releaseQueue(key, queue);
+    });
+  }
+
+  private releaseQueue(key: unknown, queue: NagleQueue<Q, A>): void {
+    if (this.nagleQueues.get(key) !== queue) return;
+    this.nagleQueues.delete(key);
+    queue.cancelTimer?.();
+    for (const entry of queue.requests) this.enqueue(entry);
   }
 
   private async sendBatch(batch: readonly PendingRequest<Q, A>[]): Promise<void> {

@@ -83,12 +83,14 @@ export class Store {
 
   constructor(options: StoreOptions) {
     this.options = options;
-    const { dispatch, atEndOfTick } = options;
+    const { dispatch, atEndOfTick, clock } = options;
     const findOwner = (key: Uint8Array): unknown =>
       dispatch.getOwnerIdentity(dispatch.findSlot(key));
     this.readBatcher = new RequestBatcher({
       getBatchKey: findOwner,
       atEndOfTick,
+      clock,
+      usesNagle: () => false,
       measureBytes: () => 0,
       sendBatch: (keys) => this.readBatch(keys),
     });
@@ -99,6 +101,12 @@ export class Store {
       measureBytes: (operation) => (operation.kind === 'put' ? operation.value.length : 0),
       sendBatch: (operations) => this.writeBatch(operations),
       atEndOfTick,
+      clock,
+      // A local leader collects the writes for its next entry itself.
+      usesNagle: ({ key }) => {
+        const route = dispatch.findKeyRoute(key);
+        return route.kind !== 'local' || !route.shard.isLeader;
+      },
     });
   }
 
