@@ -37,17 +37,19 @@ export class RecordCache {
   /** The length of the part of `hashTable` that is in use, a power of two. */
   private usedLength: number;
   private overflows = 0;
-  /** The position of the oldest valid record. Positions count all bytes ever appended; 0 means no record. */
+  /** Positions advance by this power of two in each lap of the ring buffer, which may be shorter. */
+  private readonly lapLength: number;
+  /** The position of the oldest valid record. Positions only grow, and 0 means no record. */
   private oldestPosition = 1;
   private nextPosition = 1;
 
-  /** Allocates at most `bytesMax` (8 KiB or more) for records, plus an eighth of that for the hash table. */
-  constructor(bytesMax: number) {
-    const bytes = 2 ** Math.floor(Math.log2(bytesMax));
+  /** Allocates `bytes` (8 KiB to 1 GiB) for records, plus up to a quarter of that for the hash table. */
+  constructor(bytes: number) {
+    this.lapLength = 2 ** Math.ceil(Math.log2(bytes));
     this.memory = new ArrayBuffer(bytes);
     this.ringBuffer = new Uint8Array(this.memory);
     this.dataView = new DataView(this.memory);
-    this.hashTable = new Float64Array((bytes / ringBytesPerBucket) * numbersPerBucket);
+    this.hashTable = new Float64Array((this.lapLength / ringBytesPerBucket) * numbersPerBucket);
     this.usedLength = Math.min(this.hashTable.length, initialBuckets * numbersPerBucket);
   }
 
@@ -153,10 +155,11 @@ export class RecordCache {
     const capacity = value?.length ?? 0;
     if (key.length + capacity > cachedBytesMax) return 0;
     const bytes = headerBytes + key.length + capacity;
-    const left = this.ringBuffer.length - this.toRingOffset(this.nextPosition);
-    const position = bytes <= left ? this.nextPosition : this.nextPosition + left;
+    const offset = this.toRingOffset(this.nextPosition);
+    const skipped = offset + bytes <= this.ringBuffer.length ? 0 : this.lapLength - offset;
+    const position = this.nextPosition + skipped;
     this.nextPosition = position + bytes;
-    this.oldestPosition = Math.max(this.oldestPosition, this.nextPosition - this.ringBuffer.length);
+    this.oldestPosition = Math.max(this.oldestPosition, this.nextPosition - this.lapLength);
     const at = this.toRingOffset(position);
     this.dataView.setUint16(at, key.length);
     this.dataView.setUint16(at + capacityOffset, capacity);
@@ -183,6 +186,6 @@ export class RecordCache {
    * integer.
    */
   private toRingOffset(position: number): number {
-    return position & (this.ringBuffer.length - 1);
+    return position & (this.lapLength - 1);
   }
 }

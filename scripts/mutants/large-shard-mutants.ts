@@ -214,7 +214,7 @@ export const largeShardMutants: readonly Mutant[] = [
     section: 'storage',
     breaks: 'The record cache trusts a record that the last append has overwritten',
     file: 'storage/record-cache.ts',
-    find: 'this.nextPosition - this.ringBuffer.length',
+    find: 'this.nextPosition - this.lapLength',
     replace: 'position - this.ringBuffer.length',
     checks: [tests('storage/engine/record-cache-ring')],
   },

@@ -86,5 +86,5 @@ export const defaultLimits: ApiLimits = {
  * Computes the size of the record cache, which a node allocates in addition to the engine's memory.
  */
 export function recordCacheMib(engineMemoryMib: number): number {
-  return Math.min(engineMemoryMib / 2, 256);
+  return Math.min(engineMemoryMib / 2, 384);
 }

@@ -16,7 +16,7 @@ describe('RocksDB with a record cache', () => {
     RocksEngine.open({
       directory: mkdtempSync(join(base, 'engine-')),
       memoryBytesMax: 16 << 20,
-      recordCacheBytes: 16_384,
+      recordCacheBytes: 15_000,
     });
   before(() => {
     base = mkdtempSync(join(tmpdir(), 'quorate-cache-'));
