@@ -215,7 +215,7 @@ export const largeShardMutants: readonly Mutant[] = [
     breaks: 'The record cache trusts a record that the last append has overwritten',
     file: 'storage/record-cache.ts',
     find: 'this.nextPosition - this.lapLength',
-    replace: 'position - this.ringBuffer.length',
+    replace: 'position - this.lapLength',
     checks: [tests('storage/engine/record-cache-ring')],
   },
   {

@@ -15,6 +15,18 @@ describe('the ring buffer that caches RocksDB records in memory', () => {
     expect(cache.get(bytes('c'))).to.deep.equal(third);
   });
 
+  it('keeps the newest records of a ring whose length is no power of two', () => {
+    const cache = new RecordCache(10_000);
+    const valueOf = (n: number): Buffer => Buffer.alloc(980, n);
+    for (let n = 0; n < 100; n++) {
+      cache.add(bytes(`k${n}`), valueOf(n));
+      // Ten records of about 990 bytes fit, and one may be lost at the end of the ring.
+      for (let old = Math.max(0, n - 8); old <= n; old++)
+        expect(cache.get(bytes(`k${old}`))).to.deep.equal(valueOf(old));
+      expect(cache.get(bytes(`k${n - 10}`))).to.equal(null);
+    }
+  });
+
   it('never mistakes the bytes of a newer value for the record that they overwrote', () => {
     const cache = new RecordCache(8192);
     cache.add(bytes('p'), Buffer.alloc(100));
