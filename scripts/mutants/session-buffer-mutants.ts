@@ -68,7 +68,7 @@ export const sessionBufferMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/prefetch-planner.ts',
     find: ' || this.newInstancesBySlot !== undefined) return false;',
     replace: ') return false;',
-    checks,
+    checks: [tests('shard/migration/packed-chunks')],
   },
   {
     name: 'buffer-below-its-level',

@@ -14,7 +14,7 @@ import type {
 import { readPackedChunk } from '../../../src/shard/packed-export.js';
 import { readChangesPart } from '../../../src/shard/slot-export.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
-import { bytes, put, remove, write } from '../support/command-texts.js';
+import { bytes, increment, put, remove, session, write } from '../support/command-texts.js';
 import { birth, create } from '../support/expanded.js';
 import { entryOf, Replica } from '../support/replica.js';
 import { contentOf, expectCounted } from '../support/slot-content.js';
@@ -32,9 +32,8 @@ async function beginMigration(valueBytes = 10, ...engines: Engine[]): Promise<Tw
   for (const [n, tag] of tags.slice(0, -1).entries()) {
     for (const key of ['1', '2', 'zero\0byte'])
       await source.one(write(put(`{${tag}}${key}`, 'v'.repeat(valueBytes))));
-    const clientId = Buffer.alloc(16, 1);
-    const session = { clientId, sequence: 1, firstUnacknowledged: 1, notAfterMs: 9000 };
-    await source.one({ operation: { ...put(`{${tag}}ttl`, 'v'), ttlMs: 5000 + n }, session });
+    const under = session(1, 1, { firstUnacknowledged: 1, notAfterMs: 9000 });
+    await source.one(write(put(`{${tag}}ttl`, 'v', { ttlMs: 5000 + n }), under));
   }
   await create(source, '{a}zset', { type: 'zset', of: birth(1), elements: members });
   await create(source, '{b}hash', { type: 'hash', of: birth(2), elements: members });
@@ -110,6 +109,19 @@ describe('packed chunks of a migration', () => {
         two.source.machine.dueTimes.earliestMs,
       );
     });
+
+  it('R76: bring sessions that recognise a retry later in the same batch', async () => {
+    const two = new TwoShards([slot]);
+    const once = write(increment('{a}n', 1), session(1, 1));
+    const first = await two.source.one(once);
+    await two.begin();
+    const lagging = new TwoShards([slot]).target;
+    await lagging.apply(two.target.applied);
+    await applyBatch(two.target, await readChunks(two, MiB, [slot]));
+    await two.migrate();
+    const log = [...two.target.applied.slice(lagging.index), encodeWrites([once], 1000)];
+    expect((await lagging.apply(log)).at(-1)?.results).to.deep.equal([first]);
+  });
 
   it('D84: write nothing if they repeat or overtake another chunk', async () => {
     const two = await beginMigration();
