@@ -12,15 +12,22 @@ setEnvironmentData(seedName, hashSeed);
 
 /** Returns a 30-bit hash of `key`, which V8 stores as a small integer without allocation. */
 export function hashKey(key: Uint8Array): number {
+  return hashKeyWithSeed(key, hashSeed);
+}
+
+export function hashKeyWithSeed(key: Uint8Array, seed: number): number {
   const { length } = key;
-  let hash = Math.imul(hashSeed ^ length, 0x9e3779b1);
+  let hash = Math.imul(seed ^ length, 0x9e3779b1);
   // Each round takes two bytes. With four, some keys would collide whatever the seed.
   for (let at = 0; at < length; at += 2) {
     const second = at + 1 < length ? (key[at + 1] ?? 0) : 0;
     hash = Math.imul(hash ^ (key[at] ?? 0) ^ (second << 8), 0x9e3779b1);
     hash ^= hash >>> 15;
   }
-  return hash >>> 2;
+  // The low bits select a bucket. Without this last round, keys that differ only in their last
+  // byte would often share them.
+  hash = Math.imul(hash, 0x85ebca6b);
+  return (hash ^ (hash >>> 16)) >>> 2;
 }
 
 /** Returns true if `bytes` contains `key` at `position`. For short keys, a loop beats a native call. */

@@ -1,0 +1,17 @@
+import { expect } from 'chai';
+import { hashKeyWithSeed } from '../../../storage/key-hash.js';
+
+describe('the hash of keys in memory', () => {
+  // The first three seeds once put nine consecutive keys of "k0" to "k99" into one of 16 buckets.
+  const seeds = [822_001_442, 1_348_837_496, 1_140_707_768, ...Array(500).keys()];
+
+  for (const prefix of ['k', 'k4', 'key:00000012345'])
+    it(`spreads keys that differ only in the byte after "${prefix}" over the buckets`, () => {
+      const keys = Array.from({ length: 16 }, (_, n) => Buffer.from(prefix + n.toString(16)));
+      for (const seed of seeds) {
+        const buckets = new Set(keys.map((key) => hashKeyWithSeed(key, seed) % 16));
+        // A random function uses 10 of the 16 buckets on average.
+        expect(buckets.size, `seed ${seed}`).to.be.above(5);
+      }
+    });
+});
