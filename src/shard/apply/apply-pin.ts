@@ -13,7 +13,6 @@
 import { KeyKind } from '../../../storage/index.js';
 import { pinsOverlap } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
-import { buildSessionExpiry } from './expiry-index.js';
 import type { PinTransfer, TransferredRecord, PinStep } from '../migration/pin-step.js';
 import { readExpiryEntry } from './record-change.js';
 import { mergeSessions } from './sessions.js';
@@ -23,7 +22,8 @@ import {
   SlotOwnership,
   type SlotState,
 } from '../migration/slot-state.js';
-import { decodeSessionRecord, encodeSessionRecord } from './value-codec.js';
+import { storeSessionRecord } from './stored-sessions.js';
+import { decodeSessionRecord } from './value-codec.js';
 import type { WorkingState } from './working-state.js';
 
 export function applyPinStep(state: WorkingState, step: PinStep): void {
@@ -175,8 +175,7 @@ function copySessionToPin(
   // Take the change number from the pin's counter. The hash slot's counter may be higher by now,
   // and its number would make later records in the pin look older than this one.
   const record = { ...decodeSessionRecord(stored), change: state.nextChange(pin) };
-  state.put(pin, KeyKind.session, clientId, encodeSessionRecord(record));
-  state.scheduleExpiry(pin, buildSessionExpiry(clientId, record.lastNotAfterMs));
+  storeSessionRecord(state, pin, clientId, { record, isNew: true });
 }
 
 function mergeSessionIntoHashSlot(
@@ -186,14 +185,10 @@ function mergeSessionIntoHashSlot(
 ): void {
   const stored = state.get(pin, KeyKind.session, clientId);
   if (stored === undefined) return;
-  const record = decodeSessionRecord(stored);
   const existing = state.get(home, KeyKind.session, clientId);
-  const change = state.nextChange(home);
-  const merged = mergeSessions(record, existing && decodeSessionRecord(existing), change);
-  state.put(home, KeyKind.session, clientId, encodeSessionRecord(merged));
-  // An existing record already has an expiry entry, which is rechecked when it becomes due.
-  if (existing === undefined)
-    state.scheduleExpiry(home, buildSessionExpiry(clientId, merged.lastNotAfterMs));
+  const old = existing && decodeSessionRecord(existing);
+  const record = mergeSessions(decodeSessionRecord(stored), old, state.nextChange(home));
+  storeSessionRecord(state, home, clientId, { record, isNew: old === undefined });
 }
 
 function createTransferState(id: number): NonNullable<SlotState['migration']> {

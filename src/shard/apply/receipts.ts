@@ -5,9 +5,9 @@
  */
 import { KeyKind } from '../../../storage/index.js';
 import type { Slot } from '../../slots/slot.js';
-import { buildSessionExpiry } from './expiry-index.js';
 import type { Receipt } from './optimistic-commit.js';
-import { decodeSessionRecord, encodeSessionRecord } from './value-codec.js';
+import { storeSessionRecord } from './stored-sessions.js';
+import { decodeSessionRecord } from './value-codec.js';
 import type { WorkingState } from './working-state.js';
 
 /** A receipt is kept for at least this much log time. Changing it needs a new log code (D16). */
@@ -42,9 +42,8 @@ export function storeReceipt(
   change: number,
 ): void {
   const notAfterMs = state.logTimeMs + receiptLifetimeMs;
-  if (state.get(slot, KeyKind.session, sessionId) === undefined)
-    state.scheduleExpiry(slot, buildSessionExpiry(sessionId, notAfterMs));
+  const isNew = state.get(slot, KeyKind.session, sessionId) === undefined;
   const entries = [{ sequence, hash: 0, length: 0, notAfterMs, result }];
   const record = { change, floor: sequence, lastNotAfterMs: notAfterMs, entries };
-  state.put(slot, KeyKind.session, sessionId, encodeSessionRecord(record));
+  storeSessionRecord(state, slot, sessionId, { record, isNew });
 }

@@ -61,7 +61,10 @@ export class SessionWrite {
     if (this.tryToBuffer(result)) return;
     const { state, slot, session, fingerprint, record } = this;
     const remembered = rememberResult(record, session, fingerprint, { result, change });
-    storeRecord(state, slot, session.clientId, { old: record, record: remembered });
+    storeSessionRecord(state, slot, session.clientId, {
+      record: remembered,
+      isNew: record === undefined,
+    });
   }
 
   private tryToBuffer(result: WriteResult): boolean {
@@ -114,7 +117,7 @@ export async function writeBackSessions(
   for (const buffered of sessions) {
     const old = readRecord(state, slot, buffered.clientId);
     const record = mergeSessions(buffered.toRecord(slot), old, change);
-    storeRecord(state, slot, buffered.clientId, { old, record });
+    storeSessionRecord(state, slot, buffered.clientId, { record, isNew: old === undefined });
   }
 }
 
@@ -141,14 +144,14 @@ function readRecord(
   return stored === undefined ? undefined : decodeSessionRecord(stored);
 }
 
-function storeRecord(
+/** Writes a session record, and schedules its expiry if the slot had none for this client. */
+export function storeSessionRecord(
   state: WorkingState,
   slot: Slot,
   clientId: Uint8Array,
-  { old, record }: { readonly old: SessionRecord | undefined; readonly record: SessionRecord },
+  { record, isNew }: { readonly record: SessionRecord; readonly isNew: boolean },
 ): void {
   state.put(slot, KeyKind.session, clientId, encodeSessionRecord(record));
   // An existing record already has an expiry entry, which is rechecked when it becomes due.
-  if (old === undefined)
-    state.scheduleExpiry(slot, buildSessionExpiry(clientId, record.lastNotAfterMs));
+  if (isNew) state.scheduleExpiry(slot, buildSessionExpiry(clientId, record.lastNotAfterMs));
 }

@@ -6,19 +6,14 @@ import { isServing } from '../../migration/slot-state.js';
 import { toMapKey } from '../../values/packed.js';
 import { applyElementMutation, applyKeyMutation } from '../apply-mutation.js';
 import type { ApplySteps, RecordStep } from '../apply-steps.js';
-import { buildSessionExpiry } from '../expiry-index.js';
 import { decodeLease } from '../leases/lease-codec.js';
 import { isElementMutation, type Mutation } from '../optimistic-commit.js';
 import { isSettled, storeReceipt } from '../receipts.js';
 import { decodeResult } from '../result-codec.js';
 import { classifyWrite, rememberResult } from '../sessions.js';
+import { storeSessionRecord } from '../stored-sessions.js';
 import { isExpired, isTransient, listCollectionIds, StoredValues } from '../stored-values.js';
-import {
-  decodeSessionRecord,
-  encodeSessionRecord,
-  type SessionRecord,
-  type StoredValue,
-} from '../value-codec.js';
+import { decodeSessionRecord, type SessionRecord, type StoredValue } from '../value-codec.js';
 import type { WorkingState } from '../working-state.js';
 import {
   listMutations,
@@ -161,9 +156,7 @@ function* storeSessionResult(
     result: decodeResult(result),
     change,
   });
-  state.put(slot, KeyKind.session, clientId, encodeSessionRecord(record));
-  if (old === undefined)
-    state.scheduleExpiry(slot, buildSessionExpiry(clientId, record.lastNotAfterMs));
+  storeSessionRecord(state, slot, clientId, { record, isNew: old === undefined });
 }
 
 function* applyWriteSet(
