@@ -21,8 +21,8 @@ const numbersPerBucket = 16;
 /** At its full size, the hash table has one bucket for this many bytes of the ring buffer. */
 const ringBytesPerBucket = 1024;
 /**
- * The hash table starts small, and doubles once full buckets have lost this many records. Spread
- * over a table of the full size, a few keys would miss the processor's caches at every lookup.
+ * The hash table starts small, and doubles once full buckets have evicted this many records. A small
+ * table stays in the CPU cache, which makes lookups faster while there are few keys.
  */
 const overflowsBeforeGrowth = 16;
 const initialBuckets = 1024;
@@ -36,8 +36,12 @@ export class RecordCache {
   private readonly hashTable: Float64Array;
   /** The length of the part of `hashTable` that is in use, a power of two. */
   private usedLength: number;
+  /** The number of valid records that full buckets have evicted since the hash table last grew. */
   private overflows = 0;
-  /** Positions advance by this power of two in each lap of the ring buffer, which may be shorter. */
+  /**
+   * The length of the ring buffer, rounded up to a power of two so that a bit mask turns a position
+   * into an offset. Each lap skips the positions that lie beyond the end of the buffer.
+   */
   private readonly lapLength: number;
   /** The position of the oldest valid record. Positions only grow, and 0 means no record. */
   private oldestPosition = 1;

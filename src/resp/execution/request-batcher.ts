@@ -46,8 +46,13 @@ interface NagleQueue<Q, A> {
   cancelTimer: Cancel | undefined;
 }
 
-/** The limits of Nagle's algorithm. The time limit keeps a blocked slot from delaying its shard. */
-export const [nagleCountMax, nagleMsMax] = [32, 5];
+/** At most this many requests wait for a shard's batch in flight. A larger batch is sent at once. */
+export const nagleCountMax = 32;
+/**
+ * Requests wait at most this long for the batch in flight. That batch may be held up by a single
+ * slot, such as one that is migrating, which must not delay the rest of its shard.
+ */
+export const nagleMsMax = 5;
 
 /** The size limits of one batch. A request that exceeds the byte limit is sent alone. */
 const [countMax, bytesMax] = [256, 64 * KiB];

@@ -34,8 +34,11 @@ export const bufferedSessionsMax = 64;
 /** The maximum number of results per client. A batch that adds one stores all of them again. */
 export const bufferedResultsMax = 1024;
 
-/** The encoded size of a session without results, and that of a put's result. */
-const [headerBytes, typicalResultBytes] = [29, 29];
+// These two sizes only estimate how large a buffer `encode` should allocate at first.
+/** The encoded size of the fields that precede a session's results. */
+const headerBytes = 29;
+/** The encoded size of the result of a put. */
+const typicalResultBytes = 29;
 
 interface BufferedResult extends Fingerprint {
   readonly slot: Slot;
@@ -46,7 +49,10 @@ interface BufferedResult extends Fingerprint {
 export class BufferedSession {
   /** The client has acknowledged all its writes with a lower sequence number, in every slot. */
   floor = 0;
-  /** This session knows nothing about a write with a higher sequence number. */
+  /**
+   * The highest sequence number among the results and the floor. A write with a higher one cannot
+   * be a retry of a buffered write, so the results need not be searched for it.
+   */
   highestSequence = 0;
   /** The latest deadline of the client's writes. Once log time passes it, the session is dropped. */
   lastNotAfterMs = 0;
@@ -117,7 +123,7 @@ export class BufferedSession {
     const found = reader.u8();
     if (found !== formatVersion)
       throw new RangeError(
-        `buffered session of version ${found}, this program knows ${formatVersion}`,
+        `buffered session of version ${found}, this program knows ${formatVersion}: use a newer program`,
       );
     const session = new BufferedSession(prefix, clientId);
     session.floor = reader.u64();
@@ -136,7 +142,10 @@ export class BufferedSession {
   }
 }
 
-/** Only `apply` uses the buffer, so a batch changes it in place. */
+/**
+ * The buffered sessions of one replica. No read depends on them, so apply may change them in
+ * memory before it has written its engine batch.
+ */
 export class SessionBuffer {
   sessions: readonly BufferedSession[] = [];
   private readonly prefix: Uint8Array;
