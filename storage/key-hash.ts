@@ -18,7 +18,8 @@ export function hashKey(key: Uint8Array): number {
 export function hashKeyWithSeed(key: Uint8Array, seed: number): number {
   const { length } = key;
   let hash = Math.imul(seed ^ length, 0x9e3779b1);
-  // Each round takes two bytes. With four, some keys would collide whatever the seed.
+  // Each round takes two bytes. With four, a difference in the top bit would pass through the
+  // multiplication unchanged, and the next four bytes could cancel it whatever the seed.
   for (let at = 0; at < length; at += 2) {
     const second = at + 1 < length ? (key[at + 1] ?? 0) : 0;
     hash = Math.imul(hash ^ (key[at] ?? 0) ^ (second << 8), 0x9e3779b1);

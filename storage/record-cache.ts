@@ -103,14 +103,17 @@ export class RecordCache {
     if (usedLength === hashTable.length) return;
     this.usedLength *= 2;
     for (let first = 0; first < usedLength; first += numbersPerBucket) {
+      // These are the next free entries of the old bucket and of its new sibling.
       let [low, high] = [first, first + usedLength];
       for (let entry = first; entry < first + numbersPerBucket; entry += 2) {
         const [hash, position] = [hashTable[entry] ?? 0, this.readPosition(entry)];
         if (position === 0) continue;
         hashTable[entry + 1] = 0;
-        const target = this.findBucket(hash) === first ? (low += 2) : (high += 2);
-        hashTable[target - 2] = hash;
-        hashTable[target - 1] = position;
+        const target = this.findBucket(hash) === first ? low : high;
+        hashTable[target] = hash;
+        hashTable[target + 1] = position;
+        if (target === low) low += 2;
+        else high += 2;
       }
     }
   }
@@ -128,7 +131,7 @@ export class RecordCache {
     else this.hashTable[entry + 1] = this.append(key, value);
   }
 
-  /** Removes every key whose `hashKey` is `hash`. Called for the keys that a job has written. */
+  /** Removes every key whose `hashKey` is `hash`. Called for keys that an `EngineJob` has written. */
   forget(hash: number): void {
     const first = this.findBucket(hash);
     for (let entry = first; entry < first + numbersPerBucket; entry += 2)

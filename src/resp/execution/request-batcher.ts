@@ -3,8 +3,11 @@
  * batch per shard. Each request still gets its own result or error. For example, 50 clients that
  * each send a GET to one shard cause one read request.
  *
- * Forwarded writes also follow Nagle's algorithm: while a batch is in flight to a shard, small ones
- * wait for its reply. They would wait for its log entry at the leader anyway.
+ * Writes that are forwarded to a leader on another node also follow Nagle's algorithm: while a batch
+ * is in flight to a shard, a few more writes wait here for its reply, and then travel together.
+ * That costs little latency, because the leader would hold them until that batch has committed.
+ *
+ * Requests may overtake each other. A caller that needs an order must wait for the earlier reply.
  */
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
@@ -24,7 +27,7 @@ export interface RequestBatcherOptions<Q, A> {
   readonly sendBatch: (requests: readonly Q[]) => Promise<readonly (A | KvError)[]>;
   /** Schedules `run` for the end of the current event-loop tick. */
   readonly atEndOfTick: (run: () => void) => void;
-  /** Returns true if the request's batch, once in flight, makes later small ones wait. */
+  /** Returns true if the request's batch, once in flight, makes later requests wait. */
   readonly usesNagle: (request: Q) => boolean;
   readonly clock: Pick<Clock, 'after'>;
 }
@@ -46,7 +49,7 @@ interface NagleQueue<Q, A> {
   cancelTimer: Cancel | undefined;
 }
 
-/** At most this many requests wait for a shard's batch in flight. A larger batch is sent at once. */
+/** At most this many requests wait for a shard's batch in flight. Any more are sent at once. */
 export const nagleCountMax = 32;
 /**
  * Requests wait at most this long for the batch in flight. That batch may be held up by a single

@@ -102,7 +102,7 @@ export class Store {
       sendBatch: (operations) => this.writeBatch(operations),
       atEndOfTick,
       clock,
-      // A local leader collects the writes for its next entry itself.
+      // Only forwarded writes wait, because a leader on this node batches its writes itself.
       usesNagle: ({ key }) => {
         const route = dispatch.findKeyRoute(key);
         return route.kind !== 'local' || !route.shard.isLeader;
@@ -118,7 +118,7 @@ export class Store {
     return this.options.clock.monotonicMs();
   }
 
-  /** Waits for a turn in the node's run queue (R48), in the lane of writers, which is the shorter one. */
+  /** Waits until the node's run queue (R48) gives this write time on the event loop. */
   waitForTurn(): Promise<void> {
     return RunQueue.of(this.options.clock).writes.wait();
   }
@@ -140,8 +140,8 @@ export class Store {
   }
 
   /**
-   * Tries to read strings of several slots atomically from the local replicas. Otherwise it resolves
-   * to undefined, and the caller's job then reports the error if that persists.
+   * Tries to read strings of several slots atomically from the local replicas. If that fails for any
+   * reason, it resolves to undefined, and the caller falls back to a job, which reports errors.
    */
   async readSnapshot(keys: readonly Uint8Array[]): Promise<SnapshotValues | undefined> {
     const { dispatch, limits } = this.options;
@@ -206,7 +206,8 @@ export class Store {
     try {
       for (const { key } of operations) checkKey(key, limits);
       return await this.callWithDeadline((call, done, fail) => {
-        // A forwarded write would have no receipt (D140), so the request is neither forwarded nor retried.
+        // The request is neither forwarded nor retried. If another node applied it and its reply was
+        // lost, no stored result (a receipt, D140) would let this node recover the outcome.
         const once = { writes, redirect: true, retryTimeoutMs: 0 };
         dispatch.write(Object.assign(this.buildKeyRouting(call, [key]), once), (error, written) => {
           const result = written?.results[0];
