@@ -131,7 +131,10 @@ export class RecordCache {
     else this.hashTable[entry + 1] = this.append(key, value);
   }
 
-  /** Removes every key whose `hashKey` is `hash`. Called for keys that an `EngineJob` has written. */
+  /**
+   * Removes every key whose `hashKey` is `hash`. Worker threads write to RocksDB without updating
+   * this cache, so the engine calls this for each key that they have written.
+   */
   forget(hash: number): void {
     const first = this.findBucket(hash);
     for (let entry = first; entry < first + numbersPerBucket; entry += 2)

@@ -27,7 +27,10 @@ export interface RequestBatcherOptions<Q, A> {
   readonly sendBatch: (requests: readonly Q[]) => Promise<readonly (A | KvError)[]>;
   /** Schedules `run` for the end of the current event-loop tick. */
   readonly atEndOfTick: (run: () => void) => void;
-  /** Returns true if the request's batch, once in flight, makes later requests wait. */
+  /**
+   * Returns true if Nagle's algorithm applies to the request. While its batch is in flight, later
+   * requests with the same batch key then wait for that batch's reply.
+   */
   readonly usesNagle: (request: Q) => boolean;
   readonly clock: Pick<Clock, 'after'>;
 }

@@ -118,7 +118,10 @@ export class Store {
     return this.options.clock.monotonicMs();
   }
 
-  /** Waits until the node's run queue (R48) gives this write time on the event loop. */
+  /**
+   * Resolves when it is the caller's turn in the node's run queue. That queue spreads work over
+   * several event-loop ticks, so that a burst of writes cannot block the loop (R48).
+   */
   waitForTurn(): Promise<void> {
     return RunQueue.of(this.options.clock).writes.wait();
   }

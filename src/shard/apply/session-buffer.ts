@@ -50,8 +50,8 @@ export class BufferedSession {
   /** The client has acknowledged all its writes with a lower sequence number, in every slot. */
   floor = 0;
   /**
-   * The highest sequence number among the results and the floor. A write with a higher one cannot
-   * be a retry of a buffered write, so the results need not be searched for it.
+   * An upper bound on the sequence numbers of the client's buffered and acknowledged writes. A
+   * write with a higher number cannot be a retry of one, so `results` need not be searched for it.
    */
   highestSequence = 0;
   /** The latest deadline of the client's writes. Once log time passes it, the session is dropped. */

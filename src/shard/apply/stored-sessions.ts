@@ -144,7 +144,7 @@ function readRecord(
   return stored === undefined ? undefined : decodeSessionRecord(stored);
 }
 
-/** Writes a session record, and schedules its expiry if the slot had none for this client. */
+/** Writes a client's session record. If the record is new, this also schedules its expiry. */
 export function storeSessionRecord(
   state: WorkingState,
   slot: Slot,
