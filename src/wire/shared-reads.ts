@@ -6,10 +6,11 @@
  * handle is moved to a new socket with that option. The handle is undocumented, so a socket without
  * the expected handle is left unchanged.
  */
-import { Socket } from 'node:net';
+import type { Socket } from 'node:net';
 import { Duplex } from 'node:stream';
 import { TLSSocket } from 'node:tls';
 import { KiB } from '../bytes.js';
+import { DirectWriteSocket } from './direct-writes.js';
 
 const sharedReadMemory = new ArrayBuffer(64 * KiB);
 const buffer = new Uint8Array(sharedReadMemory);
@@ -19,7 +20,7 @@ const buffer = new Uint8Array(sharedReadMemory);
  * do. With `onread`, a pause would stop all reading and hide a disconnect, and each resume would
  * read more however full the buffer is.
  */
-class BufferingSocket extends Socket {
+class BufferingSocket extends DirectWriteSocket {
   override pause(): this {
     Duplex.prototype.pause.call(this);
     return this;
@@ -36,8 +37,8 @@ class BufferingSocket extends Socket {
 }
 
 /**
- * Returns the socket to use instead of `accepted`. Its small chunks come from Node's buffer pool,
- * so copy any that you retain.
+ * Returns the socket to use instead of `accepted`, which also has direct writes. Its small chunks
+ * come from Node's buffer pool, so copy any that you retain.
  */
 export function withSharedReadBuffer(accepted: Socket): Socket {
   const handle: unknown = Reflect.get(accepted, '_handle');

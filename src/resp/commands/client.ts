@@ -4,8 +4,8 @@
  * Invariant: a user without the permission `operate` neither sees nor closes a connection of
  * another user (rule D120). To such a user, those connections do not exist.
  */
-import type { Socket } from 'node:net';
 import { KiB } from '../../bytes.js';
+import { findDescriptor } from '../../wire/direct-writes.js';
 import {
   CommandError,
   type ClientState,
@@ -57,13 +57,6 @@ function formatFlags(client: ConnectedClient): string {
   };
   const letters = Object.entries(flags).flatMap(([letter, isSet]) => (isSet ? [letter] : []));
   return letters.join('') || 'N';
-}
-
-/** Returns the file descriptor, which Node.js exposes only on the socket's undocumented handle. */
-function findDescriptor(socket: Socket): number {
-  const handle: unknown = Reflect.get(socket, '_handle');
-  const descriptor: unknown = handle instanceof Object ? Reflect.get(handle, 'fd') : undefined;
-  return typeof descriptor === 'number' ? descriptor : -1;
 }
 
 /** Formats one line of CLIENT LIST. The fields of Redis' preallocated buffers are always 0. */
