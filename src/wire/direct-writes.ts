@@ -21,12 +21,16 @@ export function findDescriptor(socket: Socket): number {
   return typeof descriptor === 'number' && descriptor >= 0 ? descriptor : -1;
 }
 
-/** Only accepted connections can use this class, because `connect` restores the usual `write`. */
+/**
+ * Use this class only for sockets that a server has accepted. `Socket.connect` replaces `write` with
+ * Node's own, which turns direct writes off.
+ */
 export class DirectWriteSocket extends Socket {
   private directBytes = 0;
 
   static {
-    // The stream does not count direct writes. TypeScript cannot override this property with a getter.
+    // Add the direct writes to `bytesWritten`. This needs `defineProperty`, because TypeScript
+    // forbids overriding a declared property with a getter.
     Object.defineProperty(this.prototype, 'bytesWritten', {
       get(this: DirectWriteSocket): number {
         return Reflect.get(Socket.prototype, 'bytesWritten', this) + this.directBytes;
@@ -47,11 +51,14 @@ export class DirectWriteSocket extends Socket {
     const written = tryToWrite(findDescriptor(this), chunk);
     this.directBytes += written;
     if (written < chunk.length) return super.write(chunk.subarray(written), onWritten);
-    if (onWritten !== undefined) process.nextTick(onWritten);
+    if (typeof onWritten === 'function') process.nextTick(onWritten, null);
     return true;
   }
 
-  /** Only a write through the stream restarts the idle timeout, or signals backpressure. */
+  /**
+   * A direct write cannot restart the idle timer or cause a 'drain' event. So the stream is also
+   * used if a timeout is set, or if the chunk reaches the high-water mark.
+   */
   private canWriteDirectly(length: number): boolean {
     const holdsData = this.writableLength > 0 || this.writableCorked > 0;
     return this.writable && !holdsData && !this.timeout && length < this.writableHighWaterMark;
@@ -64,7 +71,8 @@ function tryToWrite(descriptor: number, chunk: Uint8Array): number {
   try {
     return writeSync(descriptor, chunk);
   } catch {
-    // The stream repeats the write. It waits if the send buffer is full, and reports any other error.
+    // Nothing was sent. The caller passes the chunk to the stream, which waits if the send buffer
+    // is full and reports any other error.
     return 0;
   }
 }

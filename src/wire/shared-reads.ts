@@ -37,8 +37,8 @@ class BufferingSocket extends DirectWriteSocket {
 }
 
 /**
- * Returns the socket to use instead of `accepted`, which also has direct writes. Its small chunks
- * come from Node's buffer pool, so copy any that you retain.
+ * Returns a replacement for `accepted` that reads into the shared buffer and makes direct writes.
+ * Small received chunks come from Node's buffer pool, so copy any that you retain.
  */
 export function withSharedReadBuffer(accepted: Socket): Socket {
   const handle: unknown = Reflect.get(accepted, '_handle');

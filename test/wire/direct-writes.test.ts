@@ -48,11 +48,11 @@ describe('a socket with direct writes', () => {
   }
 
   it('bypasses the stream, counts the bytes, and calls back asynchronously', async () => {
-    let callbacks = 0;
-    expect(writer.write(Buffer.from('abc'), () => callbacks++)).to.equal(true);
-    expect([callbacks, streamWrites, writer.bytesWritten]).to.deep.equal([0, 0, 3]);
+    const errors: unknown[] = [];
+    expect(writer.write(Buffer.from('abc'), (error) => errors.push(error))).to.equal(true);
+    expect([errors, streamWrites, writer.bytesWritten]).to.deep.equal([[], 0, 3]);
     await nextTick();
-    expect(callbacks).to.equal(1);
+    expect(errors).to.deep.equal([null]);
     writer.write('6465', 'hex');
     writer.end('f');
     expect(String(await buffer(reader))).to.equal('abcdef');
@@ -70,7 +70,7 @@ describe('a socket with direct writes', () => {
   it('does not overtake queued data when the kernel has room again', async () => {
     const chunks = fillKernelBuffers(10 * KiB);
     const received = buffer(reader);
-    // Each read frees kernel memory before the stream learns of it.
+    // As the client reads, the kernel has room again while the stream still holds data.
     for (let n = 0; n < 2000; n++) {
       const chunk = randomBytes(1 + (n % 7) * KiB);
       chunks.push(chunk);

@@ -28,8 +28,8 @@ export interface RequestBatcherOptions<Q, A> {
   /** Schedules `run` for the end of the current event-loop tick. */
   readonly atEndOfTick: (run: () => void) => void;
   /**
-   * Returns true if Nagle's algorithm applies to the request. While its batch is in flight, later
-   * requests with the same batch key then wait for that batch's reply.
+   * Returns true if later requests with the same batch key should wait for the reply to this
+   * request's batch, as with Nagle's algorithm in TCP.
    */
   readonly usesNagle: (request: Q) => boolean;
   readonly clock: Pick<Clock, 'after'>;

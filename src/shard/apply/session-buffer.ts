@@ -50,8 +50,8 @@ export class BufferedSession {
   /** The client has acknowledged all its writes with a lower sequence number, in every slot. */
   floor = 0;
   /**
-   * An upper bound on the sequence numbers of the client's buffered and acknowledged writes. A
-   * write with a higher number cannot be a retry of one, so `results` need not be searched for it.
+   * No write in `results`, and none that the client has acknowledged, has a higher sequence number.
+   * A write above it therefore needs no search of `results`.
    */
   highestSequence = 0;
   /** The latest deadline of the client's writes. Once log time passes it, the session is dropped. */
