@@ -56,6 +56,13 @@ async function* pages(): AsyncGenerator<ScanReply> {
 
 const reads = { level: ReadLevel.LINEARIZABLE, maxStalenessMs: 0 };
 
+/** Creates a generator for workload D, which has the "latest" distribution. */
+function createLatestGenerator(recorder: Recorder, records: number): OperationGenerator {
+  const { d } = workloads;
+  if (d === undefined) throw new Error('there is no workload d');
+  return new OperationGenerator(recorder.subject, { workload: d, records, reads });
+}
+
 describe('the workloads of quorate bench', () => {
   for (const [name, workload] of Object.entries(workloads))
     it(`have YCSB's operation mix and access only existing records: ${name}`, async () => {
@@ -81,11 +88,25 @@ describe('the workloads of quorate bench', () => {
       );
     });
 
-  it('prefer the newest records in "latest", and never read one that was not written', async () => {
-    const { d } = workloads;
-    if (d === undefined) throw new Error('there is no workload d');
+  it('prefer the newest records in "latest"', async () => {
+    const [records, operations] = [1000, 3000];
+    const recorder = new Recorder(records);
+    const running = createLatestGenerator(recorder, records);
+    let newestReads = 0;
+    for (let n = 0; n < operations; n++) {
+      const { kind, run } = running.next();
+      await run({});
+      const newest = recorder.written.at(-1) ?? records - 1;
+      if (kind === 'read' && recorder.read.at(-1) === newest) newestReads += 1;
+    }
+    // The newest record gets 13 % of the reads, and a uniform distribution would give it 0.1 %. The
+    // tolerance is ten standard deviations.
+    expect(newestReads / recorder.read.length).to.be.closeTo(0.13, 0.065);
+  });
+
+  it('never read a record whose insert failed in "latest"', async () => {
     const recorder = new Recorder(10);
-    const running = new OperationGenerator(recorder.subject, { workload: d, records: 10, reads });
+    const running = createLatestGenerator(recorder, 10);
     recorder.failing = true;
     let failures = 0;
     for (let n = 0; n < 3000; n++)
@@ -98,9 +119,6 @@ describe('the workloads of quorate bench', () => {
         });
     expect(failures).to.be.greaterThan(0);
     expect(Math.max(...recorder.read)).to.equal(9);
-    const times = (record: number): number =>
-      recorder.read.filter((each) => each === record).length;
-    expect(times(9)).to.be.greaterThan(times(0));
   });
 
   it('load each record once, in order', async () => {
