@@ -42,12 +42,17 @@ const bufferedMsMax = 250;
  * `min_write_buffer_number_to_merge`.
  */
 const memtablesPerFlush = 2;
+/**
+ * RocksDB compacts level 0 once it has this many files. The value is the binding's
+ * `level0_file_num_compaction_trigger`.
+ */
+const level0FilesPerCompaction = 2;
 /** The approximate size limit of one page read from an engine snapshot. */
 const snapshotPageBytes = 1024 * 1024;
 /** A key that no replica uses, because all replica keys start with a longer prefix. */
 const unusedKey = Buffer.of(0xff);
 const longUnusedKey = Buffer.alloc(4096, 0xff);
-/** The number of dummy deletes per batch in `reclaimSpace`. One batch takes about 5 ms. */
+/** The number of dummy deletes per batch in `forceFlush`. One batch takes about 5 ms. */
 const dummyDeletesPerBatch = 2000;
 const dummyBytesPerBatch = 512 * 1024;
 /** The default number of levels in RocksDB. */
@@ -320,15 +325,24 @@ export class RocksEngine implements Engine {
   }
 
   /**
-   * Forces a flush, so that compaction can free the space of deleted data. Deletes reach an SST
-   * file only when two memtables are full, and the binding has no flush call. So this method fills
-   * the memtables with deletes of an unused key. Each delete costs 3 bytes of WAL and about 30
-   * bytes of memory. A long key is far quicker, but writes as much WAL as the memtables hold.
+   * Moves the deletes into an SST file, and makes compaction process that file. A single file stays
+   * in level 0 unless it deletes more than the base level holds, so a second flush follows.
    */
   async reclaimSpace(pause: () => Promise<void>, { hasRoom = false } = {}): Promise<void> {
     if (!this.hasUnreclaimedDeletes) return;
     this.hasUnreclaimedDeletes = false;
     this.flushBuffer();
+    for (let file = 0; file < level0FilesPerCompaction; file++)
+      await this.forceFlush(pause, hasRoom ? longUnusedKey : unusedKey);
+  }
+
+  /**
+   * Flushes the memtables to a file in level 0. RocksDB does that only when two memtables are full,
+   * and the binding has no flush call. So this method fills the memtables with deletes of an unused
+   * key. Each delete of a short key costs 3 bytes of WAL and about 30 bytes of memory. A long key is
+   * far quicker, but writes as much WAL as the memtables hold.
+   */
+  private async forceFlush(pause: () => Promise<void>, dummyKey: Uint8Array): Promise<void> {
     for (let before = 0; ; await pause()) {
       this.assertUsable();
       const full = Number(this.db.getProperty('rocksdb.num-immutable-mem-table'));
@@ -338,7 +352,7 @@ export class RocksEngine implements Engine {
       before = full;
       const dummyBatch = new OperationList();
       while (dummyBatch.length < dummyDeletesPerBatch && dummyBatch.bytes < dummyBytesPerBatch)
-        dummyBatch.delete(hasRoom ? longUnusedKey : unusedKey);
+        dummyBatch.delete(dummyKey);
       // The write buffer would merge these deletes into one.
       this.runSync('write', () => {
         this.writeToDatabase(dummyBatch.operations, unsynced);

@@ -254,4 +254,13 @@ export const largeShardMutants: readonly Mutant[] = [
     replace: 'this.writeToDatabase([], unsynced);',
     checks: [tests('storage/engine/rocks-binding')],
   },
+  {
+    name: 'reclaim-flushes-once',
+    section: 'storage',
+    breaks: 'A range delete stays in level 0, and its space is not freed',
+    file: 'storage/rocks-engine.ts',
+    find: 'const level0FilesPerCompaction = 2;',
+    replace: 'const level0FilesPerCompaction = 1;',
+    checks: [tests('storage/engine/rocks-engine', 'while level 0 is empty')],
+  },
 ];

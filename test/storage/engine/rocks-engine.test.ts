@@ -264,6 +264,33 @@ describe('the storage engine on RocksDB', function () {
       await engine.close();
     });
 
+  // The base level holds 5.3 MiB here. A range delete of less than that starts no compaction by its
+  // size, and one of far more must pass through several levels.
+  for (const mib of [3, 20])
+    it(`frees the disk space of a range delete of ${mib} MiB while level 0 is empty`, async () => {
+      const engine = await open();
+      const read = (name: string): number => engine.statistics()[name] ?? NaN;
+      const pause = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, 5));
+      const waitUntilZero = async (measure: () => number): Promise<void> => {
+        for (let wait = 0; measure() > 0 && wait < 2000; wait++) await pause();
+        expect(measure()).to.equal(0);
+      };
+      const countTableMiB = (): number => Math.floor(read('total-sst-files-size') / 2 ** 20);
+      // Overwrite the keys until compaction has moved all of them out of level 0.
+      for (let n = 0; countTableMiB() < mib || read('num-files-at-level0') > 0; n++) {
+        const batch = engine.batch();
+        batch.put(bytes(`k${(n * 7) % (4 * mib)}`), randomBytes(2 ** 18));
+        await engine.write(batch, { sync: false });
+        engine.flushBuffer();
+        await waitUntilZero(() => Math.floor(read('num-immutable-mem-table') / 2));
+        await waitUntilZero(() => read('compaction-pending') + read('num-running-compactions'));
+      }
+      await engine.clear({ start: bytes('k'), end: bytes('l') });
+      await engine.reclaimSpace(pause, { hasRoom: true });
+      await waitUntilZero(countTableMiB);
+      await engine.close();
+    });
+
   it("keeps a block cache when the configured size exceeds the binding's 32-bit limit", async () => {
     const engine = await RocksEngine.open({ directory: directory(), memoryBytesMax: 2 ** 33 });
     expect(engine.statistics()['block-cache-capacity']).to.equal(2 ** 32 - 1);
