@@ -154,7 +154,10 @@ function* listRangesToClear(
       pending = { start: pending?.start ?? start, end };
       if (!withSessions.has(slot)) continue;
       const sessions = getSessionRange(state, slot);
-      yield { start: pending.start, end: sessions.start };
+      // The zero byte adds no key to the range. RocksDB compacts a range delete by the size that it
+      // estimates from its index, where the block of the slot's last value can have the key
+      // `sessions.start`. A range that ends there would not count this block, of up to 1 MiB.
+      yield { start: pending.start, end: Buffer.concat([sessions.start, Buffer.of(0)]) };
       pending = { start: sessions.end, end };
     } else if (pending !== undefined && mustKeepRange(state, slot)) {
       yield pending;
