@@ -27,7 +27,7 @@ import type {
   Transport,
   TransportReceiver,
 } from './transport.js';
-import { withSharedReadBuffer } from '../wire/shared-reads.js';
+import { enableSharedReads } from '../wire/shared-reads.js';
 
 export const defaultConnectionLimits: ConnectionLimits = {
   queueBytesMax: 64 * 1024 * 1024,
@@ -355,7 +355,8 @@ export class TcpTransport implements Transport {
   private listen(receiver: TransportReceiver): Promise<void> {
     const options = this.buildIncomingOptions(receiver);
     this.server.on('connection', (socket) => {
-      this.accept(withSharedReadBuffer(socket), options);
+      enableSharedReads(socket);
+      this.accept(socket, options);
     });
     return new Promise((resolve, reject) => {
       // Keep this listener after startup, so that an accept error (no file descriptors) does not end the

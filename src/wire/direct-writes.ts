@@ -1,5 +1,5 @@
 /**
- * A plaintext socket that passes a small write straight to its file descriptor. For each write, a
+ * Makes a plaintext socket pass a small write straight to its file descriptor. For each write, a
  * Node.js stream creates a native request object and schedules a callback, which together cost a
  * third as much as the system call.
  *
@@ -21,48 +21,56 @@ export function findDescriptor(socket: Socket): number {
   return typeof descriptor === 'number' && descriptor >= 0 ? descriptor : -1;
 }
 
+interface DirectWriteSocket extends Socket {
+  directBytes: number;
+  /** Cached, because reading it is a native call. It is valid while the socket is writable. */
+  readonly descriptor: number;
+}
+
 /**
- * Use this class only for sockets that a server has accepted. `Socket.connect` replaces `write` with
+ * Use this only for sockets that a server has accepted. `Socket.connect` replaces `write` with
  * Node's own, which turns direct writes off.
  */
-export class DirectWriteSocket extends Socket {
-  private directBytes = 0;
+export function enableDirectWrites(socket: Socket): void {
+  // Add own properties instead of changing the prototype. That would give each socket its own
+  // hidden class in V8, and make a small request take 40 % more CPU time.
+  Object.assign(socket, { directBytes: 0, descriptor: findDescriptor(socket), write });
+  Object.defineProperty(socket, 'bytesWritten', { get: countBytesWritten });
+}
 
-  static {
-    // Add the direct writes to `bytesWritten`. This needs `defineProperty`, because TypeScript
-    // forbids overriding a declared property with a getter.
-    Object.defineProperty(this.prototype, 'bytesWritten', {
-      get(this: DirectWriteSocket): number {
-        return Reflect.get(Socket.prototype, 'bytesWritten', this) + this.directBytes;
-      },
-    });
-  }
+function countBytesWritten(this: DirectWriteSocket): number {
+  return Reflect.get(Socket.prototype, 'bytesWritten', this) + this.directBytes;
+}
 
-  override write(
-    chunk: Uint8Array | string,
-    encodingOrCallback?: BufferEncoding | OnWritten,
-    callback?: OnWritten,
-  ): boolean {
-    if (typeof encodingOrCallback === 'string')
-      return super.write(chunk, encodingOrCallback, callback);
-    const onWritten = encodingOrCallback ?? callback;
-    if (typeof chunk === 'string' || !this.canWriteDirectly(chunk.length))
-      return super.write(chunk, onWritten);
-    const written = tryToWrite(findDescriptor(this), chunk);
-    this.directBytes += written;
-    if (written < chunk.length) return super.write(chunk.subarray(written), onWritten);
-    if (typeof onWritten === 'function') process.nextTick(onWritten, null);
-    return true;
-  }
+function write(
+  this: DirectWriteSocket,
+  chunk: Uint8Array | string,
+  encodingOrCallback?: BufferEncoding | OnWritten,
+  callback?: OnWritten,
+): boolean {
+  if (typeof encodingOrCallback === 'string')
+    return Socket.prototype.write.call(this, chunk, encodingOrCallback, callback);
+  const onWritten = encodingOrCallback ?? callback;
+  if (typeof chunk === 'string' || !canWriteDirectly(this, chunk.length))
+    return writeToStream(this, chunk, onWritten);
+  const written = tryToWrite(this.descriptor, chunk);
+  this.directBytes += written;
+  if (written < chunk.length) return writeToStream(this, chunk.subarray(written), onWritten);
+  if (typeof onWritten === 'function') process.nextTick(onWritten, null);
+  return true;
+}
 
-  /**
-   * A direct write cannot restart the idle timer or cause a 'drain' event. So the stream is also
-   * used if a timeout is set, or if the chunk reaches the high-water mark.
-   */
-  private canWriteDirectly(length: number): boolean {
-    const holdsData = this.writableLength > 0 || this.writableCorked > 0;
-    return this.writable && !holdsData && !this.timeout && length < this.writableHighWaterMark;
-  }
+function writeToStream(socket: Socket, chunk: Uint8Array | string, onWritten?: OnWritten): boolean {
+  return Socket.prototype.write.call(socket, chunk, undefined, onWritten);
+}
+
+/**
+ * A direct write cannot restart the idle timer or cause a 'drain' event. So the stream is also
+ * used if a timeout is set, or if the chunk reaches the high-water mark.
+ */
+function canWriteDirectly(socket: Socket, length: number): boolean {
+  const holdsData = socket.writableLength > 0 || socket.writableCorked > 0;
+  return socket.writable && !holdsData && !socket.timeout && length < socket.writableHighWaterMark;
 }
 
 /** Returns the number of bytes that the kernel has accepted. */

@@ -1,12 +1,15 @@
 import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
+import { closeSync, fstatSync, openSync, rmSync } from 'node:fs';
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
 import { setImmediate as nextTick } from 'node:timers/promises';
 import { expect } from 'chai';
 import { KiB } from '../../src/bytes.js';
 import { findDescriptor } from '../../src/wire/direct-writes.js';
-import { withSharedReadBuffer } from '../../src/wire/shared-reads.js';
+import { enableSharedReads } from '../../src/wire/shared-reads.js';
 
 describe('a socket with direct writes', () => {
   let server: Server;
@@ -21,7 +24,8 @@ describe('a socket with direct writes', () => {
     reader = connect((server.address() as AddressInfo).port, '127.0.0.1').pause();
     const accepted = once(server, 'connection') as Promise<[Socket]>;
     const [[socket]] = await Promise.all([accepted, once(reader, 'connect')]);
-    writer = withSharedReadBuffer(socket);
+    writer = socket;
+    enableSharedReads(writer);
     streamWrites = 0;
     const write = writer._write.bind(writer);
     writer._write = (...args): void => {
@@ -119,11 +123,22 @@ describe('a socket with direct writes', () => {
     expect(await buffer(reader)).to.have.length(0);
   });
 
-  it('forgets its descriptor when it is destroyed, because another file may get that number', async () => {
+  it('does not write to a file that has taken over its descriptor', async () => {
+    const descriptor = findDescriptor(writer);
+    const path = join(tmpdir(), `quorate-descriptor-${randomBytes(8).toString('hex')}`);
     writer.destroy();
     expect(findDescriptor(writer)).to.equal(-1);
-    expect(await new Promise((resolve) => writer.write(Buffer.from('a'), resolve))).to.be.an(
-      'error',
-    );
+    // A new file gets the lowest free descriptor, so open files until one has the socket's.
+    const files = [openSync(path, 'w')];
+    while (Math.max(...files) < descriptor) files.push(openSync(path, 'w'));
+    try {
+      expect(files).to.include(descriptor);
+      const error = await new Promise((resolve) => writer.write(Buffer.from('a'), resolve));
+      expect(error).to.be.an('error');
+      expect(fstatSync(descriptor).size).to.equal(0);
+    } finally {
+      for (const file of files) closeSync(file);
+      rmSync(path);
+    }
   });
 });

@@ -1,9 +1,13 @@
 import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net';
+import { setFlagsFromString } from 'node:v8';
+import { runInThisContext } from 'node:vm';
 import { expect } from 'chai';
 import { MiB } from '../../src/bytes.js';
-import { withSharedReadBuffer } from '../../src/wire/shared-reads.js';
+import { enableSharedReads } from '../../src/wire/shared-reads.js';
+
+const isSwitched = (socket: Socket): boolean => Object.hasOwn(socket, 'write');
 
 describe('sockets that share one read buffer', () => {
   let server: Server;
@@ -32,10 +36,10 @@ describe('sockets that share one read buffer', () => {
   }
 
   async function pair(): Promise<readonly [client: Socket, shared: Socket]> {
-    const [client, accepted] = await accept();
-    const shared = withSharedReadBuffer(accepted);
+    const [client, shared] = await accept();
+    enableSharedReads(shared);
     open.push(shared);
-    expect(shared === accepted, 'this Node.js lacks the expected handle').to.equal(false);
+    expect(isSwitched(shared), 'this Node.js has the expected internals').to.equal(true);
     return [client, shared];
   }
 
@@ -81,6 +85,15 @@ describe('sockets that share one read buffer', () => {
     expect(shared.readableLength).to.be.below(MiB);
   });
 
+  it('gives all sockets the same hidden class, without which every access to them is slow', async () => {
+    const [[, first], [, second]] = [await pair(), await pair()];
+    setFlagsFromString('--allow-natives-syntax');
+    const check = runInThisContext('(a, b) => %HasFastProperties(a) && %HaveSameMap(a, b)') as (
+      ...sockets: Socket[]
+    ) => boolean;
+    expect(check(first, second)).to.equal(true);
+  });
+
   it('detects a connection reset on a paused socket', async () => {
     const [client, shared] = await pair();
     shared.pause();
@@ -102,6 +115,7 @@ describe('sockets that share one read buffer', () => {
     open.push(accepted);
     client.write('first');
     await once(accepted, 'readable');
-    expect(withSharedReadBuffer(accepted) === accepted).to.equal(true);
+    enableSharedReads(accepted);
+    expect(isSwitched(accepted)).to.equal(false);
   });
 });

@@ -44,7 +44,7 @@ import type { UnaryMethod } from '../../router/unary.js';
 import { copyBytes } from '../../bytes.js';
 import { systemClock } from '../../observe/clock.js';
 import { AcceptBatch } from '../../wire/accept-batch.js';
-import { withSharedReadBuffer } from '../../wire/shared-reads.js';
+import { enableSharedReads } from '../../wire/shared-reads.js';
 import { rpc } from '../../wire/rpc.js';
 import { PipelineStream } from './pipeline-stream.js';
 import { WatchAllowance } from './watch-allowance.js';
@@ -103,8 +103,8 @@ export class LeanListener implements ListeningPort {
     this.limits = { ...defaultHttp2Limits, streamsMax };
     const sockets = { ...socketOptions, highWaterMark: socketBufferBytes };
     const batch = new AcceptBatch(systemClock);
-    const server = createServer(sockets, (accepted) => {
-      const socket = withSharedReadBuffer(accepted);
+    const server = createServer(sockets, (socket) => {
+      enableSharedReads(socket);
       batch.add(socket);
       this.acceptConnection(socket);
     });

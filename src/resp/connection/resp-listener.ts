@@ -13,7 +13,7 @@ import { RespConnection } from './connection.js';
 import type { ConnectionLimits } from './limits.js';
 import { systemClock } from '../../observe/clock.js';
 import { AcceptBatch } from '../../wire/accept-batch.js';
-import { withSharedReadBuffer } from '../../wire/shared-reads.js';
+import { enableSharedReads } from '../../wire/shared-reads.js';
 
 export interface RespListenerOptions {
   readonly address: Address;
@@ -79,8 +79,8 @@ export class RespListener {
     };
     const options = { context: { ...context, clients, slowLog }, limits: sharedLimits };
     const batch = new AcceptBatch(systemClock);
-    const server = createServer(socketOptions, (accepted) => {
-      const socket = withSharedReadBuffer(accepted);
+    const server = createServer(socketOptions, (socket) => {
+      enableSharedReads(socket);
       batch.add(socket);
       // A socket error affects only this connection, and the 'close' event that follows cleans up.
       socket.on('error', () => undefined);
