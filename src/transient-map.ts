@@ -12,36 +12,43 @@ const deletionsMin = 16;
 
 /** Behaves like a Map, also if entries are added or deleted during an iteration. */
 export class TransientMap<K, V> {
-  private map = new Map<K, V>();
+  /** Undefined while there are no entries, so that an idle owner holds no hash table. */
+  private map: Map<K, V> | undefined;
   private deletions = 0;
   /** An open iterator would not follow the entries to a new Map. */
   private openIterators = 0;
 
   get size(): number {
-    return this.map.size;
+    return this.map?.size ?? 0;
   }
 
   has(key: K): boolean {
-    return this.map.has(key);
+    return this.map?.has(key) ?? false;
   }
 
   get(key: K): V | undefined {
-    return this.map.get(key);
+    return this.map?.get(key);
   }
 
   set(key: K, value: V): void {
-    this.map.set(key, value);
+    (this.map ??= new Map()).set(key, value);
   }
 
   delete(key: K): boolean {
-    if (!this.map.delete(key)) return false;
+    // V8 allocates a new hash table when the last entry is deleted, so drop the Map instead.
+    if (this.size === 1 && this.openIterators === 0 && this.has(key)) {
+      this.map = undefined;
+      this.deletions = 0;
+      return true;
+    }
+    if (this.map?.delete(key) !== true) return false;
     this.deletions++;
     this.renewIfDue();
     return true;
   }
 
   clear(): void {
-    this.map.clear();
+    this.map?.clear();
     this.deletions = Infinity;
     this.renewIfDue();
   }
@@ -49,7 +56,7 @@ export class TransientMap<K, V> {
   *[Symbol.iterator](): Generator<[K, V], void> {
     this.openIterators++;
     try {
-      yield* this.map;
+      yield* this.map ?? [];
     } finally {
       this.openIterators--;
       this.renewIfDue();
@@ -65,9 +72,9 @@ export class TransientMap<K, V> {
   }
 
   private renewIfDue(): void {
-    if (this.deletions < this.map.size + deletionsMin || this.openIterators > 0) return;
+    if (this.deletions < this.size + deletionsMin || this.openIterators > 0) return;
     const map = new Map<K, V>();
-    this.map.forEach((value, key) => map.set(key, value));
+    this.map?.forEach((value, key) => map.set(key, value));
     this.map = map;
     this.deletions = 0;
   }

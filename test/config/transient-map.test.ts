@@ -6,7 +6,8 @@ import { collectGarbage } from '../support/garbage-collection.js';
 
 type AnyMap<V> = Map<number, V> | TransientMap<number, V>;
 
-const key = fc.nat(20);
+/** Half of the keys come from a small range, so that the map often becomes empty. */
+const key = fc.oneof(fc.nat(20), fc.nat(1));
 const change = fc.oneof(
   { weight: 20, arbitrary: fc.record({ kind: fc.constantFrom('set', 'delete'), key }) },
   fc.record({ kind: fc.constant('clear'), key }),
@@ -42,6 +43,18 @@ describe('TransientMap', () => {
         expect(observe(new TransientMap())).to.deep.equal(observe(new Map()));
       }),
     );
+  });
+
+  it('lets an iteration see an entry that is added after the last one was deleted', () => {
+    const map = new TransientMap<number, number>();
+    map.set(0, 0);
+    const seen: number[] = [];
+    for (const each of map.keys()) {
+      seen.push(each);
+      map.delete(each);
+      if (each < 3) map.set(each + 1, 0);
+    }
+    expect([seen, map.size]).to.deep.equal([[0, 1, 2, 3], 0]);
   });
 
   for (const how of ['delete', 'clear', 'delete in a loop'] as const)

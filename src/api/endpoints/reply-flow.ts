@@ -106,12 +106,9 @@ export class ReplyFlowControl {
   private readonly budget: ReplyBudget;
   /**
    * The waiting calls in arrival order. There are two queues, so that calls with small replies do
-   * not wait behind those with large ones.
+   * not wait behind those with large ones. Most connections never need them.
    */
-  private readonly waitingCalls = {
-    large: new Set<ThrottledCall>(),
-    small: new Set<ThrottledCall>(),
-  };
+  private waitingCalls: Record<'large' | 'small', Set<ThrottledCall>> | undefined;
   private isRunScheduled = false;
   private readTimeout: DeadlineWaiter | undefined;
 
@@ -123,9 +120,11 @@ export class ReplyFlowControl {
 
   /** Runs the call now, or as soon as there is capacity for its reply. */
   begin(call: ThrottledCall): void {
-    const queue = this.selectQueue(call);
-    if (queue.size > 0 || !this.budget.hasCapacity(call.mayBeLarge)) queue.add(call);
-    else this.run(call);
+    const mustQueue = (this.findQueue(call)?.size ?? 0) > 0;
+    if (mustQueue || !this.budget.hasCapacity(call.mayBeLarge)) {
+      this.waitingCalls ??= { large: new Set(), small: new Set() };
+      this.findQueue(call)?.add(call);
+    } else this.run(call);
   }
 
   /**
@@ -133,8 +132,8 @@ export class ReplyFlowControl {
    * if any.
    */
   end(call: ThrottledCall, bytes?: number): void {
-    const queue = this.selectQueue(call);
-    if (queue.size > 0 && queue.delete(call)) {
+    const queue = this.findQueue(call);
+    if (queue !== undefined && queue.size > 0 && queue.delete(call)) {
       this.budget.unreadBytes += bytes ?? 0;
       return;
     }
@@ -153,8 +152,8 @@ export class ReplyFlowControl {
     this.scheduleWaitingCalls();
   }
 
-  private selectQueue({ mayBeLarge }: ThrottledCall): Set<ThrottledCall> {
-    return mayBeLarge ? this.waitingCalls.large : this.waitingCalls.small;
+  private findQueue({ mayBeLarge }: ThrottledCall): Set<ThrottledCall> | undefined {
+    return mayBeLarge ? this.waitingCalls?.large : this.waitingCalls?.small;
   }
 
   private run(call: ThrottledCall): void {
@@ -167,6 +166,7 @@ export class ReplyFlowControl {
    * breaks: all its calls end within one tick, and none of them should start.
    */
   private scheduleWaitingCalls(): void {
+    if (this.waitingCalls === undefined) return;
     const { large, small } = this.waitingCalls;
     if (this.isRunScheduled || large.size + small.size === 0) return;
     this.isRunScheduled = true;
