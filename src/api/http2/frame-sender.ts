@@ -106,6 +106,10 @@ export class FrameSender {
     return this.controlFrames.length === 0 && this.streamQueue.length === 0;
   }
 
+  get hasWritten(): boolean {
+    return this.writtenBytes > 0;
+  }
+
   /** Queues an encoded control frame, which is sent before any waiting responses. */
   sendControl(frame: Uint8Array): void {
     if (this.controlFrames.length >= this.options.controlFramesMax) {
@@ -125,7 +129,9 @@ export class FrameSender {
   add(stream: ServerStream): void {
     if (stream.queued || stream.closed) return;
     stream.queued = true;
-    this.streamQueue.push(stream);
+    // Use an array literal for the first stream, because `push` on an empty array allocates 17 elements.
+    if (this.streamQueue.length === 0) this.streamQueue = [stream];
+    else this.streamQueue.push(stream);
     this.options.flushSoon();
   }
 
@@ -146,7 +152,7 @@ export class FrameSender {
     const { socket, slab } = this.options;
     if (socket.writableNeedDrain || !socket.writable) return;
     for (const frame of this.controlFrames) appendFrame(slab, frame);
-    this.controlFrames = [];
+    if (this.controlFrames.length > 0) this.controlFrames = [];
     const { streamQueue } = this;
     this.streamQueue = [];
     // Streams that have had their turn are requeued behind those that have not.

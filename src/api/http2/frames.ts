@@ -90,9 +90,12 @@ export function writeFrameHeader(out: Buffer, at: number, head: FrameHeader): vo
   out.writeUInt32BE(head.streamId, at + 5);
 }
 
-function encodeFrame(head: Omit<FrameHeader, 'length'>, payload: Uint8Array): Buffer {
+function encodeFrame(
+  { type, flags, streamId }: Omit<FrameHeader, 'length'>,
+  payload: Uint8Array,
+): Buffer {
   const out = Buffer.allocUnsafe(frameHeaderBytes + payload.byteLength);
-  writeFrameHeader(out, 0, { ...head, length: payload.byteLength });
+  writeFrameHeader(out, 0, { length: payload.byteLength, type, flags, streamId });
   out.set(payload, frameHeaderBytes);
   return out;
 }

@@ -4,6 +4,7 @@
  * table.
  */
 import { ConnectionError, ErrorCode } from './frames.js';
+import { literalCaches } from './hpack-cache.js';
 import { decodeHuffman } from './huffman.js';
 import {
   DynamicTable,
@@ -28,23 +29,13 @@ export interface HpackLimits {
  * this decoder.
  */
 const integerShiftMax = 21;
-/**
- * The static table indexes of `:path` and `content-length`, whose values are cached. Never add a
- * secret header here, because the cache comparison is not constant-time.
- */
-const cachedNameIndexes: readonly number[] = [4, 28];
-const [cachedLiteralsMax, cachedLiteralBytesMax] = [16, 128];
+const noBlock = Buffer.alloc(0);
 
 export class HpackDecoder {
   private readonly limits: HpackLimits;
   private readonly table: DynamicTable;
-  private block: Buffer = Buffer.alloc(0);
+  private block: Buffer = noBlock;
   private offset = 0;
-  /**
-   * A cache of the connection's first literal values. Each entry has the encoded bytes, including
-   * the length prefix, and the decoded field.
-   */
-  private readonly literalCache: { readonly bytes: Uint8Array; readonly field: HeaderField }[] = [];
 
   constructor(limits: HpackLimits) {
     this.limits = limits;
@@ -72,6 +63,8 @@ export class HpackDecoder {
       bytes += fieldBytes(field);
       if (bytes <= this.limits.listBytesMax) fields.push(field);
     }
+    // The block would keep its whole receive buffer alive while the connection is idle.
+    this.block = noBlock;
     return bytes <= this.limits.listBytesMax ? fields : undefined;
   }
 
@@ -106,30 +99,17 @@ export class HpackDecoder {
 
   private readLiteral(prefixBits: number): HeaderField {
     const index = this.readInteger(prefixBits);
-    if (cachedNameIndexes.includes(index))
-      return this.readCachedValue(this.lookUpEntry(index).name);
     const name = index === 0 ? this.readString() : this.lookUpEntry(index).name;
-    return newField(name, this.readString());
-  }
-
-  /**
-   * Reads a literal value through the cache. Clients built on nghttp2 resend the path with every
-   * request, and matching its bytes is faster than decoding and validating it again.
-   */
-  private readCachedValue(name: string): HeaderField {
-    const { block, offset: from, literalCache } = this;
-    for (const { bytes, field } of literalCache) {
-      if (field.name !== name) continue;
-      let same = 0;
-      while (same < bytes.length && bytes[same] === block[from + same]) same++;
-      if (same < bytes.length) continue;
-      this.offset += same;
-      return field;
+    const cache = literalCaches.get(name);
+    if (cache === undefined) return newField(name, this.readString());
+    const { block, offset: from } = this;
+    const cached = cache.find(block, from);
+    if (cached !== undefined) {
+      this.offset += cached.bytes.length;
+      return cached.field;
     }
-    const field = newField(name, this.readString());
-    if (literalCache.length < cachedLiteralsMax && this.offset - from <= cachedLiteralBytesMax)
-      literalCache.push({ bytes: new Uint8Array(block.subarray(from, this.offset)), field });
-    return field;
+    const value = this.readString();
+    return cache.add(block.subarray(from, this.offset), value);
   }
 
   private lookUpEntry(index: number): HeaderField {

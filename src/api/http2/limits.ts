@@ -1,5 +1,6 @@
 /** The limits on the memory and work that a peer can demand from one HTTP/2 connection. */
 import type { Clock } from '../../observe/clock.js';
+import { Setting, settingsFrame, windowDefault, windowUpdateFrame } from './frames.js';
 
 export interface Http2Limits {
   /** The maximum number of concurrent streams. Further streams get REFUSED_STREAM. */
@@ -54,6 +55,12 @@ export interface Rate {
   readonly perSecond: number;
 }
 
+/**
+ * The size limit of the HPACK dynamic table. It equals the protocol default, so SETTINGS need not
+ * announce it.
+ */
+export const tableBytesMax = 4096;
+
 export const defaultHttp2Limits: Http2Limits = {
   streamsMax: 1024,
   streamWindowBytes: 1024 * 1024,
@@ -71,6 +78,18 @@ export const defaultHttp2Limits: Http2Limits = {
   lingerMs: 250,
   drainedLingerMs: 2000,
 };
+
+/** Returns the first frames that the server sends, which announce its limits. */
+export function encodeServerPreface(limits: Http2Limits): readonly Buffer[] {
+  return [
+    settingsFrame([
+      [Setting.MAX_CONCURRENT_STREAMS, limits.streamsMax],
+      [Setting.INITIAL_WINDOW_SIZE, limits.streamWindowBytes],
+      [Setting.MAX_HEADER_LIST_SIZE, limits.headerListBytesMax],
+    ]),
+    windowUpdateFrame(0, limits.connectionWindowBytes - windowDefault),
+  ];
+}
 
 /** Returns the error message for a client that has exceeded the `resets` rate limit. */
 export function describeResetLimit({ burst, perSecond }: Rate): string {

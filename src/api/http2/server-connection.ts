@@ -31,7 +31,13 @@ import {
 import { appendContinuation, type PendingHeaderBlock } from './header-block.js';
 import { HpackDecoder } from './hpack-decoder.js';
 import type { HeaderField } from './hpack-table.js';
-import { TokenBucket, describeResetLimit, type Http2Limits } from './limits.js';
+import {
+  TokenBucket,
+  describeResetLimit,
+  encodeServerPreface,
+  tableBytesMax,
+  type Http2Limits,
+} from './limits.js';
 import { checkPriority, readUint32Payload, stripPadding, stripPriority } from './payload.js';
 import { readSettings } from './peer-settings.js';
 import { parseRequestHead, type RequestHead } from './request-head.js';
@@ -49,12 +55,6 @@ export interface ServerConnectionOptions {
   readonly onStream: (stream: ServerStream, head: RequestHead) => StreamConsumer;
   readonly onClosed: () => void;
 }
-
-/**
- * The size limit of the HPACK dynamic table. It equals the protocol default, so SETTINGS need not
- * announce it.
- */
-const tableBytesMax = 4096;
 
 export class ServerConnection implements StreamOwner {
   private readonly options: ServerConnectionOptions;
@@ -231,16 +231,15 @@ export class ServerConnection implements StreamOwner {
   }
 
   private sendInitialSettings(): void {
-    const { streamsMax, streamWindowBytes, connectionWindowBytes, headerListBytesMax } =
-      this.options.limits;
-    this.sender.sendControl(
-      settingsFrame([
-        [Setting.MAX_CONCURRENT_STREAMS, streamsMax],
-        [Setting.INITIAL_WINDOW_SIZE, streamWindowBytes],
-        [Setting.MAX_HEADER_LIST_SIZE, headerListBytesMax],
-      ]),
-    );
-    this.sender.sendControl(windowUpdateFrame(0, connectionWindowBytes - windowDefault));
+    const { socket, limits } = this.options;
+    if (socket.isPaused()) {
+      // Wait for the client's SETTINGS, so that their acknowledgement can share this write.
+      this.isFlushScheduled = true;
+      socket.once('resume', () => {
+        runAsMicrotask(this.flush);
+      });
+    }
+    for (const frame of encodeServerPreface(limits)) this.sender.sendControl(frame);
   }
 
   private onBytes(chunk: Buffer): void {
@@ -285,7 +284,9 @@ export class ServerConnection implements StreamOwner {
     if (this.ended) return;
     const { socket, clock, limits } = this.options;
     this.ended = true;
-    socket.end(goawayFrame(this.lastAcceptedId, code, message));
+    // The server's first frame must be SETTINGS (RFC 9113, 3.4).
+    const preface = this.sender.hasWritten ? [] : encodeServerPreface(limits);
+    socket.end(Buffer.concat([...preface, goawayFrame(this.lastAcceptedId, code, message)]));
     // Give the peer a short time to read the GOAWAY, and then close even if it has not.
     this.cancelLinger = clock.after(limits.lingerMs, () => socket.destroy());
     this.abortAllStreams(code);

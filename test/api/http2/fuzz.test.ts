@@ -281,14 +281,18 @@ describe('the lean (hand-written) HTTP/2 server with random input', () => {
     );
   });
 
-  it('responds to random noise with GOAWAY only', async () => {
+  it('responds to random noise with only its preface and GOAWAY', async () => {
     const noise = fc.uint8Array({ minLength: 24, maxLength: 200 });
     await fc.assert(
       fc.asyncProperty(noise, lengths, async (bytes, parts) => {
         fc.pre(!Buffer.from(bytes).subarray(0, 24).equals(preface));
         const outcome = await play(cut(Buffer.from(bytes), parts), false);
         expect(outcome.ended).to.equal(true);
-        expect(typesOf(outcome.out)).to.deep.equal([FrameType.GOAWAY]);
+        expect(typesOf(outcome.out)).to.deep.equal([
+          FrameType.SETTINGS,
+          FrameType.WINDOW_UPDATE,
+          FrameType.GOAWAY,
+        ]);
       }),
       { numRuns: 300 },
     );
