@@ -139,6 +139,14 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/flush', 'D88')],
   },
   {
+    name: 'flush-keeps-large-values-on-disk',
+    breaks: 'FLUSHALL does not free the tables of slots that have a session and one large value',
+    file: 'src/shard/apply/apply-flush.ts',
+    find: 'Buffer.concat([sessions.start, Buffer.of(0)])',
+    replace: 'sessions.start',
+    checks: [tests('processes/redis/redis-flush-space')],
+  },
+  {
     name: 'flush-unseen-by-watch',
     breaks: 'WATCH misses a key that was set and then flushed (D67)',
     file: 'src/shard/apply/apply-flush.ts',
