@@ -12,7 +12,7 @@ const deletionsMin = 16;
 
 /** Behaves like a Map, also if entries are added or deleted during an iteration. */
 export class TransientMap<K, V> {
-  /** Undefined while there are no entries, so that an idle owner holds no hash table. */
+  /** Deleting the last entry drops the Map, so that an idle owner holds no hash table. */
   private map: Map<K, V> | undefined;
   private deletions = 0;
   /** An open iterator would not follow the entries to a new Map. */

@@ -235,9 +235,9 @@ export class ServerConnection implements StreamOwner {
     if (socket.isPaused()) {
       // Wait for the client's SETTINGS, so that their acknowledgement can share this write.
       this.isFlushScheduled = true;
-      socket.once('resume', () => {
-        runAsMicrotask(this.flush);
-      });
+      socket.once('resume', runAsMicrotask.bind(undefined, this.flush));
+      // If the client half-closes meanwhile, Node.js ends the socket before that microtask runs.
+      socket.prependOnceListener('end', this.flush);
     }
     for (const frame of encodeServerPreface(limits)) this.sender.sendControl(frame);
   }

@@ -1,3 +1,7 @@
+import { once } from 'node:events';
+import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
+import type { Duplex } from 'node:stream';
+import { buffer } from 'node:stream/consumers';
 import { setImmediate as nextTick } from 'node:timers/promises';
 import { expect } from 'chai';
 import { Slab } from '../../../src/api/http2/frame-sender.js';
@@ -5,6 +9,7 @@ import { frameHeaderBytes, FrameType } from '../../../src/api/http2/frames.js';
 import { defaultHttp2Limits } from '../../../src/api/http2/limits.js';
 import { ServerConnection } from '../../../src/api/http2/server-connection.js';
 import { systemClock } from '../../../src/observe/clock.js';
+import { enableSharedReads } from '../../../src/wire/shared-reads.js';
 import { EchoService, hello, MemorySocket } from './raw-peer.js';
 
 const { SETTINGS, WINDOW_UPDATE, GOAWAY, PING } = FrameType;
@@ -16,20 +21,24 @@ function listFrameTypes(bytes: Buffer): (number | undefined)[] {
   return types;
 }
 
+function serve(socket: Duplex): ServerConnection {
+  return new ServerConnection({
+    socket,
+    clock: systemClock,
+    limits: defaultHttp2Limits,
+    slab: new Slab(),
+    onStream: new EchoService().onStream,
+    onClosed: () => undefined,
+  });
+}
+
 describe("the server's preface on an HTTP/2 connection that starts paused", () => {
   let socket: MemorySocket;
   let connection: ServerConnection;
 
   beforeEach(async () => {
     socket = new MemorySocket().pause();
-    connection = new ServerConnection({
-      socket,
-      clock: systemClock,
-      limits: defaultHttp2Limits,
-      slab: new Slab(),
-      onStream: new EchoService().onStream,
-      onClosed: () => undefined,
-    });
+    connection = serve(socket);
     await nextTick();
   });
 
@@ -61,5 +70,22 @@ describe("the server's preface on an HTTP/2 connection that starts paused", () =
   it('precedes the GOAWAY of a graceful shutdown', async () => {
     connection.beginGracefulShutdown();
     expect(await resume()).to.deep.equal([[SETTINGS, WINDOW_UPDATE, GOAWAY, PING]]);
+  });
+});
+
+describe('an HTTP/2 client that half-closes while its socket is paused', () => {
+  it("gets the server's preface and the acknowledgement of its SETTINGS", async () => {
+    const server = createServer().listen(0, '127.0.0.1');
+    await once(server, 'listening');
+    const client = connect((server.address() as AddressInfo).port, '127.0.0.1').end(hello);
+    const [socket] = (await once(server, 'connection')) as [Socket];
+    server.close();
+    enableSharedReads(socket);
+    serve(socket.pause());
+    // Wait for the data, and one more tick for the FIN behind them.
+    while (socket.bytesRead < hello.length) await nextTick();
+    await nextTick();
+    socket.resume();
+    expect(listFrameTypes(await buffer(client))).to.deep.equal([SETTINGS, WINDOW_UPDATE, SETTINGS]);
   });
 });
