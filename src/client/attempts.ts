@@ -42,9 +42,11 @@ export function isTransientError({ code, fields }: KvError): boolean {
   return transientCodes.has(code);
 }
 
+const noFailures: readonly FailedAttempt[] = [];
+
 /** Tracks the failed attempts of one request, and decides whether to retry it. */
 export class Attempts {
-  private readonly recentFailures: FailedAttempt[] = [];
+  private recentFailures = noFailures;
   private failedAttemptCount = 0;
   private redirectCount = 0;
   private maybeApplied = false;
@@ -98,8 +100,8 @@ export class Attempts {
         (each) => each.endpoint === endpoint && each.message === error.message,
       );
     this.maybeApplied ||= error.outcome === 'unknown' && !this.isRead;
-    this.recentFailures.push({ endpoint, code: error.code, message: error.message });
-    if (this.recentFailures.length > recordedAttemptsMax) this.recentFailures.shift();
+    const failure = { endpoint, code: error.code, message: error.message };
+    this.recentFailures = [...this.recentFailures, failure].slice(-recordedAttemptsMax);
     const waitMs = this.waitMs(error);
     const nowMs = this.nowMs();
     this.firstFailureMs ??= nowMs;

@@ -26,7 +26,7 @@ export interface ClientOptions extends AuthOptions {
   readonly batching?: boolean;
   /**
    * The longest time for which a write waits for a larger batch, which it does only while more than
-   * 16 writes are in flight. Defaults to 5, and is at most 1,000; 0 disables the wait.
+   * 16 writes are in flight. Defaults to 20, and is at most 1,000; 0 disables the wait.
    */
   readonly lingerMs?: number;
 }

@@ -65,14 +65,18 @@ export class Operation {
   settled = false;
   /** Set by the batcher, which releases the operation's resources in this callback. */
   onSettled: () => void = () => undefined;
-  private readonly spec: OperationSpec;
+  private readonly signal: AbortSignal | undefined;
+  private readonly done: OperationSpec['done'];
   private readonly deadlineTimer: NodeJS.Timeout;
 
   constructor(spec: OperationSpec) {
-    const { message, deadline, signal } = spec;
+    // Do not retain `spec`. V8 may then pretenure that object literal, and each dead one would keep
+    // its whole operation alive until a full garbage collection.
+    const { message, deadline, signal, done } = spec;
     const body = unwrapOperation(message);
     const key = body?.request.key;
-    this.spec = spec;
+    this.signal = signal;
+    this.done = done;
     this.message = message;
     this.deadline = deadline;
     this.isWrite = body !== undefined && isWrite(body);
@@ -88,12 +92,12 @@ export class Operation {
   }
 
   resolve(result: OperationResultMessage): void {
-    if (this.markSettled()) this.spec.done(undefined, result);
+    if (this.markSettled()) this.done(undefined, result);
   }
 
   /** Rejects the operation, given the error of its last attempt. */
   fail(error: KvError): void {
-    if (this.markSettled()) this.spec.done(this.attempts.toFinalError(error), undefined);
+    if (this.markSettled()) this.done(this.attempts.toFinalError(error), undefined);
   }
 
   private get outcome(): KvError['outcome'] {
@@ -118,7 +122,7 @@ export class Operation {
     if (this.settled) return false;
     this.settled = true;
     clearTimeout(this.deadlineTimer);
-    unwatchAbort(this.spec.signal, this.failOnAbort);
+    unwatchAbort(this.signal, this.failOnAbort);
     this.onSettled();
     return true;
   }

@@ -8,7 +8,11 @@
 import { inspect } from 'node:util';
 import type { Operation } from './operation.js';
 
-export const lingerMsDefault = 5;
+/**
+ * Replies normally end the wait, so this limit is for a stalled shard. It must exceed the latency of
+ * a write under load, because each early expiry splits the writers into smaller batches.
+ */
+export const lingerMsDefault = 20;
 export const lingerRange = 'a whole number of milliseconds from 0 to 1000';
 /** New writes wait for a larger batch only while more than this many writes are in flight. */
 const writesInFlightMax = 16;
