@@ -214,6 +214,15 @@ export const speedMutants: readonly Mutant[] = [
     checks: [tests('wire/direct-writes')],
   },
   {
+    name: 'direct-write-bypasses-tls',
+    section: 'service',
+    breaks: 'A node writes plaintext into its TLS connection to a peer',
+    file: 'src/wire/direct-writes.ts',
+    find: 'socket instanceof TLSSocket || descriptor < 0',
+    replace: '(socket instanceof TLSSocket && !socket.encrypted) || descriptor < 0',
+    checks: [tests('transport/tls')],
+  },
+  {
     name: 'cached-literal-matches-a-prefix',
     section: 'service',
     breaks: "A request gets the similar path of another client's request",

@@ -8,6 +8,7 @@
  */
 import { writeSync } from 'node:fs';
 import { Socket } from 'node:net';
+import { TLSSocket } from 'node:tls';
 
 type OnWritten = (error?: Error | null) => void;
 
@@ -28,13 +29,15 @@ interface DirectWriteSocket extends Socket {
 }
 
 /**
- * Use this only for sockets that a server has accepted. `Socket.connect` replaces `write` with
- * Node's own, which turns direct writes off.
+ * Use this only once a socket is connected, because `Socket.connect` replaces `write` with Node's
+ * own. A TLS socket and a socket without a descriptor are left unchanged.
  */
 export function enableDirectWrites(socket: Socket): void {
+  const descriptor = findDescriptor(socket);
+  if (socket instanceof TLSSocket || descriptor < 0) return;
   // Add own properties instead of changing the prototype. That would give each socket its own
   // hidden class in V8, and make a small request take 40 % more CPU time.
-  Object.assign(socket, { directBytes: 0, descriptor: findDescriptor(socket), write });
+  Object.assign(socket, { directBytes: 0, descriptor, write });
   Object.defineProperty(socket, 'bytesWritten', { get: countBytesWritten });
 }
 
@@ -75,7 +78,6 @@ function canWriteDirectly(socket: Socket, length: number): boolean {
 
 /** Returns the number of bytes that the kernel has accepted. */
 function tryToWrite(descriptor: number, chunk: Uint8Array): number {
-  if (descriptor < 0) return 0;
   try {
     return writeSync(descriptor, chunk);
   } catch {

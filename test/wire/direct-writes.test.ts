@@ -8,7 +8,7 @@ import { buffer } from 'node:stream/consumers';
 import { setImmediate as nextTick } from 'node:timers/promises';
 import { expect } from 'chai';
 import { KiB } from '../../src/bytes.js';
-import { findDescriptor } from '../../src/wire/direct-writes.js';
+import { enableDirectWrites, findDescriptor } from '../../src/wire/direct-writes.js';
 import { enableSharedReads } from '../../src/wire/shared-reads.js';
 
 describe('a socket with direct writes', () => {
@@ -50,6 +50,14 @@ describe('a socket with direct writes', () => {
     }
     return chunks;
   }
+
+  it('also works on the side that has connected', async () => {
+    enableDirectWrites(reader);
+    reader._write = (): void => expect.fail('the write went through the stream');
+    reader.write(Buffer.from('abc'));
+    const [received] = (await once(writer, 'data')) as [Buffer];
+    expect([received.toString(), reader.bytesWritten]).to.deep.equal(['abc', 3]);
+  });
 
   it('bypasses the stream, counts the bytes, and calls back asynchronously', async () => {
     const errors: unknown[] = [];
