@@ -2,6 +2,7 @@
 import { sessionBufferLevel, transactionLevel } from '../../config/level.js';
 import { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';
+import type { Clock } from '../../observe/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
 import { encodeEnableJournalCommand } from '../apply/command-codec.js';
@@ -32,6 +33,7 @@ import {
 export interface ShardWritesOptions {
   readonly group: Group<CommandResult>;
   readonly machine: ShardMachine;
+  readonly clock: Pick<Clock, 'atEndOfTick'>;
   readonly writeBatcher: WriteBatcher;
   readonly turns: SlotTurns;
   readonly readGate: ReadGate;
@@ -49,6 +51,8 @@ export interface ShardWritesOptions {
 const writesBeforeJournal = 64;
 /** The session buffer has room for few clients, so those that send fewer writes at once stay out. */
 const busyClientWritesMin = 4;
+/** A larger put probably replaces a record that the record cache would not hold. */
+const prefetchedPutBytesMax = 2048;
 
 export class ShardWrites {
   private readonly options: ShardWritesOptions;
@@ -95,6 +99,7 @@ export class ShardWrites {
     }
     this.maybeEnableJournal(writes.length);
     call.mayHaveApplied = true;
+    const loneWrite = this.writeBatcher.isIdle && writes.length === 1 ? writes[0] : undefined;
     const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
     this.writeBatcher.add(this.markBusyClient(stamped), replyBudget, (outcome) => {
       this.turns.onWriteAnswered();
@@ -106,6 +111,21 @@ export class ShardWrites {
       done(writeError(outcome), undefined);
     });
     this.turns.onWriteProposed();
+    if (loneWrite !== undefined) this.prefetchDuringSync(loneWrite);
+  }
+
+  /**
+   * Loads the record that a small put replaces into the record cache, while the shard only waits for
+   * the log. The read is scheduled after the proposal, so it does not delay replication.
+   */
+  private prefetchDuringSync({ operation }: Write): void {
+    if (operation.kind !== 'put' || operation.value.length > prefetchedPutBytesMax) return;
+    const { machine } = this;
+    const key = machine.valueKey(machine.findSlot(operation.key), operation.key);
+    this.options.clock.atEndOfTick(() => {
+      // A failure needs no handling here, because applying the put repeats the read and reports it.
+      machine.engine.getManyWithinBytes([key], 1).catch(() => undefined);
+    });
   }
 
   /** Lets the first write of a large request open the session buffer for its client. */
