@@ -42,6 +42,7 @@ export function isTransientError({ code, fields }: KvError): boolean {
   return transientCodes.has(code);
 }
 
+/** All requests share this list until they fail, so that V8 has no array per request to pretenure. */
 const noFailures: readonly FailedAttempt[] = [];
 
 /** Tracks the failed attempts of one request, and decides whether to retry it. */

@@ -51,7 +51,10 @@ export interface ShardWritesOptions {
 const writesBeforeJournal = 64;
 /** The session buffer has room for few clients, so those that send fewer writes at once stay out. */
 const busyClientWritesMin = 4;
-/** A larger put probably replaces a record that the record cache would not hold. */
+/**
+ * A larger put is not prefetched. It probably replaces a record that is too large for the record
+ * cache, so the apply would read that record again.
+ */
 const prefetchedPutBytesMax = 2048;
 
 export class ShardWrites {
