@@ -119,7 +119,7 @@ export class ShardWrites {
 
   /**
    * Loads the record that a small put replaces into the record cache, while the shard only waits for
-   * the log. The read is scheduled after the proposal, so it does not delay replication.
+   * the log. The read waits for the end of the tick, so that it does not delay a proposal in this tick.
    */
   private prefetchDuringSync({ operation }: Write): void {
     if (operation.kind !== 'put' || operation.value.length > prefetchedPutBytesMax) return;
