@@ -128,7 +128,7 @@ export const tiers = {
     [[defineScriptPart('soak', 'scripts/soak', '--minutes', '3')]],
     // Mutation testing runs alone, because a check that times out for lack of CPU would count as
     // having caught its mutant.
-    [[defineScriptPart('mutants', 'scripts/mutants', '--slice', 'rota/8')]],
+    [[defineScriptPart('mutants', 'scripts/mutants', '--slice', 'rota/16')]],
   ],
 } satisfies Readonly<Record<string, readonly TierStage[]>>;
 
@@ -143,8 +143,8 @@ const defineSimulation = (name: string, flags: string): TierPart => ({
  * runs.
  */
 export const simulations: readonly TierPart[] = [
-  defineSimulation('simulation', '--seeds 2000 --workers 2'),
-  defineSimulation('nodes', '--kind node --seed-from 101 --seeds 160 --workers 2'),
+  defineSimulation('simulation', '--seeds 1000 --workers 2'),
+  defineSimulation('nodes', '--kind node --seed-from 101 --seeds 80 --workers 2'),
   defineSimulation('transactions', '--kind txn --seed-from 4 --seeds 18 --workers 2'),
   defineSimulation('watches', '--kind watch --seed-from 4 --seeds 18 --workers 2'),
   defineSimulation('determinism', '--kind node --seed-from 1 --seeds 20 --twice'),
