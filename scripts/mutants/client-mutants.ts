@@ -93,4 +93,12 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'new KvTransaction(this.scope)',
     checks: [tests('processes/client/locks', 'owner is paused')],
   },
+  {
+    name: 'attempt-timeout-never-grows',
+    breaks: 'A request that needs more than 2 s never succeeds, whatever its deadline',
+    file: 'src/client/attempts.ts',
+    find: 'this.timeoutCount += 1;',
+    replace: 'this.timeoutCount += 0;',
+    checks: [tests('client/attempt-timeouts')],
+  },
 ];

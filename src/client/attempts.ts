@@ -12,8 +12,8 @@ import {
 } from '../errors.js';
 import { findGiveUpMs } from '../wire/give-up-time.js';
 
-/** The timeout of a single attempt. After it, the client tries another node. */
-export const attemptMsMax = 2000;
+/** The timeout of a request's first attempts. After it, the client tries another node. */
+export const firstAttemptMs = 2000;
 
 const retryDelayMs = 25;
 /**
@@ -50,6 +50,7 @@ export class Attempts {
   private recentFailures = noFailures;
   private failedAttemptCount = 0;
   private redirectCount = 0;
+  private timeoutCount = 0;
   private maybeApplied = false;
   /**
    * True as long as every attempt has failed with a TLS error. One such failure is not final,
@@ -73,6 +74,14 @@ export class Attempts {
     return this.maybeApplied ? 'unknown' : 'notApplied';
   }
 
+  /**
+   * The timeout of the next attempt. It doubles once reachable nodes have timed out twice, because a
+   * request that needs more than `firstAttemptMs` would otherwise never succeed.
+   */
+  get timeoutMs(): number {
+    return firstAttemptMs * 2 ** Math.max(0, this.timeoutCount - 1);
+  }
+
   get lastFailure(): FailedAttempt | undefined {
     return this.recentFailures.at(-1);
   }
@@ -92,6 +101,7 @@ export class Attempts {
    */
   recordFailure(endpoint: string, error: KvError, deadline: number): number | undefined {
     this.failedAttemptCount += 1;
+    if (error.code === 'KV_DEADLINE' && error.fields.unreachable !== true) this.timeoutCount += 1;
     this.tlsFailed &&= error.fields.tlsFailed === true;
     // The client returns to a node only after trying the others, so the same error from the same
     // node twice is final.

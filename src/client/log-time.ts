@@ -6,7 +6,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../errors.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
-import { attemptMsMax, isTransientError } from './attempts.js';
+import { firstAttemptMs, isTransientError } from './attempts.js';
 import type { SessionTracker } from './session-tracker.js';
 import type { SessionToken } from './session-token.js';
 import { asKvError, cancelledError } from './unary-call.js';
@@ -71,7 +71,7 @@ export class LogTimeFetcher {
     const keys = [...this.keysOfWaitingWrites.values()];
     const key = keys[this.nextKeyIndex++ % keys.length] ?? new Uint8Array();
     try {
-      await this.fetchLogTime(key, Math.min(deadline, Date.now() + attemptMsMax));
+      await this.fetchLogTime(key, Math.min(deadline, Date.now() + firstAttemptMs));
       return undefined;
     } catch (reason) {
       const error = asKvError(reason);

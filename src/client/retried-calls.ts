@@ -3,7 +3,7 @@ import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
 import type { KvError } from '../errors.js';
 import { pinSlotOr, type Slot } from '../slots/slot.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
-import { Attempts, attemptMsMax } from './attempts.js';
+import { Attempts } from './attempts.js';
 import type { Connections } from './connections.js';
 import type { Routes } from './routing/routes.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
@@ -76,7 +76,7 @@ export class RetryingRpcCaller {
       try {
         const reply = await callUnary(this.connections, method, withFields(request, { header }), {
           deadline,
-          attemptMs: attemptMsMax,
+          attemptMs: attempts.timeoutMs,
           endpoint,
           signal,
         });

@@ -1,7 +1,7 @@
 import { setImmediate as nextTick } from 'node:timers/promises';
 import { expect } from 'chai';
 import type { BatchRequest, OperationMessage, PutReply } from '../../proto/messages.js';
-import { attemptMsMax } from '../../src/client/attempts.js';
+import { firstAttemptMs } from '../../src/client/attempts.js';
 import type { BatchCall } from './support/fake-node.js';
 import { refusal, text } from './support/fake-node.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
@@ -248,7 +248,7 @@ describe('deadlines and abort signals within a batch', () => {
       };
       const value = bytes('v');
       await Promise.all([
-        client.put({ key: bytes('short'), value }, { timeoutMs: attemptMsMax - 10 }),
+        client.put({ key: bytes('short'), value }, { timeoutMs: firstAttemptMs - 10 }),
         client.put({ key: bytes('long'), value }, { timeoutMs: 40_000 }),
       ]);
       expect(node.batches.slice(0, 2).map(shown)).to.deep.equal([

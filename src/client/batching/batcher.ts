@@ -9,7 +9,6 @@
  */
 import type { BatchReply, OperationResultMessage } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
-import { attemptMsMax } from '../attempts.js';
 import { closedError } from '../connections.js';
 import { detachResult, type Operation } from './operation.js';
 import type { Slot } from '../../slots/slot.js';
@@ -57,6 +56,8 @@ interface BatchQueue {
   readonly sender: BatchSender;
   /** The maximum number of operations in one batch. */
   readonly lengthMax: number;
+  /** The timeout of this attempt, which is the same for all operations in the queue. */
+  readonly timeoutMs: number;
   operations: Operation[];
 }
 
@@ -170,12 +171,13 @@ export class Batcher {
     const redirect = attempts.wantsRedirect && slot !== undefined && !anyReplica;
     const single = sendAlone || bytes > batchBytesMax;
     const shard = slot === undefined ? undefined : routes.findShard(slot);
-    const name = `${endpoint} ${redirect ? 'redirect' : 'forward'} ${single ? 'alone' : (shard ?? '')}`;
+    const { timeoutMs } = attempts;
+    const name = `${endpoint} ${redirect ? 'redirect' : 'forward'} ${single ? 'alone' : (shard ?? '')} ${timeoutMs}`;
     let queue = this.queues.get(name);
     if (queue === undefined) {
       const sender = single ? unary : batchSender;
       const lengthMax = single ? 1 : batchLengthMax;
-      queue = { endpoint, redirect, sender, lengthMax, operations: [] };
+      queue = { endpoint, redirect, sender, lengthMax, timeoutMs, operations: [] };
       this.queues.set(name, queue);
     }
     return queue;
@@ -216,7 +218,7 @@ export class Batcher {
     const request = {
       header: { redirect: queue.redirect, mapVersion: routes.mapVersion },
       operations: batch.map(({ message }) => message),
-      timeoutMs: Math.max(1, Math.min(attemptMsMax, deadline - Date.now())),
+      timeoutMs: Math.max(1, Math.min(queue.timeoutMs, deadline - Date.now())),
     };
     const endBatch = this.linger.beginBatch(batch);
     queue.sender.send({ endpoint: queue.endpoint, request, deadline }, (error, reply) => {
@@ -339,7 +341,10 @@ export class Batcher {
       return 0;
     }
     // Retry the write alone. In a batch, it would wait for its slot until the batch's latest deadline (D190).
-    if (error.code === 'KV_MOVING' && operation.deadline - Date.now() < attemptMsMax)
+    if (
+      error.code === 'KV_MOVING' &&
+      operation.deadline - Date.now() < operation.attempts.timeoutMs
+    )
       operation.sendAlone ||= operation.isWrite;
     const { routes } = this.options;
     routes.onFailure(this.findSlot(operation), endpoint, error);

@@ -155,6 +155,8 @@ export class FakeNode {
   readonly store: FakeStore;
   readonly batches: BatchRequest[] = [];
   readonly unary: Unary[] = [];
+  /** The time that each unary RPC of the KV service had left when it arrived. */
+  readonly unaryTimeoutsMs: number[] = [];
   streams = 0;
   openStreams = 0;
   /** Handles a batch. By default the node executes it and replies. */
@@ -243,6 +245,7 @@ export class FakeNode {
     };
     for (const name of ['Get', 'Put', 'Increment', 'Batch', 'Txn', 'ScanPage', 'Command']) {
       kv[name] = (call: ServerUnaryCall<object, object>, done: sendUnaryData<object>) => {
+        this.unaryTimeoutsMs.push(Number(call.getDeadline()) - Date.now());
         this.answerUnary(name, call.request, done);
       };
     }

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { freePorts } from '../../../src/testing/ports.js';
-import { Attempts, attemptMsMax } from '../../../src/client/attempts.js';
+import { Attempts, firstAttemptMs } from '../../../src/client/attempts.js';
 import { Connections } from '../../../src/client/connections.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import {
@@ -85,7 +85,7 @@ describe('a client of a three-node cluster', function () {
       const line = await Line.open({ target, upBytesPerSecond: 180_000 });
       const connections = new Connections(() => '', {});
       const sender = new Kind(connections);
-      const request = { operations, timeoutMs: attemptMsMax };
+      const request = { operations, timeoutMs: firstAttemptMs };
       const batch = { endpoint: line.endpoint, request, deadline: Date.now() + 30_000 };
       const result = await new Promise((resolve) => {
         sender.send(batch, (error, reply) => {

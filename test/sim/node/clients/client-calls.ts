@@ -8,7 +8,7 @@ import type {
   OperationResultMessage,
   ReplyHeader,
 } from '../../../../proto/messages.js';
-import { Attempts, attemptMsMax } from '../../../../src/client/attempts.js';
+import { Attempts, firstAttemptMs } from '../../../../src/client/attempts.js';
 import { Routes } from '../../../../src/client/routing/routes.js';
 import type { RpcMethod } from '../../../../proto/definitions.js';
 import { rpc } from '../../../../src/wire/rpc.js';
@@ -121,7 +121,7 @@ export class ClientCalls {
     return new Together(endpoint, length, async (operations) => {
       const header = { mapVersion: this.routes.mapVersion, redirect: false };
       const bytes = rpc.batch.request.encode({ header, operations: [...operations] });
-      const reply = await this.attempt(endpoint, rpc.batch.path, bytes, attemptMsMax);
+      const reply = await this.attempt(endpoint, rpc.batch.path, bytes, firstAttemptMs);
       return rpc.batch.reply.decode(Buffer.from(reply)).results ?? [];
     });
   }
@@ -153,7 +153,7 @@ export class ClientCalls {
         const redirect = attempts.wantsRedirect && slot !== undefined;
         const own = wantLogTime ? { wantLogTime } : {};
         const header = { mapVersion: routes.mapVersion, redirect, ...own };
-        const left = Math.min(deadline - world.timeline.now, attemptMsMax);
+        const left = Math.min(deadline - world.timeline.now, firstAttemptMs);
         const bytes = called.request.encode({ ...request, header });
         const reply = called.reply.decode(
           Buffer.from(await this.attempt(endpoint, called.path, bytes, left)),
@@ -199,7 +199,7 @@ export class ClientCalls {
   private async learnMap(endpoint: string): Promise<void> {
     try {
       const bytes = rpc.getTopology.request.encode({});
-      const reply = await this.attempt(endpoint, rpc.getTopology.path, bytes, attemptMsMax);
+      const reply = await this.attempt(endpoint, rpc.getTopology.path, bytes, firstAttemptMs);
       const topology = rpc.getTopology.reply.decode(Buffer.from(reply));
       if (topology.version > 0) this.routes.applyTopology(topology);
     } catch (error) {
