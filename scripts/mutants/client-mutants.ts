@@ -101,4 +101,12 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'this.timeoutCount += 0;',
     checks: [tests('client/attempt-timeouts')],
   },
+  {
+    name: 'slow-attempt-gets-no-retry',
+    breaks: 'A slow command fails after a leadership transfer, although the next leader is ready',
+    file: 'src/router/dispatch.ts',
+    find: 'attempts.leaderLostMs ??= nowMs;',
+    replace: 'attempts.leaderLostMs ??= attempts.startMs;',
+    checks: [tests('router/forwarding')],
+  },
 ];

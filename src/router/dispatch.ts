@@ -51,6 +51,8 @@ import {
 const retryDelayMs = 15;
 /** The default time after which retries stop and the client receives the error. */
 const retryTimeoutMsDefault = 5000;
+/** This is long enough for an election. */
+const electionMsMax = 1500;
 
 export type * from './dispatch-types.js';
 
@@ -72,8 +74,10 @@ interface RetryState<Q, T> {
   readonly request: Q;
   readonly done: Done<T>;
   readonly attemptOnce: AttemptFunction<Q, T>;
-  /** The monotonic time after which no further attempt starts. */
-  readonly untilMs: number;
+  /** The monotonic time of the first attempt. */
+  readonly startMs: number;
+  /** The monotonic time at which an attempt first failed for lack of a leader. */
+  leaderLostMs: number | undefined;
 }
 
 /** Routes each request to the shard that owns its slot, and retries transient errors. */
@@ -355,10 +359,9 @@ export class Dispatch {
     attemptOnce: AttemptFunction<Q, T>,
   ): void {
     this.onMapVersion(request.mapVersion);
-    const { retryTimeoutMs = retryTimeoutMsDefault, call, destination } = request;
-    const nowMs = this.options.clock.monotonicMs();
-    const untilMs = Math.min(findGiveUpMs(nowMs, call.deadlineMs), nowMs + retryTimeoutMs);
-    this.attempt({ request, done, attemptOnce, untilMs }, destination.slot());
+    const startMs = this.options.clock.monotonicMs();
+    const attempts = { request, done, attemptOnce, startMs, leaderLostMs: undefined };
+    this.attempt(attempts, request.destination.slot());
   }
 
   /** Makes one attempt. It allocates only one closure, to keep garbage collection cheap. */
@@ -376,14 +379,16 @@ export class Dispatch {
     attempts: RetryState<Q, T>,
     error: KvError,
   ): void {
-    const { request, done, untilMs } = attempts;
+    const { request, done } = attempts;
     const { clock } = this.options;
     if (error === lockedAtFollowerError && request.needsLeader !== true) {
       const atLeader = { ...attempts, request: { ...request, needsLeader: true } };
       this.attempt(atLeader, request.destination.slot());
       return;
     }
-    if (!shouldRetry(error, request) || clock.monotonicMs() + retryDelayMs >= untilMs) {
+    const nowMs = clock.monotonicMs();
+    if (!isRoutingError(error)) attempts.leaderLostMs ??= nowMs;
+    if (!shouldRetry(error, request) || nowMs + retryDelayMs >= findRetryEndMs(attempts)) {
       done(isVisibleToCaller(error, request) ? error : noLeaderError(error), undefined);
       return;
     }
@@ -459,6 +464,18 @@ function changesData(routed: object): boolean {
 /** Returns the hash slot of a write's key, or of a transaction's first key. */
 function findHashSlot(write: Write | undefined): Slot {
   return slotOf((write && listWriteKeys(write.operation)[0]) ?? noKey);
+}
+
+/**
+ * Returns the time after which no further attempt starts. A slow attempt, such as a long script, may
+ * use up the retry timeout before it loses its leader. The request still waits for one election then.
+ */
+function findRetryEndMs<Q extends RoutedRequest, T>(attempts: RetryState<Q, T>): number {
+  const { request, startMs, leaderLostMs = startMs } = attempts;
+  const { retryTimeoutMs = retryTimeoutMsDefault, call } = request;
+  const electionEndMs = leaderLostMs + Math.min(retryTimeoutMs, electionMsMax);
+  const endMs = Math.max(startMs + retryTimeoutMs, electionEndMs);
+  return Math.min(endMs, findGiveUpMs(startMs, call.deadlineMs));
 }
 
 /** Returns true if a failed attempt should be retried on this node. */

@@ -18,8 +18,16 @@ const releases = { '0.1.0': '1475a8e', '0.2.0': '0ab2a7a' } as const;
 
 /** Sends Redis commands of each kind through every node, whichever version leads the key's shard. */
 async function expectRedisServes({ nodes }: LocalCluster): Promise<void> {
-  for (const { redisPlainAddress } of nodes) {
-    const port = Number(redisPlainAddress?.split(':').at(-1));
+  const ports = nodes.map(({ redisPlainAddress }) => Number(redisPlainAddress?.split(':').at(-1)));
+  // A node of 0.2.0 starts its Lua thread for its first script, which can take seconds. It does not
+  // retry a command after 1.5 s, so a leadership transfer during that start would fail the command.
+  for (const port of ports) {
+    const redis = new RedisClient(port);
+    const reply = await redis.ask('EVAL return(1) 0');
+    redis.close();
+    expect(reply).to.equal(1);
+  }
+  for (const port of ports) {
     const [redis, worker] = [new RedisClient(port), new RedisClient(port)];
     try {
       // These four keys are in four shards.

@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { createServer } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
-import type { KvError } from '../../src/errors.js';
+import { KvError, type ErrorCode } from '../../src/errors.js';
 import { Dispatch } from '../../src/router/dispatch.js';
 import { Forwarder, type ForwardRequest } from '../../src/router/forwarder.js';
 import type { CallContext } from '../../src/router/unary.js';
@@ -20,12 +20,18 @@ const callOf = (forwarded: boolean): CallContext => ({
 });
 
 /** Sends a read to node 1 while node 2 leads the shard. */
-function readAtAnotherNode(clock: ManualClock, call: CallContext) {
+function readAtAnotherNode(clock: ManualClock, call: CallContext, retryTimeoutMs = 5000) {
   const sent: ForwardRequest[] = [];
+  const unanswered: ((error: KvError, reply: undefined) => void)[] = [];
   const errors: (KvError | undefined)[] = [];
   const dispatch: Dispatch = new Dispatch({
     clock,
-    forwarder: { forward: (request) => sent.push(request) },
+    forwarder: {
+      forward: (request, done) => {
+        sent.push(request);
+        unanswered.push(done);
+      },
+    },
     findRoute: () => ({
       kind: 'remote',
       shard: { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined },
@@ -49,10 +55,52 @@ function readAtAnotherNode(clock: ManualClock, call: CallContext) {
     redirect: false,
     mapVersion: 0,
     wantPositions: false,
+    retryTimeoutMs,
   };
   dispatch.read(request, (error) => errors.push(error));
-  return { sent, errors };
+  return { sent, unanswered, errors };
 }
+
+describe('the retries of a request whose first attempt is slow', () => {
+  /** Refuses every attempt, the first one after `slowMs`, and returns the time of the final error. */
+  function measureGiveUpMs(
+    code: ErrorCode,
+    { slowMs = 3000, retryTimeoutMs = 1500, deadlineMs = 10_000 } = {},
+  ): number {
+    const clock = new ManualClock();
+    const startMs = clock.monotonicMs();
+    const call = { ...callOf(false), deadlineMs: startMs + deadlineMs };
+    const { unanswered, errors } = readAtAnotherNode(clock, call, retryTimeoutMs);
+    clock.jump(slowMs);
+    for (let ms = slowMs; ms < deadlineMs; ms++) {
+      unanswered.shift()?.(new KvError('refused', { code, outcome: 'notApplied' }), undefined);
+      if (errors.length > 0) return ms;
+      clock.jump(1);
+    }
+    return Infinity;
+  }
+
+  for (const code of ['KV_UNAVAILABLE', 'KV_NOT_LEADER'] as const)
+    it(`wait for the next leader after ${code}`, () => {
+      expect(measureGiveUpMs(code)).to.be.within(4480, 4500);
+    });
+
+  it('do not wait for a migrating slot a second time', () => {
+    expect(measureGiveUpMs('KV_MOVING')).to.equal(3000);
+  });
+
+  it('extend a long retry timeout by an election at most', () => {
+    const retryTimeoutMs = 5000;
+    expect(measureGiveUpMs('KV_UNAVAILABLE', { retryTimeoutMs })).to.be.within(4980, 5000);
+    const late = { retryTimeoutMs, slowMs: 4900 };
+    expect(measureGiveUpMs('KV_UNAVAILABLE', late)).to.be.within(6380, 6400);
+  });
+
+  it('D190: end before the deadline, and do not begin if the caller wants none', () => {
+    expect(measureGiveUpMs('KV_UNAVAILABLE', { slowMs: 8500 })).to.be.within(8980, 9000);
+    expect(measureGiveUpMs('KV_UNAVAILABLE', { retryTimeoutMs: 0 })).to.equal(3000);
+  });
+});
 
 describe('a request for a shard on another node', () => {
   it('D41: is forwarded to that node', () => {
