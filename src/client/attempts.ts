@@ -42,7 +42,10 @@ export function isTransientError({ code, fields }: KvError): boolean {
   return transientCodes.has(code);
 }
 
-/** All requests share this list until they fail, so that V8 has no array per request to pretenure. */
+/**
+ * All requests share this list until they fail. With an array per request, V8 may decide that these
+ * arrays live long, and allocate them in the old generation, where they are expensive to collect.
+ */
 const noFailures: readonly FailedAttempt[] = [];
 
 /** Tracks the failed attempts of one request, and decides whether to retry it. */

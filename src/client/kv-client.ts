@@ -82,6 +82,12 @@ interface ReplyWithHeader {
   header?: ReplyHeader | null | undefined;
 }
 
+/**
+ * The time that an attempt of a transaction gets per operation. A large transaction takes seconds,
+ * and a retry cannot return its result, which is too large for the session to store.
+ */
+const txnOperationMsMax = 2;
+
 const rpcMethodsByWriteKind: { readonly [K in WriteKind]: RpcMethod<RequestOf<K>, ReplyOf<K>> } =
   rpc;
 
@@ -145,8 +151,10 @@ export abstract class KvClient extends AdminClient {
   async txn(request: Txn, options: OperationOptions = {}): Promise<TxnReply> {
     checkRequest('txn', request);
     const key = checkTxn(request);
+    const operationCount = Math.max(request.then?.length ?? 0, request.else?.length ?? 0);
+    const attemptMsMin = operationCount * txnOperationMsMax;
     return this.write(key, options, (session, context) =>
-      this.writeUnary(rpc.txn, withFields(request, { session }), key, context),
+      this.writeUnary(rpc.txn, withFields(request, { session }), key, context, attemptMsMin),
     );
   }
 
@@ -398,9 +406,10 @@ export abstract class KvClient extends AdminClient {
     request: Q,
     key: Uint8Array,
     context: RequestContext,
+    attemptMsMin = 0,
   ): Promise<R> {
     const header = context.token?.headerOf('none');
-    return this.calls.call(method, request, { header, key, ...context });
+    return this.calls.call(method, request, { header, key, attemptMsMin, ...context });
   }
 
   /**

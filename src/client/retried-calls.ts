@@ -22,8 +22,13 @@ export interface RetriedCallOptions {
   /** Routes a request that has no key by this slot. */
   readonly slot?: Slot | undefined;
   readonly isRead?: boolean;
-  /** Marks a request that is not idempotent, so that it is not retried after an unknown outcome. */
+  /**
+   * Marks a request that is not idempotent, so that it is not retried after an unknown outcome. Its
+   * attempts last until the deadline, because an earlier timeout could only make it fail.
+   */
   readonly atMostOnce?: boolean;
+  /** Lengthens the timeout of each attempt for a request that is known to be slow. */
+  readonly attemptMsMin?: number;
   /**
    * Spreads requests round-robin over the replicas of the slot's shard, or over all nodes if there
    * is no slot.
@@ -59,7 +64,8 @@ export class RetryingRpcCaller {
       key,
       isRead = false,
       anyReplica = false,
-      atMostOnce,
+      atMostOnce = false,
+      attemptMsMin = atMostOnce ? Infinity : 0,
       header: extraHeader,
     } = options;
     let { slot: hint } = options;
@@ -76,7 +82,7 @@ export class RetryingRpcCaller {
       try {
         const reply = await callUnary(this.connections, method, withFields(request, { header }), {
           deadline,
-          attemptMs: attempts.timeoutMs,
+          attemptMs: Math.max(attempts.timeoutMs, attemptMsMin),
           endpoint,
           signal,
         });
@@ -92,7 +98,7 @@ export class RetryingRpcCaller {
         hint =
           (key === undefined ? findPinSlotInError(error) : routes.findSlotHint(key, error)) ??
           options.slot;
-        const mustNotRetry = atMostOnce === true && error.outcome === 'unknown';
+        const mustNotRetry = atMostOnce && error.outcome === 'unknown';
         if (waitMs === undefined || mustNotRetry) throw attempts.toFinalError(error);
         if (waitMs > 0) await sleepUnlessAborted(waitMs, [signal, this.connections.closed]);
         if (signal?.aborted === true) throw attempts.toFinalError(cancelledError(attempts.outcome));

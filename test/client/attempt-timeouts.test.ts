@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { Attempts } from '../../src/client/attempts.js';
 import { noReplyError } from '../../src/client/unary-call.js';
-import { bytes, withNodes } from './support/fake-cluster.js';
+import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
 import { refusal } from './support/fake-node.js';
 
 describe('the timeout of an attempt', () => {
@@ -44,6 +44,27 @@ describe('the timeout of an attempt', () => {
       await Promise.all(others);
       expect(timeoutsMs.slow).to.deep.equal([2000, 2000, 4000, 8000]);
       expect([...timeoutsMs.other]).to.deep.equal([2000]);
+    }));
+
+  it('lasts until the deadline for a Redis command, which cannot be retried', () =>
+    withNodes({ timeoutMs: 12_000 }, async ({ client, node }) => {
+      await client.put({ key: bytes('a'), value });
+      node.onUnary = () => refusal('KV_INVALID');
+      await errorOf(client.command(bytes('a'), ['INCR', 'a']));
+      expect(node.unaryTimeoutsMs.at(-1)).to.be.within(9000, 12_000);
+    }));
+
+  it('grows with the operations of a transaction, whose result may be too large for a retry', () =>
+    withNodes({ timeoutMs: 30_000 }, async ({ client, node }) => {
+      await client.put({ key: bytes('a'), value });
+      node.onUnary = () => refusal('KV_INVALID');
+      const measureSeconds = async (length: number): Promise<number> => {
+        const then = Array.from({ length }, () => ({ get: { key: bytes('a') } }));
+        await errorOf(client.txn({ then }));
+        return Math.ceil((node.unaryTimeoutsMs.at(-1) ?? 0) / 1000);
+      };
+      expect(await measureSeconds(100)).to.equal(2);
+      expect(await measureSeconds(4000)).to.be.within(7, 8);
     }));
 
   it('stays short after unreachable nodes, so that the client soon tries the next one', () => {

@@ -11,6 +11,7 @@ import {
 } from '../../../proto/messages.js';
 import { MiB } from '../../../src/bytes.js';
 import { connect, SessionToken, type QuorateClient } from '../../../src/client/index.js';
+import { KvError } from '../../../src/errors.js';
 import { decodeToken } from '../../../src/router/session-token.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { rpc } from '../../../src/wire/rpc.js';
@@ -151,7 +152,13 @@ function testTransactions(): void {
 
   it('writes 10,000 keys at once', async () => {
     const keys = Array.from({ length: 10_000 }, (_, n) => `many/${n}`);
-    await client.txn({ then: keys.map((key) => add(key)) });
+    // After an election, the retry learns only that the transaction succeeded, because its result
+    // is too large to store.
+    const { succeeded } = await client.txn({ then: keys.map((key) => add(key)) }).catch((error) => {
+      if (error instanceof KvError && error.code === 'KV_SESSION_FORGOTTEN') return error.fields;
+      throw error;
+    });
+    expect(succeeded).to.equal(true);
     expect(new Set(await read(keys))).to.deep.equal(new Set(['1']));
   });
 
