@@ -192,7 +192,7 @@ async function recountSessions({ engine, state, pause }: FlushContext, slot: Slo
         slotState.bytes += clientId.length + value.length;
         slotState.checksum = addChecksum(slotState.checksum, checksum);
         const due = buildSessionExpiry(clientId, decodeSessionRecord(value).lastNotAfterMs);
-        entries.put(encodeExpiryKey(state.prefix, slotInstance, { ...due, slot }), noBytes);
+        entries.put(encodeExpiryKey(state.prefix, slotInstance, { slot, ...due }), noBytes);
         state.dueTimes.add(slot, due);
       }
       await engine.write(entries, { sync: false });

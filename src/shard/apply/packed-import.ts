@@ -126,7 +126,7 @@ function storePart(
     if (score !== undefined) store.put(slotKey(prefix, part, KeyKind.score, score), noBytes);
     const due = readExpiryEntry(kind, key, stored);
     if (due === undefined) continue;
-    store.put(encodeExpiryKey(prefix, part, { ...due, slot }), noBytes);
+    store.put(encodeExpiryKey(prefix, part, { slot, ...due }), noBytes);
     totals.earliestDueMs = Math.min(totals.earliestDueMs, due.dueMs);
   }
   return totals;

@@ -194,7 +194,9 @@ function readPartMutation(reader: ByteReader): PartMutation {
   const ordinal = reader.bool() ? reader.u16() : undefined;
   const mutation = decodeMutation(reader);
   if (mutation.kind === 'receipt') throw new RangeError('a receipt in a write set');
-  return cause === undefined && ordinal === undefined ? mutation : { ...mutation, cause, ordinal };
+  if (cause === undefined && ordinal === undefined) return mutation;
+  // A spread with new fields would give each mutation its own V8 hidden class, which is slow.
+  return Object.assign(mutation, { cause, ordinal });
 }
 
 function readReceipt(reader: ByteReader): Receipt {
