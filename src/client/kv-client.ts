@@ -86,7 +86,7 @@ interface ReplyWithHeader {
  * The time that an attempt of a transaction gets per operation. A large transaction takes seconds,
  * and a retry cannot return its result, which is too large for the session to store.
  */
-const txnOperationMsMax = 2;
+const attemptMsPerOperation = 2;
 
 const rpcMethodsByWriteKind: { readonly [K in WriteKind]: RpcMethod<RequestOf<K>, ReplyOf<K>> } =
   rpc;
@@ -152,7 +152,7 @@ export abstract class KvClient extends AdminClient {
     checkRequest('txn', request);
     const key = checkTxn(request);
     const operationCount = Math.max(request.then?.length ?? 0, request.else?.length ?? 0);
-    const attemptMsMin = operationCount * txnOperationMsMax;
+    const attemptMsMin = operationCount * attemptMsPerOperation;
     return this.write(key, options, (session, context) =>
       this.writeUnary(rpc.txn, withFields(request, { session }), key, context, attemptMsMin),
     );

@@ -23,8 +23,9 @@ export interface RetriedCallOptions {
   readonly slot?: Slot | undefined;
   readonly isRead?: boolean;
   /**
-   * Marks a request that is not idempotent, so that it is not retried after an unknown outcome. Its
-   * attempts last until the deadline, because an earlier timeout could only make it fail.
+   * Marks a request that is not idempotent, so that it is not retried after an unknown outcome. A timeout
+   * makes it fail, so each attempt gets half of its total time. The other half is for another node,
+   * in case the first one waits for a leader in vain.
    */
   readonly atMostOnce?: boolean;
   /** Lengthens the timeout of each attempt for a request that is known to be slow. */
@@ -65,7 +66,7 @@ export class RetryingRpcCaller {
       isRead = false,
       anyReplica = false,
       atMostOnce = false,
-      attemptMsMin = atMostOnce ? Infinity : 0,
+      attemptMsMin = atMostOnce ? Math.floor((deadline - Date.now()) / 2) : 0,
       header: extraHeader,
     } = options;
     let { slot: hint } = options;

@@ -51,7 +51,7 @@ import {
 const retryDelayMs = 15;
 /** The default time after which retries stop and the client receives the error. */
 const retryTimeoutMsDefault = 5000;
-/** This is long enough for an election. */
+/** A request that loses its leader late is retried for this long, which covers a default election. */
 const electionMsMax = 1500;
 
 export type * from './dispatch-types.js';
@@ -387,7 +387,8 @@ export class Dispatch {
       return;
     }
     const nowMs = clock.monotonicMs();
-    if (!isRoutingError(error)) attempts.leaderLostMs ??= nowMs;
+    if (error.code === 'KV_UNAVAILABLE' || error.code === 'KV_NOT_LEADER')
+      attempts.leaderLostMs ??= nowMs;
     if (!shouldRetry(error, request) || nowMs + retryDelayMs >= findRetryEndMs(attempts)) {
       done(isVisibleToCaller(error, request) ? error : noLeaderError(error), undefined);
       return;

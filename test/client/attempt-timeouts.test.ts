@@ -46,12 +46,14 @@ describe('the timeout of an attempt', () => {
       expect([...timeoutsMs.other]).to.deep.equal([2000]);
     }));
 
-  it('lasts until the deadline for a Redis command, which cannot be retried', () =>
+  it('is half of the total time of a Redis command, which is not retried after a timeout', () =>
     withNodes({ timeoutMs: 12_000 }, async ({ client, node }) => {
       await client.put({ key: bytes('a'), value });
       node.onUnary = () => refusal('KV_INVALID');
       await errorOf(client.command(bytes('a'), ['INCR', 'a']));
-      expect(node.unaryTimeoutsMs.at(-1)).to.be.within(9000, 12_000);
+      expect(node.unaryTimeoutsMs.at(-1)).to.be.within(4000, 6100);
+      await errorOf(client.command(bytes('a'), ['INCR', 'a'], { timeoutMs: 3000 }));
+      expect(node.unaryTimeoutsMs.at(-1)).to.be.within(1600, 2100);
     }));
 
   it('grows with the operations of a transaction, whose result may be too large for a retry', () =>
