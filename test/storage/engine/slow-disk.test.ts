@@ -4,7 +4,12 @@ import { join } from 'node:path';
 import { expect } from 'chai';
 import type { RocksLevel } from 'rocksdb';
 import { EngineClosed, EngineFailure, RocksEngine } from '../../../storage/index.js';
-import { countPageKeys, DiskMonitor, isDiskWait } from '../../../storage/reads/disk-monitor.js';
+import {
+  countPageKeys,
+  DiskMonitor,
+  isDiskWait,
+  observeRead,
+} from '../../../storage/reads/disk-monitor.js';
 import { readThreadCounters } from '../../../storage/reads/thread-counters.js';
 import type { WorkerPool } from '../../../storage/worker-pool.js';
 import { bytes, everything, get, put } from './engine-contract.js';
@@ -14,6 +19,15 @@ const names = Array.from({ length: 300 }, (_, n) => `k${n}`);
 
 function sleep(ms: number): void {
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+}
+
+/**
+ * Imitates one read from a slow disk. A thread that is preempted until the end of its sleep never
+ * sleeps, and the engine rightly ignores that. So this returns only after a real wait.
+ */
+function waitForDisk(): void {
+  for (let n = 0; n < 100; n++) if (observeRead(1, () => sleep(2)).hasWaited) return;
+  throw new Error('no sleep has counted as a wait');
 }
 
 function spin(ms: number): void {
@@ -68,8 +82,7 @@ describe('the RocksDB engine on a slow disk', function () {
 
   /** Lets lookups of absent keys wait, until the engine considers the disk slow. */
   async function slowDown(): Promise<void> {
-    beforeLookup = () => sleep(2);
-    // Four waits suffice, but a thread that is preempted until its deadline does not sleep.
+    beforeLookup = waitForDisk;
     for (let n = 0; n < 8 && !isDiskSlow(); n++) await read([`absent${n}`]);
     beforeLookup = () => undefined;
     expect(isDiskSlow()).to.equal(true);
@@ -165,7 +178,7 @@ describe('the RocksDB engine on a slow disk', function () {
     const db = Reflect.get(engine, 'db') as RocksLevel;
     const open = db.iterator.bind(db);
     db.iterator = (options) => {
-      sleep(2);
+      waitForDisk();
       return open(options);
     };
     for (let n = 0; n < 4; n++) await engine.iterate({ ...everything, pageBytesMax: 1 }).next();
