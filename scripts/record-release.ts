@@ -23,6 +23,11 @@ import {
   type Recorded,
   type RecordedSession,
 } from '../test/release/recorded-state.js';
+import {
+  createRoundSuspender,
+  leaveTransactionsPrepared,
+  writeCoordination,
+} from '../test/release/recorded-coordination.js';
 import { readRedisEntries, withRedis, writeRedisValues } from '../test/release/recorded-redis.js';
 import { basePort, recordsFolder } from '../test/release/recorded-directory.js';
 import { projectRoot } from './project-root.js';
@@ -51,6 +56,8 @@ async function performEveryWriteKind(client: QuorateClient, prefix: string): Pro
   const [one, two] = [bytesOf(`{${prefix}}one`), bytesOf(`{${prefix}}two`)];
   const puts = [one, two].map((key) => ({ put: { key, value: bytesOf('together') } }));
   await client.txn({ compare: [{ key: one, exists: false }], then: puts });
+  // Concurrent writes share a request, which opens the session buffer.
+  await Promise.all(Array.from({ length: 40 }, (_, n) => put(`concurrent-${n}`, 'x')));
   await client.put({ key: one, value: bytesOf('refused'), ifAbsent: true });
   await client.batch(puts.map(({ put: { key } }) => ({ increment: { key, delta: 1 } })));
   await client.batch([{ put: { key: two, value: bytesOf('alone') } }, { delete: { key: one } }]);
@@ -83,8 +90,10 @@ async function recordRelease(checkout: string, directory: string): Promise<Recor
     directory,
     basePort,
     redis: true,
-    flags: { 'segment-mib': '1' },
+    flags: { 'segment-mib': '1', 'redis-flush': 'true' },
     program: join(checkout, 'dist/src/main.js'),
+    environment: { QUORATE_UNBUNDLED: '1' },
+    execArguments: ['--import', createRoundSuspender(checkout)],
   });
   const client = new QuorateClient({ endpoints: cluster.endpoints });
   const [endpoint = ''] = cluster.endpoints;
@@ -93,6 +102,7 @@ async function recordRelease(checkout: string, directory: string): Promise<Recor
     return execFileSync(process.execPath, command, { encoding: 'utf8' });
   };
   try {
+    await withRedis(cluster, (redis) => redis.set('flushed', 1).then(() => redis.flushall()));
     await performEveryWriteKind(client, 'first-');
     await withRedis(cluster, (redis) => writeRedisValues(redis, 'first-'));
     quorate('migration', 'start', '--slots', '0-99,5000-5999', '--to', '2', '--wait');
@@ -116,14 +126,15 @@ async function recordRelease(checkout: string, directory: string): Promise<Recor
     await performEveryWriteKind(client, 'second-');
     await withRedis(cluster, (redis) => writeRedisValues(redis, 'second-'));
     await leaveMigrationPaused(cluster, client);
+    const coordination = await writeCoordination(cluster);
     const session = await writeInSession(endpoint);
     quorate('backup', 'create', join(directory, 'backup'), '--since', 'latest');
     const redis = await withRedis(cluster, readRedisEntries);
+    const state = await leaveTransactionsPrepared(cluster, client, await stateOf(client));
     const hashes = await takeHashes(client, endpoint);
-    const state = await stateOf(client);
     const recordedMs = Date.now();
     await cluster.kill(1);
-    return { recordedMs, state, session, hashes, redis, users: { listed, token } };
+    return { recordedMs, state, session, hashes, redis, users: { listed, token }, coordination };
   } finally {
     client.close();
     await cluster.stop();

@@ -13,7 +13,8 @@ import {
   withRecordedDirectory,
   type Opened,
 } from './recorded-directory.js';
-import { readRedisEntries, withRedis } from './recorded-redis.js';
+import { expectLeaseAndLock, expectResumedWatch } from './recorded-coordination.js';
+import { readRedisEntries, recordedDatabases, withRedis } from './recorded-redis.js';
 import {
   bytesOf,
   hashAt,
@@ -58,7 +59,9 @@ async function expectDump({ recorded, cluster, directory }: Opened): Promise<voi
     recorded.state.entries.map(({ key, value }) => `${key}=${value}`),
   );
   expect([...new Set(items.map((item) => field(item, 'key')))]).to.have.members(
-    (recorded.redis ?? recorded.state.entries).map(({ key }) => key),
+    (recorded.redis?.filter(({ type }) => type !== 'lease') ?? recorded.state.entries).map(
+      ({ key }) => key,
+    ),
   );
 }
 
@@ -67,7 +70,10 @@ async function expectListings({ recorded, cluster, client }: Opened): Promise<vo
   try {
     const { value } = await kv.list({ prefix: 'first-count' }).next();
     expect(value?.value).to.equal('35');
-    expect((await errorOf(kv.list({ sorted: true }).next())).message).to.include('cluster upgrade');
+    if (recorded.coordination === undefined)
+      expect((await errorOf(kv.list({ sorted: true }).next())).message).to.include(
+        'cluster upgrade',
+      );
   } finally {
     kv.close();
   }
@@ -103,6 +109,8 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
     await command.expect(argv`backup verify ${backups}`, 0, /complete/);
     await command.expect(argv`backup restore ${backups} --shards 3 --replicas 1`, 0, /restored/);
     expect(await withRedis(cluster, readRedisEntries)).to.deep.equal(recorded.redis);
+    if (recorded.coordination !== undefined)
+      await expectLeaseAndLock(cluster, recorded.coordination);
   } finally {
     await cluster.stop();
   }
@@ -151,7 +159,7 @@ describe('a data directory written by a release and opened by the current code',
         },
       ));
 
-    it(`lists its keys as before, and in key order only after \`cluster upgrade\`: ${release}`, () =>
+    it(`lists its keys as before, and in key order from cluster level 5: ${release}`, () =>
       withRecordedDirectory(release, { wallMs: ({ recordedMs }) => recordedMs }, expectListings));
 
     it(`is exported completely by \`kv dump\`: ${release}`, () =>
@@ -170,14 +178,37 @@ describe('a data directory written by a release and opened by the current code',
           },
         ));
 
+    const { coordination } = readRecord(release);
+    if (coordination !== undefined)
+      it(`keeps its numbered databases, its lease and its held lock after \`cluster upgrade\`: ${release}`, () =>
+        withRecordedDirectory(
+          release,
+          { wallMs: ({ recordedMs }) => recordedMs },
+          async ({ cluster }) => {
+            await cluster.upgrade();
+            await withRedis(cluster, async (redis) => {
+              for (const database of recordedDatabases) {
+                await redis.select(database);
+                expect([await redis.get('first-database'), await redis.dbsize()]).to.deep.equal([
+                  `${database}`,
+                  12,
+                ]);
+              }
+            });
+            await expectLeaseAndLock(cluster, coordination);
+          },
+        ));
+
     it(`R41 D16: reaches the same state hash when its whole log is replayed: ${release}`, () =>
       withRecordedDirectory(
         release,
         { wallMs: ({ recordedMs }) => recordedMs, flags: { engine: 'memory' } },
-        async ({ recorded, client, endpoint }) => {
+        async ({ recorded, cluster, client, endpoint }) => {
           for (const { hash, ...where } of recorded.hashes)
             expect(await hashAt(client, endpoint, where), JSON.stringify(where)).to.equal(hash);
           expectState(await stateOf(client), recorded.state);
+          if (recorded.coordination !== undefined)
+            await expectResumedWatch(cluster, recorded.coordination);
         },
       ));
 

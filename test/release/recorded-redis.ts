@@ -19,6 +19,8 @@ export interface RedisEntry {
  */
 const sizes = { small: 3, large: 400 } as const;
 
+export const recordedDatabases: readonly number[] = [1, 15];
+
 /** Runs a callback with an ioredis client connected to node 1's plain Redis port. */
 export async function withRedis<T>(
   cluster: LocalCluster,
@@ -55,6 +57,11 @@ export async function writeRedisValues(redis: Redis, prefix: string): Promise<vo
   await redis.pfadd(`${prefix}sparse-hyperloglog`, 'a', 'b');
   await redis.pfadd(`${prefix}dense-hyperloglog`, ...Array.from({ length: 5000 }, (_, n) => n));
   await redis.geoadd(`${prefix}geo`, 11.57, 48.14, 'Munich', -70.67, -33.45, 'Santiago');
+  for (const database of recordedDatabases) {
+    await redis.select(database);
+    await redis.set(`${prefix}database`, database);
+    await writeCollections(redis, `${prefix}large`, sizes.large);
+  }
 }
 
 async function writeCollections(
@@ -75,7 +82,18 @@ async function writeCollections(
   await redis.srem(set, 'element 1');
   await redis.zadd(zset, ...members.flatMap((member, n) => [n / 4 - 1, member]), 'inf', 'last');
   await redis.zpopmin(zset);
-  return keys;
+  await writeStream(redis, `${name}-stream`, members);
+  return [...keys, `${name}-stream`];
+}
+
+/** Writes a stream with a deleted entry, and a consumer group with pending entries. */
+async function writeStream(redis: Redis, key: string, values: readonly Buffer[]): Promise<void> {
+  const appends = values.map((value, n) => ['xadd', key, `${n + 1}-1`, 'field', value]);
+  await redis.multi(appends).exec();
+  await redis.xgroup('CREATE', key, 'workers', '0');
+  await redis.xreadgroup('GROUP', 'workers', 'first', 'COUNT', 3, 'STREAMS', key, '>');
+  await redis.xack(key, 'workers', '1-1');
+  await redis.xdel(key, '4-1');
 }
 
 async function readValue(redis: Redis, key: Buffer, type: string): Promise<readonly string[]> {
@@ -87,15 +105,25 @@ async function readValue(redis: Redis, key: Buffer, type: string): Promise<reado
   if (type === 'list') return read('LRANGE', '0', '-1');
   if (type === 'set') return (await read('SMEMBERS')).sort();
   if (type === 'zset') return read('ZRANGE', '0', '-1', 'WITHSCORES');
+  if (type === 'stream') {
+    const entries = await redis.xrangeBuffer(key, '-', '+');
+    const parts = [entries, await redis.xinfo('GROUPS', key), await redis.xpending(key, 'workers')];
+    return parts.map((part) => JSON.stringify(part));
+  }
   const values = await read('HVALS');
   return (await read('HKEYS')).map((field, n) => `${field}=${values[n]}`).sort();
 }
 
 export async function readRedisEntries(redis: Redis): Promise<readonly RedisEntry[]> {
-  const keys = (await redis.keysBuffer('*')).sort((one, other) => one.compare(other));
+  const patterns = ['*', ...recordedDatabases.map((database) => `{redis.db${database}}*`)];
+  const listings = await Promise.all(patterns.map((pattern) => redis.keysBuffer(pattern)));
+  const keys = listings.flat().sort((one, other) => one.compare(other));
   return Promise.all(
     keys.map(async (key) => {
       const type = await redis.type(key);
+      // No other Redis command reads a lease.
+      if (type === 'lease')
+        return { key: key.toString('latin1'), type, expiresAtMs: -1, digest: '' };
       const value = JSON.stringify(await readValue(redis, key, type));
       const digest = createHash('sha256').update(value).digest('base64').slice(0, 16);
       return {

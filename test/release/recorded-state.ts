@@ -7,6 +7,7 @@ import { Connections } from '../../src/client/connections.js';
 import type { QuorateClient } from '../../src/client/index.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { callUnary } from '../../src/client/unary-call.js';
+import type { RecordedCoordination } from './recorded-coordination.js';
 import type { RedisEntry } from './recorded-redis.js';
 
 /** The recorded state. Bytes are stored as latin1 strings. */
@@ -25,6 +26,8 @@ export interface Recorded {
    * `first-`.
    */
   readonly users?: { readonly listed: unknown; readonly token: string };
+  /** This is absent before 0.3.0, as are streams, numbered databases and prepared transactions. */
+  readonly coordination?: RecordedCoordination;
 }
 
 export interface ClusterState {

@@ -146,4 +146,12 @@ export const shownCommands: readonly string[] = [
   'backup list backups',
   'backup show backups',
   'kv dump dump.jsonl',
+  'put short 1 --ttl 60s',
+  'get short',
+  'kv scan --sorted',
+  'del --prefix short',
+  'lease grant holder --ttl 60s',
+  'lease show missing@1',
+  'lease revoke missing@1',
+  'lease renew missing@1',
 ];

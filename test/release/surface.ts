@@ -23,8 +23,8 @@ export const surfaceParts: Readonly<Record<string, (root: string) => Promise<rea
   {
     'rpc field enum export': async (root) => [
       ...protoLines(join(root, 'proto')),
-      // Resolve the package by name, as a user's program would.
-      ...(await exportLines(createRequire(join(root, 'package.json')).resolve('quorate'))),
+      ...(await exportLines(root, 'quorate')),
+      ...(await exportLines(root, 'quorate/testing')).map((line) => `${line} from testing`),
     ],
     'command flag': (root) => helpLines(programOf(root)),
     option: (root) => optionLines(programOf(root)),
@@ -72,7 +72,9 @@ function fieldLine(field: protobuf.Field): string {
 }
 
 /** Lists the exported names. Their members are covered by client-program.ts, which must compile. */
-async function exportLines(entry: string): Promise<readonly string[]> {
+async function exportLines(root: string, specifier: string): Promise<readonly string[]> {
+  // Resolve the package by name, as a user's program would.
+  const entry = createRequire(join(root, 'package.json')).resolve(specifier);
   const found = (await import(pathToFileURL(entry).href)) as object;
   return Object.keys(found).map((name) => `export ${name}`);
 }
