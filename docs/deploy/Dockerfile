@@ -1,13 +1,13 @@
 # Builds the image of a packed release. In a clone, after `npm ci`:
 #
 #   npm pack --pack-destination docs/deploy
-#   docker build --platform linux/amd64 --tag quorate:0.3.0 docs/deploy
+#   docker build --platform linux/amd64 --tag quorate:0.4.0 docs/deploy
 #
 # The storage engine needs x64 and glibc 2.34, so the base cannot be Alpine or arm64.
 ARG BASE=docker.io/library/node:24-bookworm-slim
 
 FROM ${BASE} AS install
-ARG VERSION=0.3.0
+ARG VERSION=0.4.0
 COPY quorate-${VERSION}.tgz /tmp/quorate.tgz
 WORKDIR /opt/quorate
 # npm silently omits an optional dependency that does not install, so load the engine once.

@@ -27,7 +27,7 @@ x-environment: &environment
   QUORATE_DASHBOARD: full
 
 x-node: &node
-  image: quorate:0.3.0
+  image: quorate:0.4.0
   platform: linux/amd64
   # The image is built here, and no registry has it.
   pull_policy: never

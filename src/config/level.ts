@@ -16,7 +16,7 @@ import { KvError } from '../errors.js';
 export const baseClusterLevel = 3;
 
 /** The highest cluster level that this version supports. */
-export const supportedClusterLevel = 5;
+export const supportedClusterLevel = 6;
 
 /** The level that enables leases and `quorate recover advance`. */
 export const leaseLevel = 5;

@@ -30,11 +30,11 @@ describe('the cluster level (the feature version that all nodes must support)', 
     withCluster({ nodes: 3 }, async ({ cluster }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const version = await quorate.json('cluster version');
-      expect(version).to.deep.include({ mapVersion: 1, level: 5 });
-      await quorate.expect('cluster upgrade --dry-run', 0, /already has level 5: nothing to do/);
+      expect(version).to.deep.include({ mapVersion: 1, level: 6 });
+      await quorate.expect('cluster upgrade --dry-run', 0, /already has level 6: nothing to do/);
       await quorate.expect('cluster upgrade', 0, /nothing to change, map version 1/);
-      const higher = `cluster change '{"kind":"setLevel","level":6}'`;
-      await quorate.expect(higher, 1, /node 1 runs a binary that supports level 5/);
+      const higher = `cluster change '{"kind":"setLevel","level":7}'`;
+      await quorate.expect(higher, 1, /node 1 runs a binary that supports level 6/);
 
       const forwarder = new Forwarder(systemClock);
       const request: JoinRequest = {

@@ -171,7 +171,7 @@ class NodeSim implements NodeWorld {
       trace.line(
         `plan ${JSON.stringify({ ...plan, faults: [...plan.faults], operations: [...plan.operations] })}`,
       );
-    if (plan.isUpgraded) this.peers.level = supportedClusterLevel - 1;
+    if (plan.isUpgraded) this.peers.level = plan.levelBeforeUpgrade;
     for (let place = 1; place <= plan.nodes; place++) this.addNode(place, []);
     await this.until('the cluster is made', birthMaxMs, this.operator.init());
     await this.while(birthMaxMs, 'leaders of a new cluster', () => this.convergence.leaderless());

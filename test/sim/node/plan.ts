@@ -93,8 +93,9 @@ export interface NodePlan {
   readonly replaceAfterMs: number;
   readonly freezeMsMax: number;
   readonly bytesPerSecond: number;
-  /** Whether the cluster starts one level lower, and is upgraded in the middle of the faults. */
+  /** Whether the cluster starts at `levelBeforeUpgrade`, and is upgraded in the middle of the faults. */
   readonly isUpgraded: boolean;
+  readonly levelBeforeUpgrade: number;
   /** The mean interval of each enabled kind of fault, in milliseconds. */
   readonly faults: ReadonlyMap<NodeFault, number>;
   readonly operations: ReadonlyMap<NodeOperation, number>;
@@ -197,6 +198,7 @@ export function drawNodePlan(seed: number): NodePlan {
       [33_554_432, 5],
     ]),
     isUpgraded: seed % 5 === 0,
+    levelBeforeUpgrade: seed % 2 === 0 ? 4 : 5,
     faults: calm ? new Map() : new Map([...faults, ...damage]),
     operations: new Map([...operations, ...reshaping]),
     restartElectionsMax: random.weighted([
