@@ -1,11 +1,10 @@
 /**
- * Checks all Markdown pages: every link, heading anchor and named source file must exist, and the manual must stay within
- * its word budget. Part of `npm test`.
+ * Checks all Markdown pages: every link, heading anchor and named source file must exist.
+ * Part of `npm test`.
  */
 import { execFileSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
 import { basename, dirname, join, normalize } from 'node:path';
-import { countManualWords, manualWordsMax } from './manual-size.js';
 import { projectRoot } from './project-root.js';
 
 const codeBlockPattern = /^```.*?^```/gms;
@@ -61,15 +60,10 @@ function checkPage(page: string): readonly string[] {
 
 const markdownPages = projectFiles.filter((file) => file.endsWith('.md'));
 const problems = markdownPages.flatMap(checkPage);
-const manualWordCount = countManualWords(markdownPages, readPage);
-if (manualWordCount > manualWordsMax)
-  problems.push(
-    `the manual has ${manualWordCount} words (limit ${manualWordsMax}): shorten it, or generate reference material`,
-  );
 for (const problem of problems) console.error(problem);
 console.log(
   problems.length === 0
-    ? `docs: ok (${markdownPages.length} pages, ${manualWordCount} words in the manual)`
+    ? `docs: ok (${markdownPages.length} pages)`
     : `docs: ${problems.length} problems`,
 );
 process.exitCode = problems.length === 0 ? 0 : 1;

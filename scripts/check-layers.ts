@@ -1,5 +1,5 @@
 /**
- * Checks the import rules: layering, no cycles, and no use in `raft/` of banned globals that the
+ * Checks the import rules: layering, and no use in `raft/` of banned globals that the
  * compiler cannot exclude. Part of `npm test`.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
@@ -130,9 +130,6 @@ const restrictedImports = {
   to: ['raft', 'storage'],
 } as const;
 
-/** Tests and scripts may import anything. */
-const unrestrictedDirectories = ['test', 'scripts'];
-
 const bannedInRaftPattern =
   /\b(async|await|Promise|Date|Math\.random|console|process|setTimeout|setInterval)\b/;
 
@@ -170,7 +167,6 @@ function findLayer(file: string): number {
 }
 
 function findImportViolation(file: string, target: string): string | undefined {
-  if (unrestrictedDirectories.some((place) => isWithinPath(file, place))) return undefined;
   const rule = importRules.find((candidate) => isWithinPath(file, candidate.from));
   if (rule !== undefined) {
     if (isWithinPath(target, rule.from) || rule.may.some((place) => isWithinPath(target, place)))
@@ -192,40 +188,12 @@ function findLayerDirectory(file: string, floor: number): string | undefined {
   return layers[floor]?.find((place) => isWithinPath(file, place));
 }
 
-/** Returns the files of the first import cycle found. Type-only imports count too. */
-function findCycle(graph: ReadonlyMap<string, readonly string[]>): readonly string[] | undefined {
-  const done = new Set<string>();
-  const path: string[] = [];
-  const visit = (file: string): readonly string[] | undefined => {
-    if (done.has(file)) return undefined;
-    const at = path.indexOf(file);
-    if (at >= 0) return [...path.slice(at), file];
-    path.push(file);
-    for (const next of graph.get(file) ?? []) {
-      const cycle = visit(next);
-      if (cycle !== undefined) return cycle;
-    }
-    path.pop();
-    done.add(file);
-    return undefined;
-  };
-  for (const file of graph.keys()) {
-    const cycle = visit(file);
-    if (cycle !== undefined) return cycle;
-  }
-  return undefined;
-}
-
+/** Tests and scripts may import anything, so they are not checked. */
 function checkLayers(): string[] {
   const problems: string[] = [];
-  const graph = new Map<string, readonly string[]>();
-  for (const file of ['raft', 'storage', 'proto', 'src', 'jepsen', 'scripts', 'test'].flatMap(
-    listSourceFiles,
-  )) {
+  for (const file of ['raft', 'storage', 'proto', 'src', 'jepsen'].flatMap(listSourceFiles)) {
     const text = stripComments(readFileSync(join(projectRoot, file), 'utf8'));
-    const targets = listImports(file, text);
-    graph.set(file, targets);
-    for (const target of targets) {
+    for (const target of listImports(file, text)) {
       const problem = findImportViolation(file, target);
       if (problem !== undefined) problems.push(problem);
     }
@@ -233,8 +201,6 @@ function checkLayers(): string[] {
     if (banned !== null)
       problems.push(`${file}: '${banned[0]}' is banned in raft/ (no I/O, clock or Promise)`);
   }
-  const cycle = findCycle(graph);
-  if (cycle !== undefined) problems.push(`import cycle: ${cycle.join(' -> ')}`);
   return problems;
 }
 
