@@ -4,15 +4,7 @@ import { pathToFileURL } from 'node:url';
 import { expect } from 'chai';
 import { connect, slotOf, type QuorateClient } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
-import { bytesOf, latin1, type ClusterState } from './recorded-state.js';
-
-export interface RecordedCoordination {
-  readonly lease: { readonly key: string; readonly revision: number };
-  /** The fencing token of the held lock. */
-  readonly fence: number;
-  /** A token of a watch of `watchedPrefix`, from before its key `after` was written. */
-  readonly resumeToken: string;
-}
+import { bytesOf, latin1, type ClusterState, type RecordedCoordination } from './recorded-state.js';
 
 const dayMs = 24 * 3_600_000;
 const leasedKeys = ['leased-a', 'leased-b', 'leased-c', 'leased-d'];

@@ -7,7 +7,6 @@ import { Connections } from '../../src/client/connections.js';
 import type { QuorateClient } from '../../src/client/index.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { callUnary } from '../../src/client/unary-call.js';
-import type { RecordedCoordination } from './recorded-coordination.js';
 import type { RedisEntry } from './recorded-redis.js';
 
 /** The recorded state. Bytes are stored as latin1 strings. */
@@ -55,6 +54,14 @@ export interface RecordedSession {
   /** The counter's value after the increment. */
   readonly value: number;
   readonly revision: number;
+}
+
+export interface RecordedCoordination {
+  readonly lease: { readonly key: string; readonly revision: number };
+  /** The fencing token of the held lock. */
+  readonly fence: number;
+  /** The token of a watch, after which one more key was written. */
+  readonly resumeToken: string;
 }
 
 export interface GroupHash {
