@@ -85,6 +85,7 @@ export async function findProbeTargets(
   });
   const sizes = {
     instances: readCount('instances'),
+    memoryMib: Number(read('memoryMib')) || undefined,
     engineMemoryMib: readCount('engineMemoryMib'),
   };
   const length = flags.httpAddress

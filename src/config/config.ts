@@ -117,9 +117,9 @@ const configSchema = z
       .default('mymaster')
       .describe('master name that Redis Sentinel clients ask for; the same on all nodes'),
     redisTrackingMib: integerOption(1, 2047)
-      .default(64)
+      .optional()
       .describe(
-        'memory for the keys that Redis clients cache with CLIENT TRACKING, in MiB; each takes its length plus 256 bytes per client, and beyond the limit the oldest are invalidated',
+        'memory for the keys that Redis clients cache with CLIENT TRACKING, in MiB; each takes its length plus 256 bytes per client, and beyond the limit the oldest are invalidated (default: a 32nd of --memory-mib, from 16 to 64)',
       ),
     redisFlush: booleanOption
       .default(false)
@@ -206,10 +206,15 @@ const configSchema = z
     segmentMib: integerOption(1, 4096)
       .default(64)
       .describe('size of a Raft log segment file, in MiB; values above 2048 act as 2048'),
+    memoryMib: integerOption(512, 16 * 1024 * 1024)
+      .optional()
+      .describe(
+        "memory limit of the node, from which the sizes of its caches and buffers derive, in MiB (default: the container's limit, or half of the machine, divided by --instances)",
+      ),
     engineMemoryMib: integerOrAutoOption(...engineMemoryMibRange)
       .optional()
       .describe(
-        "memory for the memtables and block cache of RocksDB, in MiB, or auto for a quarter of the node's memory or container limit (default: a 16th, from 128 to 768)",
+        'memory for the memtables and block cache of RocksDB, in MiB, or auto for a quarter of --memory-mib, however large (default: a quarter, from 128 to 768)',
       ),
     engineThreads: integerOption(2, 64)
       .optional()
@@ -225,9 +230,9 @@ const configSchema = z
       .default(32)
       .describe('Raft log that each group retains so that slow followers need no snapshot, in MiB'),
     watchHistoryMib: integerOption(0, 2047)
-      .default(32)
+      .optional()
       .describe(
-        'memory for the recent changes of all replicas on this node, from which watches resume, in MiB; a log entry whose changes exceed half of it resets the watches of its shard; 0 disables watch',
+        'memory for the recent changes of all replicas on this node, from which watches resume, in MiB; a log entry whose changes exceed half of it resets the watches of its shard; 0 disables watch (default: a 64th of --memory-mib, from 16 to 32)',
       ),
     bulkMibPerSecond: integerOption(1, 1024 * 1024)
       .default(100)

@@ -81,10 +81,3 @@ export const defaultLimits: ApiLimits = {
   timeoutMsDefault: 10_000,
   timeoutMsMax: 120_000,
 };
-
-/**
- * Computes the size of the record cache, which a node allocates in addition to the engine's memory.
- */
-export function recordCacheMib(engineMemoryMib: number): number {
-  return Math.min(engineMemoryMib / 2, 384);
-}

@@ -1,52 +1,48 @@
 /**
  * Detects the machine's cores and memory, and derives from them the number of instances and the
- * defaults of the options that size the storage engine. For example, one node on a machine with 8
- * GiB and 4 cores gets 512 MiB of engine memory and 4 engine threads.
+ * defaults of the options that size a node. For example, one node in a container with 2 GiB and 4
+ * cores gets 2,048 MiB of memory, 512 of them for the engine, and 4 engine threads.
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { availableParallelism, totalmem } from 'node:os';
 import { MiB } from '../bytes.js';
 import { readCgroupMemoryLimit } from './cgroup.js';
-import { recordCacheMib } from './limits.js';
+import { chooseCacheSizes, clamp, computeMemoryMibMin, type CacheSizes } from './memory-budget.js';
 
 /**
  * The most instances that `auto` chooses, so that three large hosts stay below the cluster limit of
  * 256 nodes.
  */
 const autoInstancesMax = 64;
-/**
- * The memory budgeted for a busy node in addition to its storage engine. About 300 MiB were
- * measured (docs/benchmarks.md).
- */
-const processOverheadMib = 384;
 const cgroupCpuQuotaFile = '/sys/fs/cgroup/cpu.max';
-/** By default the engine takes this part of a node's memory. The rest is left to the page cache. */
-const engineMemoryFraction = 1 / 16;
+/** Without a cgroup limit, nodes take this part of the machine, and leave the rest to the page cache. */
+const machineMemoryFraction = 1 / 2;
+/** A node takes this much of a small machine, even if that is more than `machineMemoryFraction`. */
+const defaultMemoryMibMin = 1024;
 /** `--engine-memory-mib auto` takes this part of a node's memory. */
 const autoEngineMemoryFraction = 1 / 4;
 /**
  * The smallest memory limit that suffices with `--engine-memory-mib auto`. RocksDB and the record
  * cache then take 3/8 of the limit, and the rest must hold the process itself.
  */
-const autoNodeMibMin = Math.ceil(processOverheadMib / (1 - 1.5 * autoEngineMemoryFraction));
+const autoNodeMibMin = 615;
 /** The range of `--engine-memory-mib`. */
 export const engineMemoryMibRange = [8, 1024 * 1024] as const;
-const defaultEngineMemoryMibMin = 128;
-/** This gives memtables of 64 MiB. Larger ones would make a restart replay more of RocksDB's WAL. */
-const defaultEngineMemoryMibMax = 768;
 /** RocksDB needs one thread for flushes and one for compactions. */
 const defaultEngineThreadsMin = 2;
 const defaultEngineThreadsMax = 8;
-const defaultDiskReserveMibMin = 256;
+const defaultDiskReserveMibRange = [256, 768] as const;
 
 export interface Resources {
   readonly cores: number;
   readonly memoryMib: number;
+  /** True if `memoryMib` is the limit of a cgroup, and not the memory of the whole machine. */
+  readonly isMemoryLimited?: boolean;
 }
 
 /** The server options whose defaults follow the machine. */
-export interface SizingOptions {
-  readonly engineMemoryMib: number;
+export interface SizingOptions extends CacheSizes {
+  readonly memoryMib: number;
   readonly engineThreads: number;
   readonly diskReserveMib: number;
 }
@@ -55,6 +51,9 @@ export interface SizingOptions {
 interface GivenOptions {
   readonly instances?: number | 'auto' | undefined;
   readonly engineMemoryMib?: number | 'auto' | undefined;
+  readonly memoryMib?: number | undefined;
+  readonly watchHistoryMib?: number | undefined;
+  readonly redisTrackingMib?: number | undefined;
   readonly engineThreads?: number | undefined;
   readonly diskReserveMib?: number | undefined;
 }
@@ -67,9 +66,11 @@ export function detectResources(): Resources {
   const quota = existsSync(cgroupCpuQuotaFile)
     ? parseCpuQuota(readFileSync(cgroupCpuQuotaFile, 'utf8'))
     : Infinity;
+  const limit = readCgroupMemoryLimit();
   return {
     cores: Math.min(availableParallelism(), quota),
-    memoryMib: Math.floor(Math.min(totalmem(), readCgroupMemoryLimit()) / MiB),
+    memoryMib: Math.floor(Math.min(totalmem(), limit) / MiB),
+    isMemoryLimited: limit < totalmem(),
   };
 }
 
@@ -87,28 +88,36 @@ export function parseCpuQuota(text: string): number {
  * 1.
  */
 export function countFittingInstances(
-  { engineMemoryMib = defaultEngineMemoryMibMin }: GivenOptions,
+  options: GivenOptions,
   { cores, memoryMib }: Resources,
 ): number {
-  const eachMib = engineMemoryMib === 'auto' ? autoNodeMibMin : estimateNodeMib(engineMemoryMib);
+  const smallest = chooseCacheSizes(0);
+  const { engineMemoryMib = smallest.engineMemoryMib } = options;
+  const eachMib =
+    options.memoryMib ??
+    (engineMemoryMib === 'auto'
+      ? autoNodeMibMin
+      : computeMemoryMibMin({ ...smallest, engineMemoryMib }));
   return Math.max(1, Math.min(cores, Math.floor(memoryMib / eachMib)));
 }
 
-function estimateNodeMib(engineMemoryMib: number): number {
-  return Math.ceil(engineMemoryMib + recordCacheMib(engineMemoryMib) + processOverheadMib);
-}
-
-/** Returns a warning if a busy node would need more than its share of the machine's memory. */
+/** Returns a warning if the node's caches do not fit its memory, or its memory does not fit the machine. */
 export function listMemoryWarnings(
   options: GivenOptions & SizingOptions,
   machine: Resources,
 ): readonly string[] {
-  const neededMib = estimateNodeMib(options.engineMemoryMib);
-  const { memoryMib } = divideResources(options, machine);
+  const { memoryMib, engineMemoryMib } = options;
+  const availableMib = divideResources(options, machine).memoryMib;
+  if (memoryMib > availableMib)
+    return [
+      `--memory-mib is ${memoryMib}, but the machine or container has ${availableMib} MiB for this node, ` +
+        'which may be killed: lower the option, or add memory',
+    ];
+  const neededMib = computeMemoryMibMin(options);
   if (neededMib <= memoryMib) return [];
   return [
     `a busy node needs about ${neededMib} MiB of memory, but this one is limited to ${memoryMib} MiB and ` +
-      `may be killed: raise the limit, or lower --engine-memory-mib (${options.engineMemoryMib})`,
+      `may be killed: raise the limit (--memory-mib), or lower --engine-memory-mib (${engineMemoryMib})`,
   ];
 }
 
@@ -120,9 +129,10 @@ export function resolveInstanceCount(options: GivenOptions, machine: Resources):
 }
 
 /** Returns one node's share of the machine, which all instances divide equally. */
-export function divideResources(options: GivenOptions, machine: Resources): Resources {
+function divideResources(options: GivenOptions, machine: Resources): Resources {
   const count = resolveInstanceCount(options, machine);
   return {
+    ...machine,
     cores: Math.floor(machine.cores / count),
     memoryMib: Math.floor(machine.memoryMib / count),
   };
@@ -130,24 +140,36 @@ export function divideResources(options: GivenOptions, machine: Resources): Reso
 
 /** Fills in the sizing options that the user left out. */
 export function resolveSizingOptions(given: GivenOptions, machine: Resources): SizingOptions {
-  const { cores, memoryMib } = divideResources(given, machine);
+  const share = divideResources(given, machine);
+  const { memoryMib = chooseMemoryMib(given, share) } = given;
+  const defaults = chooseCacheSizes(memoryMib);
   const engineMemoryMib =
     given.engineMemoryMib === 'auto'
       ? clamp(Math.floor(memoryMib * autoEngineMemoryFraction), ...engineMemoryMibRange)
-      : (given.engineMemoryMib ??
-        clamp(
-          Math.floor(memoryMib * engineMemoryFraction),
-          defaultEngineMemoryMibMin,
-          defaultEngineMemoryMibMax,
-        ));
+      : (given.engineMemoryMib ?? defaults.engineMemoryMib);
   const {
-    engineThreads = clamp(cores, defaultEngineThreadsMin, defaultEngineThreadsMax),
+    watchHistoryMib = defaults.watchHistoryMib,
+    redisTrackingMib = defaults.redisTrackingMib,
+    engineThreads = clamp(share.cores, defaultEngineThreadsMin, defaultEngineThreadsMax),
     // A compaction writes its output before it deletes its input, and both grow with the memtables.
-    diskReserveMib = clamp(engineMemoryMib, defaultDiskReserveMibMin, defaultEngineMemoryMibMax),
+    diskReserveMib = clamp(engineMemoryMib, ...defaultDiskReserveMibRange),
   } = given;
-  return { engineMemoryMib, engineThreads, diskReserveMib };
+  return {
+    memoryMib,
+    engineMemoryMib,
+    watchHistoryMib,
+    redisTrackingMib,
+    engineThreads,
+    diskReserveMib,
+  };
 }
 
-function clamp(value: number, min: number, max: number): number {
-  return Math.min(max, Math.max(min, value));
+/** Returns the default of `--memory-mib`. It grows to make room for a large `--engine-memory-mib`. */
+function chooseMemoryMib({ engineMemoryMib = 0 }: GivenOptions, share: Resources): number {
+  if (share.isMemoryLimited === true || engineMemoryMib === 'auto') return share.memoryMib;
+  const wantedMib = Math.max(
+    share.memoryMib * machineMemoryFraction,
+    engineMemoryMib / autoEngineMemoryFraction,
+  );
+  return clamp(Math.floor(wantedMib), defaultMemoryMibMin, share.memoryMib);
 }

@@ -16,7 +16,7 @@ export async function runInstances(options: SupervisorOptions): Promise<boolean>
       'warn',
       {},
       `this machine has cores and memory for ${fitting} of ${count} instances: lower --instances, or ` +
-        '--engine-memory-mib, which each of them takes',
+        '--memory-mib, which each of them takes',
     );
   await checkPortsFree(instances.flatMap((instance) => listInstancePorts(config, instance)));
   const supervisor = new Supervisor(options);

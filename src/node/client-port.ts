@@ -200,6 +200,7 @@ export class ClientPort {
         migrations_driven: () => status.migrationsDriven,
         slots_in_migration: () => status.slotsInMigration,
         watch_history_bytes: () => historyRing.end - historyRing.start,
+        memory_limit_bytes: () => components.config.memoryMib * 2 ** 20,
         plain_connections: () => tls.plainConnections,
         exposed_without_tls: () => Number(tls.isExposed),
         certificate_days_left: () => tls.daysLeft,

@@ -7,7 +7,7 @@ import { MiB } from '../bytes.js';
 /** The part of a node's memory above which its indexes and filters cause a warning. */
 const indexMemoryFractionMax = 1 / 4;
 
-/** Returns a warning if indexes and filters take too much of `nodeMemoryMib`, this node's share of the machine. */
+/** Returns a warning if indexes and filters take too much of `nodeMemoryMib`, the node's memory limit. */
 export function listIndexMemoryWarnings(
   statistics: Readonly<Record<string, number>>,
   nodeMemoryMib: number,

@@ -11,7 +11,7 @@ import type { MigrationStats } from '../cluster/migration/spec.js';
 import { describeRebuild, describeRemoval } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
 import { listCatchUpWarnings } from './catch-up-warnings.js';
-import { detectResources, divideResources, listMemoryWarnings } from '../config/resources.js';
+import { detectResources, listMemoryWarnings } from '../config/resources.js';
 import { resolveBootstrapOptions } from '../config/seed-options.js';
 import { listIndexMemoryWarnings } from './index-memory.js';
 import { collectPeerAddresses } from './infrastructure.js';
@@ -50,8 +50,6 @@ export class NodeStatus {
   private readonly listMigrationStats: MigrationStatsSource;
   private readonly startedMs: number;
   private readonly statusRequests = new Map<string, Promise<StatusReply>>();
-  /** This node's share of the machine's memory. */
-  private readonly memoryMib: number;
   private readonly memoryWarnings: readonly string[];
   /** True while a node that started empty may still lack replicas of the node that it replaces. */
   private mayBeRebuilding: boolean;
@@ -61,9 +59,7 @@ export class NodeStatus {
     this.listMigrationStats = listMigrationStats;
     this.startedMs = components.clock.monotonicMs();
     this.mayBeRebuilding = components.infrastructure.raftLog.recovered.length === 0;
-    const machine = detectResources();
-    this.memoryMib = divideResources(components.config, machine).memoryMib;
-    this.memoryWarnings = listMemoryWarnings(components.config, machine);
+    this.memoryWarnings = listMemoryWarnings(components.config, detectResources());
   }
 
   /** Returns what the operator should do if this node was removed, and otherwise undefined. */
@@ -235,7 +231,10 @@ export class NodeStatus {
         ...(isOpen ? [permissionsOffWarning] : []),
         ...listCatchUpWarnings(infrastructure.host),
         ...this.memoryWarnings,
-        ...listIndexMemoryWarnings(infrastructure.engine.statistics(), this.memoryMib),
+        ...listIndexMemoryWarnings(
+          infrastructure.engine.statistics(),
+          this.components.config.memoryMib,
+        ),
         ...this.listClockWarnings(),
         ...listSplitAdvice(this.components.shards.all()),
       ],

@@ -22,7 +22,7 @@ import type { Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import { TcpTransport, type TcpTransportOptions } from '../transport/tcp-transport.js';
 import type { Transport } from '../transport/transport.js';
-import { recordCacheMib } from '../config/limits.js';
+import { recordCacheMib } from '../config/memory-budget.js';
 
 /**
  * The Raft transport, extended with peer address updates and the status that nodes share with their

@@ -87,6 +87,7 @@ export const nodeGaugeHelp = {
   migrations_driven: 'Running migrations whose source shard this node leads',
   slots_in_migration: 'Slots that are migrating to or from replicas on this node',
   watch_history_bytes: 'Memory that holds recent changes for watches, up to --watch-history-mib',
+  memory_limit_bytes: 'Resident memory within which the node stays (--memory-mib)',
   plain_connections: 'Open plaintext connections to a node that runs with --tls-mode prefer',
   exposed_without_tls: '1 if other machines can reach this node without TLS, otherwise 0',
   certificate_days_left:

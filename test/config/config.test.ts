@@ -77,13 +77,13 @@ describe('the server configuration', () => {
 
     it('scales engine memory, engine threads and disk reserve within fixed bounds', () => {
       expect(size(1, 512)).to.deep.equal([128, 2, 256]);
-      expect(size(4, 8192)).to.deep.equal([512, 4, 512]);
+      expect(size(4, 4096)).to.deep.equal([512, 4, 512]);
       expect(size(96, 1e6)).to.deep.equal([768, 8, 768]);
     });
 
     it('divides the machine among its instances', () => {
-      expect(size(16, 16_384, { instances: '4' })).to.deep.equal([256, 4, 256]);
-      expect(size(16, 65_536, { instances: 'auto' })).to.deep.equal([256, 2, 256]);
+      expect(size(16, 8192, { instances: '4' })).to.deep.equal([256, 4, 256]);
+      expect(size(16, 32_768, { instances: 'auto' })).to.deep.equal([256, 2, 256]);
     });
 
     it('keeps the options that the user gave', () => {

@@ -373,6 +373,7 @@ export class SimNode {
       leases: plan.leases,
       leasePercent,
       segmentMib: plan.segmentKib / KiB,
+      memoryMib: 2048,
       engineMemoryMib: 8,
       engineThreads: 2,
       diskReserveMib: 256,

@@ -1,0 +1,102 @@
+/**
+ * Divides `--memory-mib` among a node's caches and buffers. The engine, the caches that have an
+ * option, and the process itself come first. The rest is cut into 14 equal shares, of which three
+ * stay spare for garbage and fragmentation. With 2,048 MiB, a share is 64 MiB.
+ */
+import { MiB } from '../bytes.js';
+
+/** The memory of a busy node's code, JavaScript heap and worker threads. */
+const processMib = 288;
+const shareCount = 14;
+/** The least memory that all shares together need. */
+const sharedMibMin = 64;
+/** Larger buffers would only make queues longer. The memory is better left to the page cache. */
+const shareMibMax = 256;
+
+/** The options that size a cache. Each defaults to a part of `--memory-mib`. */
+export interface CacheSizes {
+  readonly engineMemoryMib: number;
+  readonly watchHistoryMib: number;
+  readonly redisTrackingMib: number;
+}
+
+export interface MemoryOptions extends CacheSizes {
+  readonly memoryMib: number;
+  readonly requestBytesMax: number;
+}
+
+/** The limits of a node's buffers. Each holds for all connections or all Raft groups together. */
+export interface MemoryBudget {
+  /** Commands that the Redis ports have received, wholly or partly, and have not yet started. */
+  readonly redisInputBytes: number;
+  /** The arguments and expected replies of the Redis commands that are running. */
+  readonly redisRunningBytes: number;
+  /** Replies and messages that Redis clients have not yet read. */
+  readonly redisOutputBytes: number;
+  /** Partially received gRPC requests. */
+  readonly grpcInputBytes: number;
+  /** The gRPC requests that are running. */
+  readonly grpcRunningBytes: number;
+  /** Replies that gRPC clients have not yet read. */
+  readonly grpcOutputBytes: number;
+  /** Events that watchers have not yet read. */
+  readonly watchOutputBytes: number;
+  /** Committed log entries that stay in memory for the apply loop and for followers. */
+  readonly entryCacheBytes: number;
+  /** Writes that this node has accepted as a leader, and has not yet applied. */
+  readonly proposalBytes: number;
+  /** Messages that wait to be sent to other nodes. */
+  readonly peerOutputBytes: number;
+}
+
+/** Returns the default cache sizes, which grow with every 512 MiB of memory. */
+export function chooseCacheSizes(memoryMib: number): CacheSizes {
+  const steps = Math.floor(memoryMib / 512);
+  return {
+    // 768 MiB give memtables of 64 MiB. Larger ones would make a restart replay more of RocksDB's WAL.
+    engineMemoryMib: clamp(128 * steps, 128, 768),
+    watchHistoryMib: clamp(8 * steps, 16, 32),
+    redisTrackingMib: clamp(16 * steps, 16, 64),
+  };
+}
+
+/** Returns the size of the record cache, which a node allocates in addition to the engine's memory. */
+export function recordCacheMib(engineMemoryMib: number): number {
+  return Math.min(engineMemoryMib / 2, 384);
+}
+
+/** Returns the least `--memory-mib` in which a busy node with these caches fits. */
+export function computeMemoryMibMin(caches: CacheSizes): number {
+  return Math.ceil(sumFixedMib(caches) + sharedMibMin);
+}
+
+function sumFixedMib({ engineMemoryMib, watchHistoryMib, redisTrackingMib }: CacheSizes): number {
+  const storageMib = engineMemoryMib + recordCacheMib(engineMemoryMib);
+  return processMib + storageMib + watchHistoryMib + redisTrackingMib;
+}
+
+export function divideMemory(options: MemoryOptions): MemoryBudget {
+  const sharedMib = Math.max(sharedMibMin, options.memoryMib - sumFixedMib(options));
+  // Every buffer holds several requests of the maximum size, so that no legal request is too large.
+  const take = (shares: number): number =>
+    Math.max(
+      Math.floor(Math.min((shares * sharedMib) / shareCount, shareMibMax)) * MiB,
+      4 * options.requestBytesMax,
+    );
+  return {
+    redisInputBytes: take(1),
+    redisRunningBytes: take(2),
+    redisOutputBytes: take(1),
+    grpcInputBytes: take(1),
+    grpcRunningBytes: take(1.5),
+    grpcOutputBytes: take(1),
+    watchOutputBytes: take(0.5),
+    entryCacheBytes: take(1),
+    proposalBytes: take(1),
+    peerOutputBytes: take(1),
+  };
+}
+
+export function clamp(value: number, min: number, max: number): number {
+  return Math.min(max, Math.max(min, value));
+}
