@@ -25,6 +25,7 @@ export interface CommandRequest {
   database?: number;
   session?: Optional<CommandSession>;
   plainPort?: Optional<PlainPort>;
+  cachedScripts?: number[];
 }
 
 export interface PlainPort {
@@ -47,4 +48,5 @@ export interface KeyGrant {
 export interface CommandReply {
   header?: Optional<ReplyHeader>;
   replies?: Uint8Array[];
+  needsScripts?: boolean;
 }

@@ -91,6 +91,7 @@ export interface PutRequest {
   ifRevision?: Optional<number>;
   returnPrevious?: boolean;
   lease?: Optional<LeaseId>;
+  wallClockTtl?: boolean;
 }
 
 export interface PutReply {

@@ -20,6 +20,7 @@ import { raftMutants } from './raft-mutants.js';
 import { rangeMutants } from './range-mutants.js';
 import { roundLogMutants } from './round-log-mutants.js';
 import { scriptMutants } from './script-mutants.js';
+import { fastPathMutants } from './fast-path-mutants.js';
 import { redisMutants } from './redis-mutants.js';
 import { redisRoundMutants } from './redis-round-mutants.js';
 import { serviceMutants } from './service-mutants.js';
@@ -47,6 +48,7 @@ export const allMutants: readonly Mutant[] = [
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...fastPathMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisRoundMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...plainPortMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

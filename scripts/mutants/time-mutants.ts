@@ -84,9 +84,9 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'set-ttl-in-log-time',
     breaks: 'SET with a TTL expires late while log time is ahead (D71)',
-    file: 'src/resp/execution/string-writes.ts',
-    find: 'operation.ttlMs === 0',
-    replace: 'operation.ttlMs >= 0',
+    file: 'src/shard/writes/wall-clock-ttl.ts',
+    find: 'logMs === wallMs',
+    replace: 'logMs >= wallMs',
     checks: [tests('resp/execution/fast-paths', 'D71')],
   },
   {

@@ -24,6 +24,12 @@ export const leaseLevel = 5;
 /** The level that enables transactions over keys of several slots. */
 export const transactionLevel = 5;
 
+/** The level from which a forwarded put may have a TTL in wall-clock time. */
+export const wallClockTtlLevel = 6;
+
+/** The level from which a node forwards a script's hash instead of its source. */
+export const scriptHashLevel = 6;
+
 /** The level that enables the session buffer. */
 export const sessionBufferLevel = 5;
 

@@ -201,14 +201,6 @@ export class ClientServices {
     });
   }
 
-  /** Returns true if this node leads the slot's shard, and that shard's log time is not ahead. */
-  isOnWallClock(slot: Slot): boolean {
-    const { view, shards } = this.options.components;
-    const record = view.findOwningShard(slot);
-    const local = record && shards.findServingShard(record.id);
-    return local?.shard.timeSample?.aheadMs === 0;
-  }
-
   /**
    * Fails all pending requests. Called at shutdown, after the Raft groups that could have answered
    * them are closed.

@@ -107,7 +107,6 @@ export class RedisPorts {
       scanCursors: new ScanCursors(),
       parameters,
       accessControl: components.accessControl,
-      isOnWallClock: (slot) => services.isOnWallClock(slot),
       clusterLevel: () => decodeClusterLevel(components.view.topology.level),
       isFlushEnabled: config.redisFlush,
       flushSlots: (slots, database) => services.flushSlots(slots, database),

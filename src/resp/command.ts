@@ -24,7 +24,6 @@ import type { Login } from './connection/login.js';
 import type { ConfigParameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
 import type { Sentinel } from './sentinel/sentinel.js';
-import type { Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
 import type { ReplicaWaits } from './execution/replica-waits.js';
 import type { ClientTracking, TrackedConnection } from './tracking/client-tracking.js';
@@ -102,7 +101,8 @@ export interface CommandContext {
     | 'executeJob'
     | 'monotonicMs'
     | 'waitForTurn'
-  >;
+  > &
+    Partial<Pick<Store, 'leads'>>;
   readonly broker: PubSubBroker;
   /** Publishes keyspace notifications. If this field is absent, they cannot be enabled. */
   readonly notifier?: KeyspaceNotifier | undefined;
@@ -148,8 +148,6 @@ export interface CommandContext {
   readonly parameters: ConfigParameters;
   /** Authenticates users. If this field is absent, no permissions are checked. */
   readonly accessControl?: AccessControl | undefined;
-  /** Returns true if this node leads the slot's shard, and its log time equals wall-clock time. */
-  readonly isOnWallClock?: (slot: Slot) => boolean;
   /** True if FLUSHALL and FLUSHDB are enabled. */
   readonly isFlushEnabled: boolean;
   /**

@@ -200,6 +200,8 @@ export function requireOperationBody(message: OperationMessage): OperationBody {
 export function parseWrite(body: WriteBody, limits: ApiLimits): Write {
   // The cast is safe, because `parseOperation` preserves the kind.
   const operation = parseOperation(body, limits) as KeyOperation;
+  if (body.kind === 'put' && body.request.wallClockTtl === true)
+    Object.assign(operation, { isWallClockTtl: true });
   return { operation, session: parseSession(body.request.session) };
 }
 
@@ -278,6 +280,7 @@ export function toOperationMessage(
           value,
           ttlMs,
           returnPrevious,
+          ...(operation.isWallClockTtl === true && { wallClockTtl: true }),
           ...(lease && { lease }),
           ...toConditionFields(condition),
         },

@@ -4,6 +4,7 @@
  * was 7 at the start, a value with revision 8 fails the check.
  */
 import type { Clock } from '../observe/clock.js';
+import type { KeyValue } from './apply/command.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { isServing } from './migration/slot-state.js';
 import type { ReadResult } from './shard-reads.js';
@@ -30,8 +31,20 @@ export function beginKeyCheck(
       const [position] = positionsAt(index);
       return position?.revision === change && position.logTimeMs === 0;
     }
-    // A follower has no current log time, so it suspects an expiry from its wall clock.
-    const isDue = value.expiresAtMs > 0 && value.expiresAtMs <= (logTimeMs || clock.wallMs());
+    const isDue = mayHaveExpired(value, logTimeMs, clock);
     return value.revision <= change && !isDue;
   };
+}
+
+/**
+ * Returns true if a value that a read has returned may have expired since the shard's last log entry.
+ * Only a job at the leader can then decide (D22). A follower reports a `logTimeMs` of 0, because it
+ * has no current log time, so the expiry is compared with the wall clock.
+ */
+export function mayHaveExpired(
+  { expiresAtMs }: KeyValue,
+  logTimeMs: number,
+  clock: Clock,
+): boolean {
+  return expiresAtMs > 0 && expiresAtMs <= (logTimeMs || clock.wallMs());
 }

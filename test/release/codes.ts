@@ -107,6 +107,7 @@ const session = {
 const writes: Readonly<Record<string, Write>> = {
   put: { operation: operations.put, session },
   opensSessionBuffer: { operation: operations.put, session, opensSessionBuffer: true },
+  convertedTtl: { operation: operations.put, session, convertedTtlMs: 19 },
   delete: { operation: operations.delete, session: undefined },
   increment: { operation: operations.increment, session: undefined },
   transaction: { operation: transaction, session: undefined },

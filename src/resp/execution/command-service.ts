@@ -16,6 +16,7 @@ import { checkPermission } from './permissions.js';
 import { matchesArity, type Argv, type JobHost } from '../command.js';
 import { findCommand } from '../command-table.js';
 import { findDatabaseLevelError } from './database-level.js';
+import { resolveScripts } from './forwarded-scripts.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
 import type { Message } from '../pubsub/broker.js';
 import { encodeReply } from '../protocol/reply.js';
@@ -34,21 +35,13 @@ export interface CommandMethodOptions extends JobHost {
   readonly clusterLevel: () => number;
 }
 
-export function createCommandMethod({
-  dispatch,
-  jobs,
-  limits,
-  broker,
-  notifier,
-  info,
-  onDenied,
-  clusterLevel,
-}: CommandMethodOptions): UnaryMethod {
+export function createCommandMethod(options: CommandMethodOptions): UnaryMethod {
+  const { dispatch, jobs, limits, broker, notifier, info, onDenied, clusterLevel } = options;
   const waits = new ForwardedBlockingCommands();
   return (bytes, call, done) => {
     try {
       const request = rpc.command.request.decode(bytes);
-      const { waitId, endWaitId, grant } = request;
+      const { waitId, endWaitId, grant, cachedScripts = [] } = request;
       if (grant || request.session || request.wantChanges === true) call.access?.require('node');
       if (endWaitId?.length === waitIdBytes) {
         waits.abortWait(endWaitId);
@@ -72,8 +65,13 @@ export function createCommandMethod({
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
         return;
       }
+      const commands = resolveScripts(slotJob.commands, call.forwarded ? cachedScripts : []);
+      if (commands === undefined) {
+        done(undefined, rpc.command.reply.encode({ header: {}, needsScripts: true }));
+        return;
+      }
       const ticket = decodeTicket(request);
-      const built = buildJobRequest(slotJob, limits, {
+      const built = buildJobRequest({ ...slotJob, commands }, limits, {
         host: { broker, notifier, info },
         getPermissions: () => findPermissions(call, grant, onDenied),
       });

@@ -145,9 +145,7 @@ function executePointRead(argv: Argv, context: CommandContext, done: ResultCallb
   const key = toStoredKey(context.client.database, argv[1] ?? emptyBuffer);
   context.store.read(key, (entry) => {
     if (entry instanceof KvError) done(entry);
-    // Only the leader can decide whether a key with a TTL has expired by now.
-    else if (entry !== undefined && entry.expiresAtMs > 0)
-      forwardResult(executeOnLeader(argv, context), done);
+    else if (entry === 'due') forwardResult(executeOnLeader(argv, context), done);
     else done(toStringReply(key, entry, context));
   });
 }

@@ -136,7 +136,7 @@ async function inquire(
   }
 }
 
-function isReplyLost(cause: unknown): boolean {
+export function isReplyLost(cause: unknown): boolean {
   const { code, outcome } = toKvError(cause);
   return outcome === 'unknown' && (code === 'KV_UNKNOWN_OUTCOME' || code === 'KV_DEADLINE');
 }

@@ -10,6 +10,7 @@ import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/command-messages.js';
 import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/access.js';
 import { MiB } from '../../bytes.js';
+import { scriptHashLevel } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import { overLimitError } from '../../router/convert.js';
@@ -44,6 +45,7 @@ import {
 import { Outbox } from '../pubsub/outbox.js';
 import { scriptTimeoutMs, stopwatch } from '../scripts/lua-interpreter.js';
 import { beginChangeReport, decodeChangeReport } from '../tracking/change-report.js';
+import { inlineScripts, listCachedScripts, scriptsNeeded } from './forwarded-scripts.js';
 import type { JobReach } from './job-router.js';
 import { allowsAnyKeys } from './plain-port.js';
 import { countKeyLookups } from './key-lookups.js';
@@ -93,6 +95,8 @@ export interface SlotJob {
   readonly timeoutMs?: number;
   /** `executeSlotJob` sets this for a client of the plain port. */
   readonly plainPort?: PlainPort | undefined;
+  /** True if the job is forwarded with the hashes of its scripts instead of their sources. */
+  readonly sendsHashes?: boolean;
   /** Sent with the job if it is forwarded. */
   readonly session?: SessionTicket | undefined;
 }
@@ -150,19 +154,24 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
   const getPermissions = (): UserPermissions => client.login.getPermissions() ?? allPermissions;
   const origin = { host: context, getPermissions };
   const plainPort = describePlainPort(context);
+  const { sendsHashes = (context.clusterLevel?.() ?? 0) >= scriptHashLevel } = slotJob;
   const build = (session?: SessionTicket): RedisJobRequest => {
     const wait = session?.isInquiry === true ? undefined : slotJob.wait;
-    const job = Object.assign({}, slotJob, { wait, plainPort, session });
+    const job = Object.assign({}, slotJob, { wait, plainPort, session, sendsHashes });
     const request = buildJobRequest(job, store.limits, origin);
     return session?.isInquiry === true ? attachSession(request, session, job.version) : request;
   };
   const hasReceipt = plainPort?.allowsAnyKeys === true || (slotJob.database ?? 0) > 0;
   const replies = hasReceipt ? executeExactlyOnce(store, build) : store.executeJob(build());
-  // A script without keys starts on this node, and starts again in the slot of its first key.
-  return replies.catch((cause: unknown) => {
-    if (!(cause instanceof SlotNeededError)) throw cause;
-    return sendJob({ ...slotJob, startKey: cause.key }, context);
-  });
+  return replies.then(
+    (result) =>
+      result === scriptsNeeded ? sendJob({ ...slotJob, sendsHashes: false }, context) : result,
+    (cause: unknown) => {
+      // A script without keys starts on this node, and starts again in the slot of its first key.
+      if (!(cause instanceof SlotNeededError)) throw cause;
+      return sendJob({ ...slotJob, startKey: cause.key }, context);
+    },
+  );
 }
 
 function describePlainPort(context: CommandContext): PlainPort | undefined {
@@ -238,12 +247,7 @@ export function buildJobRequest(
     isRead:
       blocking === undefined && steps.every(({ command }) => command.flags.includes('readonly')),
     growsData: steps.some(({ command }) => command.kind === 'slot' && command.needsDiskSpace),
-    buildForwarded: (terms) =>
-      buildForwardedRequest(
-        { ...slotJob, commands: rewriteForLeader(steps) },
-        permissions?.grant,
-        terms,
-      ),
+    buildForwarded: (terms) => buildForwardedRequest(slotJob, permissions?.grant, terms),
   };
 }
 
@@ -284,14 +288,6 @@ async function runJob(
   keyspace.chargeMemory(job?.outbox.bytes ?? 0);
   checkSize('size of a value in bytes', keyspace.findLongestStringBytes(), limits.valueBytesMax);
   return replies;
-}
-
-function rewriteForLeader(steps: readonly JobCommand[]): readonly Argv[] {
-  const resolved = new Set<string>();
-  return steps.map(
-    ({ command, argv }) =>
-      (command.kind === 'slot' ? command.rewriteForLeader?.(argv, resolved) : undefined) ?? argv,
-  );
 }
 
 /**
@@ -459,6 +455,7 @@ function buildForwardedRequest(
     startKey,
     session,
     plainPort,
+    sendsHashes = false,
   }: SlotJob,
   grant: KeyGrant | undefined,
   { mapVersion, onMapVersion }: ForwardingContext,
@@ -474,7 +471,12 @@ function buildForwardedRequest(
     encodeRequest: () =>
       rpc.command.request.encode({
         header: { mapVersion },
-        commands: commands.map((argv) => ({ words: [...argv] })),
+        commands: (sendsHashes ? commands : inlineScripts(commands)).map((argv) => ({
+          words: [...argv],
+        })),
+        // An inquiry runs no script, and a new leader must answer it whatever its cache holds.
+        cachedScripts:
+          sendsHashes && session?.isInquiry !== true ? listCachedScripts(commands) : [],
         protocol: version,
         database,
         expected: [...expected],
@@ -488,8 +490,9 @@ function buildForwardedRequest(
         ...(wait === undefined ? {} : { waitMs: wait.ms, waitedMs: wait.waitedMs, waitId }),
       }),
     decodeReply: (bytes) => {
-      const { header, replies = [] } = rpc.command.reply.decode(bytes);
+      const { header, replies = [], needsScripts = false } = rpc.command.reply.decode(bytes);
       onMapVersion(header?.mapVersion);
+      if (needsScripts && sendsHashes) return scriptsNeeded;
       return replies.map((encoded) => ({ kind: 'encoded', bytes: encoded }));
     },
   };

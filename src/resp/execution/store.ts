@@ -9,7 +9,13 @@ import type { Clock } from '../../observe/clock.js';
 import { RunQueue } from '../../observe/run-queue.js';
 import { checkKey } from '../../router/convert.js';
 import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
-import type { RequestContext, Dispatch, Done, RoutedRequest } from '../../router/dispatch.js';
+import type {
+  RequestContext,
+  Dispatch,
+  Done,
+  Route,
+  RoutedRequest,
+} from '../../router/dispatch.js';
 import {
   roundNeeded,
   type OperationOutcome,
@@ -25,13 +31,16 @@ import type {
   Transaction,
   WriteOperation,
 } from '../../shard/apply/command.js';
-import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
+import { mayHaveExpired } from '../../shard/key-check.js';
+import type { ReadResult, ScanPage, ReplyBudget } from '../../shard/shard.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';
+import { hasWallClockTtl } from '../../shard/writes/wall-clock-ttl.js';
 import { findDatabase } from '../../slots/databases.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
 import { buildKeyScan, type KeyPageRequest } from '../commands/support/key-scan.js';
 import type { JobRouter, RoutedJob } from './job-router.js';
+import { PutSessions, type KeyWrite } from './put-sessions.js';
 import { RequestBatcher } from './request-batcher.js';
 import { coalesceWrites, keepWrites } from './write-coalescing.js';
 
@@ -76,10 +85,14 @@ const [fastKeysMax, snapshotBytesMax, onePhaseBytesMax] = [1000, 4 * MiB, MiB];
 
 type AppliedOutcome<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
 
+/** A key's value, or `due` if its TTL seems to have ended, which only a job can confirm. */
+type ReadValue = KeyValue | 'due' | undefined;
+
 export class Store {
   private readonly options: StoreOptions;
-  private readonly readBatcher: RequestBatcher<Uint8Array, KeyValue | undefined>;
-  private readonly writeBatcher: RequestBatcher<WriteOperation, AppliedOutcome<WriteOutcome>>;
+  private readonly readBatcher: RequestBatcher<Uint8Array, ReadValue>;
+  private readonly writeBatcher: RequestBatcher<KeyWrite, AppliedOutcome<WriteOutcome>>;
+  private readonly putSessions: PutSessions<AppliedOutcome<WriteOutcome>>;
 
   constructor(options: StoreOptions) {
     this.options = options;
@@ -96,18 +109,16 @@ export class Store {
     });
     this.writeBatcher = new RequestBatcher({
       // A batch cannot hold a revoke, so each is sent alone.
-      getBatchKey: (operation) =>
+      getBatchKey: ({ operation }) =>
         operation.kind === 'revoke' ? operation : findOwner(operation.key),
-      measureBytes: (operation) => (operation.kind === 'put' ? operation.value.length : 0),
-      sendBatch: (operations) => this.writeBatch(operations),
+      measureBytes: ({ operation }) => (operation.kind === 'put' ? operation.value.length : 0),
+      sendBatch: (writes) => this.writeBatch(writes),
       atEndOfTick,
       clock,
       // Only forwarded writes wait, because a leader on this node batches its writes itself.
-      usesNagle: ({ key }) => {
-        const route = dispatch.findKeyRoute(key);
-        return route.kind !== 'local' || !route.shard.isLeader;
-      },
+      usesNagle: ({ operation }) => !this.leads(operation.key),
     });
+    this.putSessions = new PutSessions(this.writeBatcher, clock);
   }
 
   get limits(): ApiLimits {
@@ -137,7 +148,7 @@ export class Store {
    * Reads the value of a key. Throws KvError for an invalid key, and otherwise calls `done` exactly
    * once and never synchronously.
    */
-  read(key: Uint8Array, done: (result: KeyValue | KvError | undefined) => void): void {
+  read(key: Uint8Array, done: (result: ReadValue | KvError) => void): void {
     checkKey(key, this.options.limits);
     this.readBatcher.add(key, done);
   }
@@ -175,7 +186,15 @@ export class Store {
     done: (result: AppliedOutcome<WriteOutcome> | KvError) => void,
   ): void {
     checkKey(operation.key, this.options.limits);
-    this.writeBatcher.add(operation, done);
+    const route = hasWallClockTtl(operation) && this.options.dispatch.findKeyRoute(operation.key);
+    // A leader needs no session, because it learns the outcome from its own log.
+    if (!route || isLedHere(route)) this.writeBatcher.add({ operation, session: undefined }, done);
+    else this.putSessions.write(operation, route.kind === 'none' ? this : route.shard, done);
+  }
+
+  /** Returns true if this node leads the key's shard. */
+  leads(key: Uint8Array): boolean {
+    return isLedHere(this.options.dispatch.findKeyRoute(key));
   }
 
   /**
@@ -236,29 +255,26 @@ export class Store {
     return true;
   }
 
-  private readBatch(
-    keys: readonly Uint8Array[],
-  ): Promise<readonly (KeyValue | KvError | undefined)[]> {
-    const { dispatch } = this.options;
+  private readBatch(keys: readonly Uint8Array[]): Promise<readonly (ReadValue | KvError)[]> {
+    const { dispatch, clock } = this.options;
     return this.callWithDeadline((call, done, fail) => {
       const level = { kind: 'linearizable' } as const;
       dispatch.read(
         Object.assign(this.buildKeyRouting(call, keys), { keys, level }),
         (error, result) => {
           if (result === undefined) fail(error ?? missingResultError());
-          else done(keys.map((_, n) => result.keyErrors.get(n) ?? result.values[n]));
+          else done(keys.map((_, n) => result.keyErrors.get(n) ?? toReadValue(result, n, clock)));
         },
       );
     });
   }
 
   private writeBatch(
-    operations: readonly WriteOperation[],
+    writes: readonly KeyWrite[],
   ): Promise<readonly (AppliedOutcome<WriteOutcome> | KvError)[]> {
     const { dispatch } = this.options;
     return this.callWithDeadline((call, done, fail) => {
-      const keys = operations.map(({ key }) => key);
-      const writes = operations.map((operation) => ({ operation, session: undefined }));
+      const keys = writes.map(({ operation }) => operation.key);
       const request = Object.assign(this.buildKeyRouting(call, keys), { writes });
       const onWritten: Done<WriteResults> = (error, result) => {
         const [first] = writes;
@@ -267,7 +283,7 @@ export class Store {
         else if (result.results[0] === roundNeeded && first && dispatch.hasTransactions) {
           call.mayHaveApplied = false;
           coordinateWrite(dispatch, request, first, onWritten);
-        } else done(operations.map((_, n) => unwrapOutcome(result.results[n])));
+        } else done(writes.map((_, n) => unwrapOutcome(result.results[n])));
       };
       dispatch.write(request, onWritten);
     });
@@ -367,6 +383,15 @@ export class Store {
       );
     });
   }
+}
+
+function isLedHere(route: Route): boolean {
+  return route.kind === 'local' && route.shard.isLeader;
+}
+
+function toReadValue({ values, logTimeMs }: ReadResult, index: number, clock: Clock): ReadValue {
+  const value = values[index];
+  return value !== undefined && mayHaveExpired(value, logTimeMs, clock) ? 'due' : value;
 }
 
 function fitsFastPath(operations: readonly KeyOperation[], limits: ApiLimits): boolean {

@@ -2,8 +2,10 @@
  * The fast path of SET, MSET and the counters: write operations of the log instead of a job. On the
  * plain port, those of an MSET or a pipeline share a one-phase commit.
  */
+import { wallClockTtlLevel } from '../../config/level.js';
 import type { WriteOutcome } from '../../router/outcomes.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
+import { hasWallClockTtl } from '../../shard/writes/wall-clock-ttl.js';
 import { toStoredKey } from '../../slots/databases.js';
 import type { Argv, CommandContext, SlotCommand } from '../command.js';
 import { integer, ok, type Reply } from '../protocol/reply.js';
@@ -19,18 +21,13 @@ export function listWriteOperations(
   let operations = command.toWriteOperations?.(argv);
   if (database !== 0)
     operations = operations?.map((each) => ({ ...each, key: toStoredKey(database, each.key) }));
-  return operations?.some((each) => needsTimeConversion(each, context)) === false
-    ? operations
-    : undefined;
+  return operations?.some((each) => needsJob(each, context)) === false ? operations : undefined;
 }
 
-/**
- * Returns true for a put with a TTL, unless its shard's log time is known to equal wall-clock time.
- * A put counts its TTL in log time, and only a job converts between the two (D71).
- */
-function needsTimeConversion(operation: KeyOperation, context: CommandContext): boolean {
-  if (operation.kind !== 'put' || operation.ttlMs === 0) return false;
-  return context.isOnWallClock?.(context.store.slotOf(operation.key)) !== true;
+/** Returns true for a put with a TTL that may go to an older leader, which would not convert it (D71). */
+function needsJob(operation: KeyOperation, { store, clusterLevel }: CommandContext): boolean {
+  if (!hasWallClockTtl(operation)) return false;
+  return (clusterLevel?.() ?? 0) < wallClockTtlLevel && store.leads?.(operation.key) !== true;
 }
 
 /**

@@ -84,6 +84,8 @@ const operationKind = {
 const sessionKind = { none: 0, plain: 1, opensBuffer: 2 } as const;
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
+/** Takes the place of a session kind, and is followed by a TTL (u64) and an ordinary write. */
+const convertedTtlPrefix = 0x40;
 const noBytes = Buffer.alloc(0);
 /** The log time follows the version and kind bytes. In a `writes` command, the count comes next. */
 const logTimeOffset = 2;
@@ -203,7 +205,12 @@ export class WritesEncoder {
     this.count = count;
   }
 
-  private add({ operation, session, opensSessionBuffer = false }: Write): void {
+  private add({ operation, session, opensSessionBuffer = false, convertedTtlMs }: Write): void {
+    // A converted TTL precedes an ordinary write, so that it is not part of the write's fingerprint.
+    if (convertedTtlMs !== undefined) {
+      this.writer.u8(convertedTtlPrefix);
+      this.writer.u64(convertedTtlMs);
+    }
     if (session === undefined) this.writer.u8(sessionKind.none);
     else {
       if (isOnePhase(operation)) throw new RangeError('a one-phase commit has no session');
@@ -379,6 +386,12 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
 
 function decodeWrite(reader: ByteReader): DecodedWrite {
   const kind = reader.u8();
+  if (kind === convertedTtlPrefix) {
+    const ttlMs = reader.u64();
+    const write = decodeWrite(reader);
+    if (write.operation.kind !== 'put') throw new RangeError('only a put has a converted TTL');
+    return { ...write, operation: { ...write.operation, ttlMs } };
+  }
   if (kind > sessionKind.opensBuffer)
     throw new UnknownCommand(`session kind ${kind}: use a newer program`);
   const session = kind === sessionKind.none ? undefined : decodeSession(reader);

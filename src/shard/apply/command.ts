@@ -26,6 +26,8 @@ export type KeyOperation =
       readonly value: Uint8Array;
       /** Time to live, counted from the log time at apply. 0 means no expiry. */
       readonly ttlMs: number;
+      /** True if the leader must convert `ttlMs` from wall-clock time. This field is not logged. */
+      readonly isWallClockTtl?: boolean;
       readonly condition: Condition;
       readonly returnPrevious: boolean;
       /** The lease to attach the key to. Requires cluster level 5. */
@@ -93,6 +95,8 @@ export interface Write {
   readonly session: Session | undefined;
   /** Set by the leader for a busy client; see session-buffer.ts. Requires cluster level 5. */
   readonly opensSessionBuffer?: boolean;
+  /** Replaces the TTL of a put with a session; see wall-clock-ttl.ts. Requires cluster level 6. */
+  readonly convertedTtlMs?: number;
 }
 
 export interface KeyValue {

@@ -20,8 +20,10 @@ import type { ReadGate } from '../read-gate.js';
 import { fillSessionDeadlines } from '../session-deadlines.js';
 import { notBootstrappedError, writeError } from '../shard-errors.js';
 import type { SlotLoad } from '../slot-load.js';
+import type { ShardTime } from '../time-scale.js';
 import type { WriteBatcher } from '../write-batcher.js';
 import type { SlotTurns } from './slot-turns.js';
+import { convertTtls } from './wall-clock-ttl.js';
 import {
   splitWrites,
   type AppliedWrites,
@@ -40,6 +42,7 @@ export interface ShardWritesOptions {
   readonly slotLoad: SlotLoad;
   /** Returns true once this leader has initialized its log time. */
   readonly isLeading: () => boolean;
+  readonly now: () => ShardTime;
   readonly nowMs: () => number;
   readonly level: () => number;
 }
@@ -104,7 +107,8 @@ export class ShardWrites {
     call.mayHaveApplied = true;
     const loneWrite = this.writeBatcher.isIdle && writes.length === 1 ? writes[0] : undefined;
     const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
-    this.writeBatcher.add(this.markBusyClient(stamped), replyBudget, (outcome) => {
+    const converted = convertTtls(stamped, this.options.now(), this.options.level);
+    this.writeBatcher.add(this.markBusyClient(converted), replyBudget, (outcome) => {
       this.turns.onWriteAnswered();
       if (outcome.kind === 'applied') {
         done(undefined, this.toAppliedWrites(outcome));

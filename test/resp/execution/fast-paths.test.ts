@@ -53,7 +53,7 @@ describe('simple Redis writes such as SET and INCR (the fast path)', () => {
     ]);
   });
 
-  it('D71: exclude SET with a TTL while log time is ahead', async () => {
+  it('D71: convert the TTL of a SET while log time is ahead', async () => {
     const { served } = redis;
     served.group.setClocks(served.clock.wallMs() - 3_600_000);
     await served.pass(1000);

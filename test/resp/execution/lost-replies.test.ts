@@ -1,31 +1,17 @@
 import { expect } from 'chai';
 import { KeyKind } from '../../../storage/index.js';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
-import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { connectionLostError, unreachableError } from '../../../src/router/forwarder.js';
-import type { UnaryDone } from '../../../src/router/unary.js';
+import { unreachableError } from '../../../src/router/forwarder.js';
 import { receiptLifetimeMs } from '../../../src/shard/apply/receipts.js';
 import type { RedisClient } from '../../support/redis-client.js';
-import { ShardRedis } from '../support/shard-redis.js';
-
-/** Decides the fate of one forwarded request. `send` passes it to the leader. */
-type Link = (send: (onReply: UnaryDone) => void, done: UnaryDone) => void;
-
-const breakConnection = (done: UnaryDone): void => {
-  done(connectionLostError('leader', new Error('reset')), undefined);
-};
-const deliver: Link = (send, done) => {
-  send(done);
-};
-const loseReply: Link = (send, done) => {
-  send(() => {
-    breakConnection(done);
-  });
-};
-const loseRequest: Link = (_, done) => {
-  breakConnection(done);
-};
+import {
+  breakConnection,
+  deliver,
+  loseReply,
+  loseRequest,
+  openForwardingRedis,
+  type Link,
+} from '../support/forwarding-redis.js';
+import type { ShardRedis } from '../support/shard-redis.js';
 
 describe('a Redis command in a numbered database whose leader is lost', () => {
   let leader: ShardRedis;
@@ -38,33 +24,8 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
   let published: number;
 
   beforeEach(async () => {
-    [links, published] = [[], 0];
-    leader = await ShardRedis.open();
-    const serve = createCommandMethod({
-      dispatch: leader.dispatch,
-      jobs: leader.jobs,
-      limits: defaultLimits,
-      broker: new PubSubBroker(() => published++),
-      info: () => ({}),
-      onDenied: () => undefined,
-      clusterLevel: () => leader.served.level,
-    });
-    const shard = { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined };
-    entry = await ShardRedis.open(
-      {},
-      {
-        findRoute: () => ({ kind: 'remote', shard }),
-        findAddress: () => 'leader',
-        forwarder: {
-          forward: ({ request }, done) => {
-            const call = { deadlineMs: Infinity, forwarded: true, ended: false };
-            (links.shift() ?? deliver)((onReply) => {
-              serve(request, { ...call, mayHaveApplied: false }, onReply);
-            }, done);
-          },
-        },
-      },
-    );
+    published = 0;
+    ({ leader, entry, links } = await openForwardingRedis(() => void published++));
     [client, direct] = [entry.client(), leader.client()];
     for (const each of [client, direct]) await each.ask('SELECT 1');
   });

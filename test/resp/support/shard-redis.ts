@@ -92,7 +92,6 @@ export class ShardRedis {
         info: () => ({}),
         wallMs: () => clock.wallMs(),
         parameters: new ConfigParameters(),
-        isOnWallClock: () => shard.timeSample?.aheadMs === 0,
         isFlushEnabled: false,
         countKeys: notTested,
         clusterLevel: () => served.level,

@@ -209,7 +209,15 @@ const msPerUnit: ReadonlyMap<string, number> = new Map([
 ]);
 
 function buildPut(key = emptyBuffer, value = emptyBuffer, ttlMs = 0): KeyOperation {
-  return { kind: 'put', key, value, ttlMs, condition: noWriteCondition, returnPrevious: false };
+  return {
+    kind: 'put',
+    key,
+    value,
+    ttlMs,
+    isWallClockTtl: ttlMs > 0,
+    condition: noWriteCondition,
+    returnPrevious: false,
+  };
 }
 
 /** Builds a put with a TTL in `unit`. Returns undefined for an unusual unit or number. */

@@ -1,0 +1,89 @@
+/** A Redis port that forwards every request to a leader, over a link whose faults the test chooses. */
+import { BatchService } from '../../../src/api/batch-service.js';
+import { KvService } from '../../../src/api/kv-service.js';
+import { defaultLimits as limits } from '../../../src/config/limits.js';
+import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import { Deadlines } from '../../../src/router/deadlines.js';
+import { connectionLostError } from '../../../src/router/forwarder.js';
+import type { UnaryDone, UnaryMethods } from '../../../src/router/unary.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { ShardRedis } from './shard-redis.js';
+
+/** Decides the fate of one forwarded request. `send` passes it, or another in its place, to the leader. */
+export type Link = (
+  send: (onReply: UnaryDone, request?: Uint8Array) => void,
+  done: UnaryDone,
+) => void;
+
+export const breakConnection = (done: UnaryDone): void => {
+  done(connectionLostError('leader', new Error('reset')), undefined);
+};
+export const deliver: Link = (send, done) => {
+  send(done);
+};
+export const loseReply: Link = (send, done) => {
+  send(() => {
+    breakConnection(done);
+  });
+};
+export const loseRequest: Link = (_, done) => {
+  breakConnection(done);
+};
+
+export interface ForwardingRedis {
+  readonly leader: ShardRedis;
+  readonly entry: ShardRedis;
+  /** The fates of the next forwarded requests. Later ones are delivered. */
+  readonly links: Link[];
+  readonly requests: Uint8Array[];
+}
+
+function createMethods(
+  { dispatch, jobs, served }: ShardRedis,
+  onPublish: () => void,
+): UnaryMethods {
+  const { clock } = served;
+  const batches = new BatchService({ dispatch, limits, clock, deadlines: new Deadlines(clock) });
+  const command = createCommandMethod({
+    dispatch,
+    jobs,
+    limits,
+    broker: new PubSubBroker(onPublish),
+    info: () => ({}),
+    onDenied: () => undefined,
+    clusterLevel: () => served.level,
+  });
+  return new Map([
+    ...new KvService({ dispatch, limits }).unaryMethods,
+    [rpc.batch.path, batches.handleUnaryBatch],
+    [rpc.command.path, command],
+  ]);
+}
+
+export async function openForwardingRedis(
+  onPublish = (): void => undefined,
+): Promise<ForwardingRedis> {
+  const leader = await ShardRedis.open();
+  const methods = createMethods(leader, onPublish);
+  const links: Link[] = [];
+  const requests: Uint8Array[] = [];
+  const shard = { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined };
+  const entry = await ShardRedis.open(
+    {},
+    {
+      findRoute: () => ({ kind: 'remote', shard }),
+      findAddress: () => 'leader',
+      forwarder: {
+        forward: ({ path, request }, done) => {
+          requests.push(request);
+          const call = { deadlineMs: Infinity, forwarded: true, ended: false };
+          (links.shift() ?? deliver)((onReply, sent = request) => {
+            methods.get(path)?.(sent, { ...call, mayHaveApplied: false }, onReply);
+          }, done);
+        },
+      },
+    },
+  );
+  return { leader, entry, links, requests };
+}
