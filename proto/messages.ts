@@ -447,6 +447,8 @@ export interface ShardFiguresRequest {
   withSlots?: boolean;
   withDatabases?: boolean;
   withUsage?: boolean;
+  keysOnly?: boolean;
+  withExpiring?: boolean;
 }
 
 /** The statistics of a shard, its slots and its outgoing migrations. */
@@ -458,6 +460,11 @@ export interface ShardFiguresReply {
   exports: ExportFigures[];
   databases?: DatabaseFigures[];
   usage?: Optional<ShardUsage>;
+  expiring?: ExpiringFigures[];
+}
+
+export interface ExpiringFigures extends DatabaseFigures {
+  meanTtlMs: number;
 }
 
 export interface ShardUsage {

@@ -1,12 +1,11 @@
 /** Counts the keys of each Redis database, for DBSIZE and INFO. */
-import type { ShardFiguresReply } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
+import type { DatabaseSize } from '../resp/commands/server/key-count.js';
 import { leaderWaitMs } from '../resp/execution/store.js';
 import type { LeaderCalls } from '../router/leader-calls.js';
+import type { ShardKeys } from '../shard/key-counter.js';
 import { databaseCount, getDatabasePrefix } from '../slots/databases.js';
 import type { NodeComponents } from './components.js';
-
-type ShardKeys = Pick<ShardFiguresReply, 'keys' | 'databases'>;
 
 const ownerPollIntervalMs = 20;
 
@@ -20,27 +19,26 @@ export class KeyCounts {
   }
 
   /** Asks the leader of every shard, and returns one count per database. Rejects with KvError. */
-  async countInCluster(): Promise<readonly number[]> {
+  async countInCluster({ withExpiring = false } = {}): Promise<readonly DatabaseSize[]> {
     const { shards } = this.components.view.topology;
-    return sumByDatabase(await Promise.all(shards.map(({ id }) => this.askLeader(id))));
+    return sumByDatabase(
+      await Promise.all(shards.map(({ id }) => this.askLeader(id, withExpiring))),
+    );
   }
 
   /**
    * Counts only the keys of the shards that this node leads, because Redis Cluster clients add up
    * the counts of all masters.
    */
-  async countInLedShards(): Promise<readonly number[]> {
+  async countInLedShards({ withExpiring = false } = {}): Promise<readonly DatabaseSize[]> {
     const led = this.components.shards.all().filter(({ group }) => group.isLeader);
-    const counts = led.map(async ({ shard }): Promise<ShardKeys> => {
-      const databases = await shard.countDatabaseKeys();
-      return { keys: shard.keys, databases };
-    });
+    const counts = led.map(({ shard }) => shard.countKeys(withExpiring));
     return sumByDatabase(await Promise.all(counts));
   }
 
   /** Counts one database. A numbered one needs only its own shard. Rejects with KvError. */
   async countDatabase(database: number): Promise<number> {
-    if (database === 0) return (await this.countInCluster())[0] ?? 0;
+    if (database === 0) return (await this.countInCluster())[0]?.keys ?? 0;
     const { view, clock } = this.components;
     const deadlineMs = clock.monotonicMs() + leaderWaitMs;
     do {
@@ -56,18 +54,26 @@ export class KeyCounts {
     });
   }
 
-  private askLeader(shardId: number): Promise<ShardKeys> {
-    return this.leaderCalls.getShardStats({ shardId, withDatabases: true }, false);
+  private askLeader(shardId: number, withExpiring = false): Promise<ShardKeys> {
+    // An older leader ignores the last two fields: it reports the same keys, but none with a TTL.
+    const request = { shardId, withDatabases: true, keysOnly: true, withExpiring };
+    return this.leaderCalls.getShardStats(request, false);
   }
 }
 
 /** Database 0 has all the keys that no numbered database has. */
-function sumByDatabase(shards: readonly ShardKeys[]): readonly number[] {
+function sumByDatabase(shards: readonly ShardKeys[]): readonly DatabaseSize[] {
   const counts = new Array<number>(databaseCount).fill(0);
   const numbered = shards.flatMap(({ databases = [] }) => databases);
   for (const { database, keys } of numbered) counts[database] = keys;
   const sum = (all: readonly { readonly keys: number }[]): number =>
     all.reduce((total, { keys }) => total + keys, 0);
   counts[0] = Math.max(0, sum(shards) - sum(numbered));
-  return counts;
+  const expiring = shards.flatMap((shard) => shard.expiring ?? []);
+  return counts.map((keys, database) => {
+    const parts = expiring.filter((each) => each.database === database);
+    const expires = sum(parts);
+    const meanTtlMs = parts.reduce((ms, each) => ms + (each.meanTtlMs * each.keys) / expires, 0);
+    return { keys, expires: Math.min(keys, expires), meanTtlMs: Math.round(meanTtlMs) };
+  });
 }

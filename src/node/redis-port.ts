@@ -196,7 +196,8 @@ export class RedisPorts {
       };
       this.clusterListener = await this.listen(resolveListenAddress(config, address), {
         cluster: this.createClusterTopology(announcedAddress),
-        countKeys: async () => (await this.options.services.keyCounts.countInLedShards())[0] ?? 0,
+        countKeys: async () =>
+          (await this.options.services.keyCounts.countInLedShards())[0]?.keys ?? 0,
       });
       infrastructure.transport.redisAddress = formatAddress(announcedAddress);
       infrastructure.transport.ledShards = () => this.listLedShards().map(({ id }) => id);
@@ -269,7 +270,9 @@ export class RedisPorts {
     const { limits } = this.options.services;
     const { keyCounts } = this.options.services;
     const keyCount = new KeyCount(this.options.components.clock, () =>
-      context.cluster === undefined ? keyCounts.countInCluster() : keyCounts.countInLedShards(),
+      context.cluster === undefined
+        ? keyCounts.countInCluster({ withExpiring: true })
+        : keyCounts.countInLedShards({ withExpiring: true }),
     );
     return RespListener.open({
       address,

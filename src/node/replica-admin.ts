@@ -77,13 +77,16 @@ export class ReplicaAdmin {
 
   private async getShardStats(
     id: GroupId,
-    { withSlots = false, withDatabases = false, withUsage = false }: ShardFiguresRequest,
+    request: ShardFiguresRequest,
   ): Promise<ShardFiguresReply> {
+    const { withSlots = false, withDatabases = false, withUsage = false } = request;
     const local = this.components.shards.get(id);
     if (local === undefined) throw invalid('only shards have slots: name one, from 1 up');
-    const databases = withDatabases ? await local.shard.countDatabaseKeys() : [];
+    const counts = withDatabases ? await local.shard.countKeys(request.withExpiring) : undefined;
+    if (counts && request.keysOnly === true)
+      return { ...counts, bytes: 0, operationsPerSecond: 0, slots: [], exports: [] };
     const stats = buildShardStats(local.shard.slotStats(), this.listMigrationStats(id), withSlots);
-    return { ...stats, databases, usage: withUsage ? await local.shard.readUsage() : null };
+    return { ...counts, ...stats, usage: withUsage ? await local.shard.readUsage() : null };
   }
 
   private async flush({

@@ -14,7 +14,10 @@ import { splitValueRange } from './apply/database-ranges.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { isServing } from './migration/slot-state.js';
 
-export type CountedMachine = Pick<ShardMachine, 'engine' | 'prefix' | 'findSlot' | 'slotState'>;
+export type CountedMachine = Pick<
+  ShardMachine,
+  'engine' | 'prefix' | 'findSlot' | 'slotState' | 'layoutVersion'
+>;
 
 export interface DatabaseKeyCount {
   readonly database: number;
@@ -22,12 +25,21 @@ export interface DatabaseKeyCount {
   readonly keys: number;
 }
 
+interface GroupCount {
+  readonly isInside: boolean;
+  readonly keys: number;
+}
+
+/** Keeps the last count of each database, with the version of its slot at the start of that count. */
+export type DatabaseCountCache = Map<number, GroupCount & { readonly version: string }>;
+
 const pageLimits = { pageLengthMax: 256, pageBytesMax: 256 * KiB, keysOnly: true };
 
 /** Counts the databases whose slots this shard serves. The others are left out. */
 export async function countDatabaseKeys(
   machine: CountedMachine,
   clock: Clock,
+  cache: DatabaseCountCache = new Map(),
 ): Promise<DatabaseKeyCount[]> {
   const pause = timeSlice(clock);
   const counted = [];
@@ -36,11 +48,15 @@ export async function countDatabaseKeys(
     const state = machine.slotState(slot);
     if (!isServing(state)) continue;
     const { instance } = state;
-    const { inside, outside } = splitValueRange(machine.prefix, { slot, instance }, database);
-    const smaller =
-      state.keys === 0
-        ? { isInside: false, keys: 0 }
-        : await countSmallerGroup(machine.engine, { inside: [inside], outside }, pause);
+    // Keys move to and from a pin without a new change number.
+    const version = `${machine.layoutVersion} ${state.change} ${state.keys}`;
+    let smaller = state.keys === 0 ? { isInside: false, keys: 0, version } : cache.get(database);
+    if (smaller?.version !== version) {
+      const { inside, outside } = splitValueRange(machine.prefix, { slot, instance }, database);
+      const group = await countSmallerGroup(machine.engine, { inside: [inside], outside }, pause);
+      smaller = { ...group, version };
+      cache.set(database, smaller);
+    }
     counted.push({ database, slot, instance, ...smaller });
   }
   // The slots' totals are read last and together, so that they match the total of the shard.
@@ -57,7 +73,7 @@ async function countSmallerGroup(
   engine: Engine,
   ranges: Readonly<Record<'inside' | 'outside', readonly KeyRange[]>>,
   pause: ReturnType<typeof timeSlice>,
-): Promise<{ readonly isInside: boolean; readonly keys: number }> {
+): Promise<GroupCount> {
   const inside = { isInside: true, keys: 0, pages: readPageLengths(engine, ranges.inside) };
   const outside = { isInside: false, keys: 0, pages: readPageLengths(engine, ranges.outside) };
   try {

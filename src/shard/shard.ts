@@ -17,10 +17,10 @@ import { slotCount, type Slot } from '../slots/slot.js';
 import { countSlots, iterateSlots, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { encodeTimeCommand } from './apply/command-codec.js';
 import type { CommandResult, Write } from './apply/command.js';
-import { countDatabaseKeys, type DatabaseKeyCount } from './database-keys.js';
 import { ExpirySweep } from './expiry-sweep.js';
 import { LeaseTimers } from './leases/lease-timers.js';
 import { beginKeyCheck, type KeyCheck } from './key-check.js';
+import { KeyCounter, type ShardKeys } from './key-counter.js';
 import { LogTime } from './log-time.js';
 import type { MigrationStep } from './migration/migration-step.js';
 import type { PinStep } from './migration/pin-step.js';
@@ -93,6 +93,7 @@ export class Shard {
   private readonly gate: ReadGate;
   private readonly reads: ShardReads;
   private readonly scans: ShardScans;
+  private readonly keyCounter: KeyCounter;
   private readonly expirySweep: ExpirySweep;
   private readonly leaseTimers: LeaseTimers;
   private readonly executor: OptimisticExecutor;
@@ -140,6 +141,7 @@ export class Shard {
     const sources = { ...common, gate, load: slotLoad, atEndOfTick, nowMs: () => this.nowMs };
     this.reads = new ShardReads(sources);
     this.scans = new ShardScans(sources, clock);
+    this.keyCounter = new KeyCounter({ ...common, nowMs: () => this.nowMs || clock.wallMs() });
     this.exports = new ShardExports(machine, clock, () => this.leadership * (isLeading() ? 1 : -1));
     this.views = new ShardViews({ ...common, gate });
     this.commands = new ShardCommands({ ...common, initialSlots, lockWaits: gate.lockWaits });
@@ -255,6 +257,7 @@ export class Shard {
   close(): void {
     this.logTime.stop();
     this.expirySweep.close();
+    this.keyCounter.close();
     this.history.close();
     this.leaseTimers.setLeading(false);
     this.turns.onLeadershipLost();
@@ -401,9 +404,9 @@ export class Shard {
   }
 
   /** Waits for the current locks first, so that the counts include acknowledged transactions. */
-  async countDatabaseKeys(): Promise<DatabaseKeyCount[]> {
+  async countKeys(withExpiring = false): Promise<Required<ShardKeys>> {
     await this.gate.lockWaits.waitForAll();
-    return countDatabaseKeys(this.machine, this.clock);
+    return this.keyCounter.count(withExpiring);
   }
 
   /** Counts, linearizably, the slots and decision records that prevent removal (T6). Rejects with KvError. */

@@ -138,6 +138,7 @@ function resetSlot({ state, removals, dueTimes }: FlushContext, slot: Slot): voi
   dueTimes.remove(slot);
   state.nextChange(slot);
   state.keys -= slotState.keys;
+  state.tallyChanges.push({ kind: 'empty', slot });
   Object.assign(slotState, { expiring: false, keys: 0, bytes: 0, checksum: 0 });
 }
 

@@ -21,6 +21,7 @@ import { ByteReader } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
 import { acceptPackedPart } from './apply-migration.js';
 import { addChecksum, computeRecordChecksum } from './content-checksum.js';
+import { tallyExpiry, type TallyChange } from './expiring-keys.js';
 import { encodeExpiryKey } from './expiry-index.js';
 import { checkRecord, needsLevel4, readExpiryEntry } from './record-change.js';
 import { isStringWithoutExpiry } from './value-codec.js';
@@ -54,6 +55,7 @@ interface PartTotals {
   /** The earliest due time among the records, or Infinity if none of them expires. */
   earliestDueMs: number;
   hasLevel4Records: boolean;
+  readonly tallyChanges: TallyChange[];
 }
 
 const noBytes = Buffer.alloc(0);
@@ -88,6 +90,7 @@ function addPartTotals(state: WorkingState, totals: PartTotals): void {
   state.hasLevel4Records ||= totals.hasLevel4Records;
   if (totals.earliestDueMs === Infinity) return;
   slot.expiring = true;
+  state.tallyChanges.push(...totals.tallyChanges);
   state.dueTimes.lowerTo(totals.slot, totals.earliestDueMs);
 }
 
@@ -112,6 +115,7 @@ function storePart(
     checksum: 0,
     earliestDueMs: Infinity,
     hasLevel4Records: false,
+    tallyChanges: [],
   };
   for (const reader = new ByteReader(records); reader.remaining > 0;) {
     const { kind, key, stored } = decodeRecord(reader);
@@ -127,6 +131,7 @@ function storePart(
     const due = readExpiryEntry(kind, key, stored);
     if (due === undefined) continue;
     store.put(encodeExpiryKey(prefix, part, { slot, ...due }), noBytes);
+    if (due.kind === 'key') tallyExpiry(totals.tallyChanges, slot, due, 1);
     totals.earliestDueMs = Math.min(totals.earliestDueMs, due.dueMs);
   }
   return totals;

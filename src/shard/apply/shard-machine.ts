@@ -40,6 +40,7 @@ import {
   isHashCommand,
 } from './command-codec.js';
 import type { CommandResult } from './command.js';
+import { ExpiringKeys } from './expiring-keys.js';
 import { readEarliestExpiries } from './expiry-index.js';
 import { NextExpiryTimes } from './next-expiry-times.js';
 import { applyInParts, applyPrefetchedCommand, canPrefetch } from './incremental-apply.js';
@@ -116,6 +117,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** The recent changes of keys, for watchers. */
   readonly history: EventHistory;
   readonly dueTimes = new NextExpiryTimes();
+  /** The counts of the keys with a TTL. Loading the state replaces this object. */
+  expiringKeys = new ExpiringKeys();
   readonly prefixBitmaps = new PrefixBitmaps();
   /** The slots that prepared rounds have locked, as readers see them. */
   readonly locks: Locks;
@@ -242,6 +245,11 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return (this.unwrittenState?.changed.get(slot) ?? this.live.slotState(slot)).change;
   }
 
+  /** Returns true while the engine may hold changes of the slot that `onWritten` has not published. */
+  isBeingWritten(slot: Slot): boolean {
+    return this.unwrittenState?.changed.has(slot) === true;
+  }
+
   /** Whether the shard has applied its bootstrap command. */
   get isInitialized(): boolean {
     return this.initialSlots !== undefined;
@@ -293,6 +301,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.migratingSlots.clear();
     this.pinsByHashSlot.clear();
     this.dueTimes.clear();
+    this.expiringKeys = new ExpiringKeys();
     const [summary, initialSlots] = await this.engine.getMany([
       this.summaryKey,
       stateMachineKey(this.prefix, bootstrapKeyName),
@@ -310,6 +319,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     for (const [slot, state] of states) {
       this.storeState(slot, state);
       this.bytes += state.bytes;
+      if (state.expiring && state.keys > 0) this.expiringKeys.uncountedSlots.add(slot);
     }
     await clearOrphanedData(this, states, pause);
     for (const [slot, { expiring, instance }] of this.slots) {
@@ -438,6 +448,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { events, leaseChanges, hasLevel5Records } = this.unwrittenState;
     const roundEvents = this.rounds.publish();
     this.prefixBitmaps.onInserted(this.unwrittenState.insertedKeys);
+    this.expiringKeys.apply(this.unwrittenState.tallyChanges);
     this.unwrittenState = undefined;
     this.isFlushing = false;
     this.summary = { logTimeMs, keys, hasLevel4Records, hasJournal, hasLevel5Records };

@@ -22,6 +22,7 @@ import type { SlotSpan } from '../../slots/slot-spans.js';
 import type { DueRecord } from './command-codec.js';
 import { addChecksum, computeRecordChecksum, subtractChecksum } from './content-checksum.js';
 import { decodeElement, encodeScoreKey } from '../values/element-codec.js';
+import { tallyValue, type TallyChange } from './expiring-keys.js';
 import { encodeExpiryKey } from './expiry-index.js';
 import { NextExpiryTimes } from './next-expiry-times.js';
 import type { Lease } from './leases/lease-codec.js';
@@ -125,6 +126,7 @@ export class WorkingState {
   /** The keys that this batch added to a slot. */
   readonly insertedKeys: InsertedKey[] = [];
   readonly leaseChanges: LeaseChange[] = [];
+  readonly tallyChanges: TallyChange[] = [];
   readonly dueTimes = new NextExpiryTimes();
   /** The local copies of slots whose data this batch dropped. */
   private readonly droppedInstances: (SlotInstance & { readonly slot: Slot })[] = [];
@@ -235,6 +237,7 @@ export class WorkingState {
     if (bytes > 0 || expiring || indexed)
       this.droppedInstances.push({ slot, instance: state.instance });
     this.keys -= state.keys;
+    this.tallyChanges.push({ kind: 'empty', slot });
     Object.assign(state, { instance: 0, expiring: false, keys: 0, bytes: 0, checksum: 0 });
   }
 
@@ -335,6 +338,7 @@ export class WorkingState {
     if (kind === KeyKind.value) {
       state.keys++;
       this.keys++;
+      tallyValue(this.tallyChanges, slot, key, stored, 1);
     }
     const score = this.findScoreKey(slot, kind, key, stored);
     if (score !== undefined) this.batch.put(score, noBytes);
@@ -380,6 +384,7 @@ export class WorkingState {
     if (kind !== KeyKind.value) return;
     state.keys--;
     this.keys--;
+    tallyValue(this.tallyChanges, slot, key, old, -1);
   }
 
   /**

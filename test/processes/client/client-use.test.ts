@@ -121,7 +121,7 @@ describe('a client of a three-node cluster', function () {
       expect(await readField(plain, 'total_connections_received:')).to.equal(2);
       expect(await readField(plain, 'uptime_in_seconds:')).to.be.within(0, process.uptime());
       const [, , all] = await plain.askAll(['MULTI', 'INFO keyspace', 'EXEC']);
-      expect(String(all)).to.match(/^# Keyspace\r\ndb0:keys=\d+,expires=0,avg_ttl=0\r\n$/);
+      expect(String(all)).to.match(/^# Keyspace\r\ndb0:keys=\d+,expires=\d+,avg_ttl=\d+\r\n$/);
     } finally {
       for (const each of [plain, ...masters]) each.close();
     }

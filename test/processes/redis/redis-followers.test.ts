@@ -3,6 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { Redis } from 'ioredis';
+import { sumMetric } from '../../../scripts/bench/node-metrics.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { followerOf, leaderOf } from '../support/fixture.js';
@@ -146,5 +147,38 @@ describe('Redis clients of a follower', function () {
       cursor = next;
     }
     expect(found).to.have.members(names);
+  });
+
+  it('D271: use a script that only their node has loaded, whose source travels once', async () => {
+    const source = `return redis.call('incr', KEYS[1]) --${'x'.repeat(200_000)}`;
+    const hash = String(await redis.script('LOAD', source));
+    const countBytes = (): Promise<number> => sumMetric(started(), 'quorate_peer_sent_bytes_total');
+    const replies = await redis.multi().incr('runs').evalsha(hash, 1, 'runs').exec();
+    expect(replies?.map(([error, reply]) => error ?? reply)).to.deep.equal([1, 2]);
+    const before = await countBytes();
+    for (const n of range(10)) expect(await redis.evalsha(hash, 1, 'runs')).to.equal(n + 3);
+    expect((await countBytes()) - before).to.be.below(5 * source.length);
+  });
+
+  // This test comes last, because it leaves a node down.
+  it('D270: get OK for each SET with a TTL while the leader is killed, and see these keys in INFO', async () => {
+    const [leader, clients] = [await leaderOf(started()), range(8).map(() => connect())];
+    const progress = { sets: 0, isKilled: false };
+    const writers = clients.map(async (client) => {
+      await client.select(7);
+      for (let left = 5; left > 0; left -= Number(progress.isKilled))
+        expect(await client.set(`cached${progress.sets++}`, 'v', 'EX', 1000)).to.equal('OK');
+    });
+    const kill = async (): Promise<void> => {
+      await started().waitFor('the first SETs', 30_000, () => Promise.resolve(progress.sets > 40));
+      await started().kill(leader);
+      progress.isKilled = true;
+    };
+    await Promise.all([...writers, kill()]);
+    await clients[0]?.persist('cached0');
+    const line = new RegExp(
+      `db7:keys=${progress.sets},expires=${progress.sets - 1},avg_ttl=\\d{6,7}\r`,
+    );
+    await started().waitFor(line.source, 30_000, async () => line.test(await redis.info()));
   });
 });

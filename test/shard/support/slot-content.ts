@@ -157,6 +157,16 @@ export function expectCounted(replica: Replica, slot: Slot, content: SlotContent
   const { keys, bytes, checksum } = replica.machine.slotState(slot);
   const counted = { keys: content.keys, bytes: content.bytes, checksum: content.checksum };
   expect({ keys, bytes, checksum }, `counts of slot ${slot}`).to.deep.equal(counted);
+  const { expiringKeys } = replica.machine;
+  const countWithout = (slots: readonly Slot[]): number =>
+    [...expiringKeys.sumWithout([...expiringKeys.uncountedSlots, ...slots]).values()].reduce(
+      (sum, each) => sum + each.keys,
+      0,
+    );
+  if (!expiringKeys.uncountedSlots.has(slot))
+    expect(countWithout([]) - countWithout([slot]), `keys with a TTL in slot ${slot}`).to.equal(
+      [...content.values.values()].filter(({ expiresAtMs }) => expiresAtMs > 0).length,
+    );
   expect(content.dead, `dead keys of slot ${slot}`).to.deep.equal([]);
   expect(content.scores, `score index of slot ${slot}`).to.have.members(content.wantedScores);
 }

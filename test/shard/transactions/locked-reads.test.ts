@@ -193,10 +193,10 @@ describe('reads of a slot that a transaction has locked', () => {
   it('counts the keys of an acknowledged transaction', async () => {
     const served = await lead();
     const finish = await lock(served.replica, store('{redis.db3}k', 'new'));
-    const counting = served.shard.countDatabaseKeys();
+    const counting = served.shard.countKeys();
     await served.settle();
     await finish();
-    expect(await counting).to.deep.include({ database: 3, keys: 1 });
+    expect((await counting).databases).to.deep.include({ database: 3, keys: 1 });
   });
 
   it('fails only the locked keys with KV_MOVING, names the coordinator, and then fails at once', async () => {

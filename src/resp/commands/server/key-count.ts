@@ -5,6 +5,13 @@
  */
 import type { Clock } from '../../../observe/clock.js';
 
+export interface DatabaseSize {
+  readonly keys: number;
+  /** The number of keys that have a TTL. */
+  readonly expires: number;
+  readonly meanTtlMs: number;
+}
+
 const countTimeoutMs = 500;
 
 export class KeyCount<Count> {

@@ -2,6 +2,7 @@
 import type { CommandStats } from '../../../observe/command-counts.js';
 import type { CommandContext, InfoSection, SlotHandler } from '../../command.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
+import type { DatabaseSize } from './key-count.js';
 
 /** The Redis version that Quorate reports to clients, and whose behaviour it follows. */
 export const redisVersion = '7.0.15';
@@ -33,12 +34,11 @@ export const infoInScript: SlotHandler = (args, _, job) => {
 
 export function info(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
   const isWanted = createSectionFilter(args);
-  const reply = (counts: readonly number[] = []): Reply => {
-    // As in Redis, a database without keys has no line. `expires` is always 0, because
-    // shards do not count their keys that have a TTL.
+  const reply = (counts: readonly DatabaseSize[] = []): Reply => {
+    // As in Redis, a database without keys has no line.
     const Keyspace: InfoSection = Object.fromEntries(
-      counts.flatMap((keys, database) =>
-        keys > 0 ? [[`db${database}`, `keys=${keys},expires=0,avg_ttl=0`]] : [],
+      counts.flatMap(({ keys, expires, meanTtlMs }, database) =>
+        keys > 0 ? [[`db${database}`, `keys=${keys},expires=${expires},avg_ttl=${meanTtlMs}`]] : [],
       ),
     );
     const sections = Object.entries({ ...collectSections(context), Keyspace });
