@@ -366,6 +366,8 @@ export interface SlotCommand extends CommandDefinition {
    * `resolved` collects the references that earlier commands of the job have replaced.
    */
   readonly rewriteForLeader: ((argv: Argv, resolved: Set<string>) => Argv) | undefined;
+  /** The inverse of `rewriteForLeader`: replaces a script's source with its hash, if this node has cached it. */
+  readonly shortenForLeader: ((argv: Argv) => Argv) | undefined;
   /**
    * Describes what a blocking command such as BLPOP waits for. The command stays blocked as long as
    * its handler replies nil. Other commands leave this field undefined.

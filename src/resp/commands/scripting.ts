@@ -73,7 +73,7 @@ function parseShebangFlags(source: string): readonly string[] {
 
 async function compileAndCache(arg = emptyBuffer): Promise<Script> {
   const rewritten = scriptsBySource.get(arg);
-  if (rewritten !== undefined) return rewritten;
+  if (rewritten !== undefined && scriptCache.has(rewritten.hash)) return rewritten;
   const source = arg.toString('latin1');
   const hash = sha1hex(source);
   const cached = scriptCache.get(hash);
@@ -121,6 +121,14 @@ const createEvalRewriter =
     const script = resolved.has(reference) ? undefined : scriptCache.get(hash);
     resolved.add(reference);
     return script === undefined ? argv : [Buffer.from(name), script.source, ...argv.slice(2)];
+  };
+
+/** Creates a function that rewrites EVAL to EVALSHA. ioredis sends each script once per connection. */
+const createEvalShortener =
+  (name: string) =>
+  (argv: readonly Buffer[]): readonly Buffer[] => {
+    const hash = hashSource(argv[1]);
+    return scriptCache.has(hash) ? [Buffer.from(name), Buffer.from(hash), ...argv.slice(2)] : argv;
   };
 
 /**
@@ -240,8 +248,14 @@ export function createScriptingCommands(
     rewriteForLeader: cacheForwardedScript,
   };
   return [
-    define.write('eval', -3, createEvalHandler(compileAndCache, false), evalOptions),
-    define.read('eval_ro', -3, createEvalHandler(compileAndCache, true), evalOptions),
+    define.write('eval', -3, createEvalHandler(compileAndCache, false), {
+      ...evalOptions,
+      shortenForLeader: createEvalShortener('evalsha'),
+    }),
+    define.read('eval_ro', -3, createEvalHandler(compileAndCache, true), {
+      ...evalOptions,
+      shortenForLeader: createEvalShortener('evalsha_ro'),
+    }),
     define.write('evalsha', -3, createEvalHandler(getCachedScript, false), {
       ...options,
       rewriteForLeader: createEvalRewriter('eval'),

@@ -6,33 +6,46 @@
  * Invariant: the leader asks before it runs any command of the job (rule D271). For example, if a
  * transaction of INCR and EVALSHA has to be sent twice, the counter still grows by one.
  */
+import type { CommandRequest, CommandWords } from '../../../proto/command-messages.js';
 import { findCommand } from '../command-table.js';
-import type { Argv } from '../command.js';
+import type { Argv, SlotCommand } from '../command.js';
 import type { Reply } from '../protocol/reply.js';
+
+type SentCommands = Required<Pick<CommandRequest, 'commands' | 'cachedScripts'>>;
 
 /** Stands for the replies of a job whose leader has asked for the sources. It is compared by identity. */
 export const scriptsNeeded: readonly Reply[] = [];
 
+function findSlotCommand([name]: Argv): SlotCommand | undefined {
+  const command = findCommand(name);
+  return command?.kind === 'slot' ? command : undefined;
+}
+
 /** Returns an EVAL for an EVALSHA whose script this node has cached, and otherwise `argv` itself. */
 function inlineScript(argv: Argv, resolved?: Set<string>): Argv {
-  const command = findCommand(argv[0]);
-  if (command?.kind !== 'slot') return argv;
-  return command.rewriteForLeader?.(argv, resolved ?? new Set()) ?? argv;
+  return findSlotCommand(argv)?.rewriteForLeader?.(argv, resolved ?? new Set()) ?? argv;
 }
 
-/** Returns the commands with the source of each cached script in place of its first hash. */
-export function inlineScripts(commands: readonly Argv[]): readonly Argv[] {
+const toMessage = (argv: Argv): CommandWords => ({ words: [...argv] });
+
+/** Encodes the commands with the source of each cached script in place of its first hash. */
+export function encodeWithSources(commands: readonly Argv[]): SentCommands {
   const resolved = new Set<string>();
-  return commands.map((argv) => inlineScript(argv, resolved));
+  return {
+    commands: commands.map((argv) => toMessage(inlineScript(argv, resolved))),
+    cachedScripts: [],
+  };
 }
 
-/** Returns the indexes of the commands that name a script in this node's cache. */
-export function listCachedScripts(commands: readonly Argv[]): number[] {
-  return commands.flatMap((argv, index) => (inlineScript(argv) === argv ? [] : [index]));
+/** Encodes the commands with a hash for each script in this node's cache, and lists these commands. */
+export function encodeWithHashes(commands: readonly Argv[]): SentCommands {
+  const short = commands.map((argv) => findSlotCommand(argv)?.shortenForLeader?.(argv) ?? argv);
+  const cachedScripts = short.flatMap((argv, index) => (inlineScript(argv) === argv ? [] : index));
+  return { commands: short.map(toMessage), cachedScripts };
 }
 
 /**
- * Called by the leader with the result of `listCachedScripts`. Returns undefined if it lacks a script.
+ * Called by the leader with a request's `cachedScripts`. Returns undefined if it lacks a script.
  * The returned commands hold the sources, so a later eviction or SCRIPT FLUSH cannot fail the job.
  */
 export function resolveScripts(

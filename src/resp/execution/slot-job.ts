@@ -45,7 +45,7 @@ import {
 import { Outbox } from '../pubsub/outbox.js';
 import { scriptTimeoutMs, stopwatch } from '../scripts/lua-interpreter.js';
 import { beginChangeReport, decodeChangeReport } from '../tracking/change-report.js';
-import { inlineScripts, listCachedScripts, scriptsNeeded } from './forwarded-scripts.js';
+import { encodeWithHashes, encodeWithSources, scriptsNeeded } from './forwarded-scripts.js';
 import type { JobReach } from './job-router.js';
 import { allowsAnyKeys } from './plain-port.js';
 import { countKeyLookups } from './key-lookups.js';
@@ -460,6 +460,7 @@ function buildForwardedRequest(
   grant: KeyGrant | undefined,
   { mapVersion, onMapVersion }: ForwardingContext,
 ): ForwardedRequest<readonly Reply[]> {
+  const sent = sendsHashes ? encodeWithHashes(commands) : encodeWithSources(commands);
   const signal = wait?.signal;
   const waitId = signal === undefined ? noBytes : randomBytes(waitIdBytes);
   return {
@@ -471,12 +472,9 @@ function buildForwardedRequest(
     encodeRequest: () =>
       rpc.command.request.encode({
         header: { mapVersion },
-        commands: (sendsHashes ? commands : inlineScripts(commands)).map((argv) => ({
-          words: [...argv],
-        })),
+        commands: sent.commands,
         // An inquiry runs no script, and a new leader must answer it whatever its cache holds.
-        cachedScripts:
-          sendsHashes && session?.isInquiry !== true ? listCachedScripts(commands) : [],
+        cachedScripts: session?.isInquiry === true ? [] : sent.cachedScripts,
         protocol: version,
         database,
         expected: [...expected],

@@ -166,6 +166,14 @@ describe('a node that forwards Redis commands', () => {
       );
     });
 
+    it('sends the hash for an EVAL too, until the leader asks for the source', async () => {
+      expect(await client.ask(`EVAL ${source} 1 n`)).to.equal(1);
+      expect(await client.ask(`EVAL_RO ${source} 1 n`)).to.match(/^-ERR Write commands/);
+      links.push(lackScript);
+      expect(await client.ask(`EVAL ${source} 1 n`)).to.equal(2);
+      expect(listSentSources()).to.deep.equal([false, false, false, true]);
+    });
+
     it('D271: runs a transaction once if the leader asks for its script', async () => {
       await client.askAll(['MULTI', 'INCR n', `EVALSHA ${hash} 1 n`, `EVALSHA ${hash} 1 n`]);
       links.push(lackScript, deliver);

@@ -76,6 +76,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     toWriteOperations: undefined,
     mergeReplies: undefined,
     rewriteForLeader: undefined,
+    shortenForLeader: undefined,
     blocking: undefined,
     ...options,
   });
