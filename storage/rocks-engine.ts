@@ -77,6 +77,7 @@ export class RocksEngine implements Engine {
   private readonly iterators = new Set<RocksEngineIterator>();
   private readonly snapshots = new Set<RocksSnapshot>();
   private readonly cache: RecordCache | undefined;
+  private readonly counts = { 'records-written': 0, 'iterators-opened': 0 };
   private readonly jobs: RocksJobs;
   private readonly buffer = new WriteBuffer();
   private flushTimer: NodeJS.Timeout | undefined;
@@ -159,6 +160,7 @@ export class RocksEngine implements Engine {
     this.assertUsable();
     this.flushBuffer();
     const { start, end, reverse = false, pageBytesMax, keysOnly = false } = options;
+    this.counts['iterators-opened']++;
     // The binding seeks when it opens an iterator, so this call may wait for the disk.
     const nativeIterator = this.reads.monitor.watch(1, () =>
       this.db.iterator({
@@ -193,6 +195,7 @@ export class RocksEngine implements Engine {
     parts: PairParts = 'both',
   ): RocksIterator {
     this.flushBuffer();
+    this.counts['iterators-opened']++;
     return this.db.iterator({
       gte: start,
       // A reverse seek to an exclusive upper bound finds nothing in this binding, so make the bound
@@ -238,6 +241,7 @@ export class RocksEngine implements Engine {
       if (!(batch instanceof OperationList))
         throw new TypeError('the batch belongs to another engine');
       this.pinSnapshots();
+      this.counts['records-written'] += batch.length;
       for (const operation of batch.operations) {
         const hash = hashKey(operation.key);
         // Updating the cache first is safe, because the engine serves nothing after a failed write.
@@ -390,6 +394,7 @@ export class RocksEngine implements Engine {
       ...Object.fromEntries(
         names.map((name) => [name, Number(this.db.getProperty(`rocksdb.${name}`))]),
       ),
+      ...this.counts,
       'bulk-worker-threads': this.jobs.threadCount,
       'record-cache-hits': this.cache?.hits ?? 0,
       'record-cache-misses': this.cache?.misses ?? 0,

@@ -483,6 +483,16 @@ export class Metrics {
       'Record reads that missed the record cache and went to RocksDB',
       () => this.sample.engine['record-cache-misses'] ?? 0,
     );
+    this.addCounter(
+      'engine_records_written_total',
+      'Puts and deletes of records, except those of bulk work',
+      () => this.sample.engine['records-written'] ?? 0,
+    );
+    this.addCounter(
+      'engine_iterators_opened_total',
+      'RocksDB iterators opened, except those of bulk work',
+      () => this.sample.engine['iterators-opened'] ?? 0,
+    );
     // The in-memory engine reports none of these RocksDB properties.
     for (const [property, name, help] of engineGauges)
       this.addGaugeFamily({

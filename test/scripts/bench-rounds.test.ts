@@ -6,6 +6,7 @@ import {
   type Target,
 } from '../../scripts/bench/compare/rounds.js';
 import { formatRow } from '../../scripts/bench/compare/tables.js';
+import { formatWorkRows } from '../../scripts/bench/compare/work-table.js';
 
 describe('the selection of benchmark cases', () => {
   const all = ['put 64 x 1', 'put 64 x 16', 'get 64 x 1'].map((name) => ({ name }));
@@ -49,6 +50,24 @@ describe('the output of a comparison', () => {
       'at most 1.5 met',
       'at most 1 MISSED',
     ]);
+  });
+
+  it('compares the work of a case with its baseline, and with a build that lacks a counter', () => {
+    const build = (loopCpuUs: number, records: number): RoundMeasurement[] => [
+      { ...buildRound(1), work: { loopCpuUs, counts: { records } } },
+    ];
+    const result = {
+      name: 'SET',
+      target: undefined,
+      measured: build(60, 9),
+      baseline: build(50, 3),
+    };
+    expect(formatWorkRows({ ...result, base: build(120, NaN) }, 'old')).to.deep.equal([
+      ['SET', '60', '', '9.00'],
+      ['  its baseline', '50', '1.20', '3.00'],
+      ['  in old', '120', '0.50', '-'],
+    ]);
+    expect(formatWorkRows({ ...result, base: [buildRound(1)] }, 'Redis')).to.have.length(2);
   });
 
   it('marks a run with fewer keys, fewer rounds or a shorter warm-up', () => {

@@ -27,6 +27,7 @@ interface QueueOptions {
 type Target = Pick<RespServer, 'port' | 'pids'>;
 
 interface Round {
+  readonly jobs: number;
   readonly jobsPerSecond: number;
   readonly cpuUsPerJob: number;
 }
@@ -46,6 +47,7 @@ export async function runQueueRound(
   const { stdout } = await execFileAsync(command, args, { env });
   const { jobs, seconds } = JSON.parse(stdout) as { jobs: number; seconds: number };
   return {
+    jobs,
     jobsPerSecond: jobs / seconds,
     cpuUsPerJob: ((sumCpuSeconds(pids) - cpuBefore) * 1e6) / jobs,
   };

@@ -1,15 +1,22 @@
 /**
- * `npm run bench -- --vs redis` runs redis-benchmark in alternating rounds against redis-server and
- * three Quorate nodes. With `--ledis`, it repeats the comparison with LedisDB. `--vs COMMIT` runs
- * the microbenchmarks against another build of Quorate.
+ * `npm run bench -- --vs redis` runs redis-benchmark in alternating rounds against redis-server, Kvrocks
+ * and three Quorate nodes. With `--ledis`, it repeats the comparison with LedisDB. `--vs COMMIT` runs
+ * the main table, the job queue and the microbenchmarks against another build of Quorate.
  */
 import type { CommitBuild } from '../../build-commit.js';
 import { deriveValue } from '../load/key-space.js';
 import type { LoadStats } from '../load/load-stats.js';
-import { runRedisBenchmark, type RedisTest, type RespServer } from '../load/redis-benchmark.js';
+import {
+  formatKeyNumber,
+  keyDigits,
+  runRedisBenchmark,
+  type RedisTest,
+  type RespServer,
+} from '../load/redis-benchmark.js';
 import { setKeys, withRedisClient } from '../load/redis-keys.js';
-import { requirePrograms } from '../required-programs.js';
-import { startLedis, startQuorateRedis, startRedis } from '../stores/redis-server.js';
+import { isInstalled, requirePrograms } from '../required-programs.js';
+import { startKvrocks, startLedis, startQuorateRedis, startRedis } from '../stores/redis-server.js';
+import { buildApplicationLoads, buildQueueTable } from './application-loads.js';
 import {
   runByDuration,
   scaleKeyCount,
@@ -28,8 +35,6 @@ const redisToolPackages = { 'redis-benchmark': 'redis-tools', 'redis-cli': 'redi
 const pipelineDepths = [1, 16];
 /** Number of requests in a workload's first run, whose rate is not yet known. */
 const firstCallCount = 4000;
-/** redis-benchmark ends each key with a random number of this many digits. */
-const keyDigits = 12;
 
 /** The targets against Redis, by case name. */
 const targets: Readonly<Record<string, Target>> = {
@@ -77,7 +82,7 @@ function buildStringTable(
       const keyRange = Math.ceil(keyCount / prefixes.length);
       keyRanges.set(server, keyRange);
       await setKeys(server.port, keyRange * prefixes.length, (n) => {
-        const digits = String(Math.floor(n / prefixes.length)).padStart(keyDigits, '0');
+        const digits = formatKeyNumber(Math.floor(n / prefixes.length));
         return [`${prefixes[n % prefixes.length]}${digits}`, deriveValue(n)];
       });
       await runTest(server, { name: 'set', calls: firstCallCount, depth: 1 });
@@ -101,8 +106,7 @@ function buildStringTable(
 
 /** redis-benchmark does not check replies. If its SETs add no key, then its GETs find theirs. */
 async function verifyKeyCount(server: RespServer, loaded: number): Promise<void> {
-  // LedisDB has neither command counters nor DBSIZE.
-  if ((await server.readCommandCount('set')) === undefined) return;
+  if (server.lacksKeyCount === true) return;
   const stored = await withRedisClient(server.port, (client) => client.dbsize());
   if (stored !== loaded)
     throw new Error(`${loaded} keys were loaded, but after redis-benchmark there are ${stored}`);
@@ -155,28 +159,40 @@ function buildMicroTable(label: string, keyCount: number): ComparisonTable<RespS
   return { ...strings, workloads: [...strings.workloads, ...others] };
 }
 
-function buildTables(keyCount: number): readonly ComparisonTable<RespServer>[] {
-  return [
-    buildStringTable('plain', { title: '4 shards, plain port of one node', shards: 4, keyCount }),
-    buildStringTable('cluster', { title: '4 shards, cluster port', shards: 4, keyCount }),
-    buildMicroTable('micro', keyCount),
-  ];
+const buildPlainTable = (label: string, keyCount: number): ComparisonTable<RespServer> =>
+  buildStringTable(label, { title: '4 shards, plain port of one node', shards: 4, keyCount });
+
+function buildMainTable(label: string, keyCount: number): ComparisonTable<RespServer> {
+  const table = buildPlainTable(label, keyCount);
+  return { ...table, workloads: [...table.workloads, ...buildApplicationLoads(label, keyCount)] };
 }
 
 export async function compareWithRedis(options: RedisComparisonOptions): Promise<void> {
   requirePrograms({ 'redis-server': 'redis-server', ...redisToolPackages });
   const { ledis } = options;
-  const measured = {
-    name: 'Quorate',
-    start: (directory: string, shards: number): Promise<RespServer> =>
-      startQuorateRedis(directory, shards, { flags: { 'redis-plain-order': 'slot' } }),
-  };
-  const tables = buildTables(scaleKeyCount(options));
+  const keyCount = scaleKeyCount(options);
+  const measured = { name: 'Quorate', start: startQuorateRedis };
+  const secondBase = isInstalled('kvrocks') ? { name: 'Kvrocks', start: startKvrocks } : undefined;
+  const otherTables = [
+    buildStringTable('cluster', { title: '4 shards, cluster port', shards: 4, keyCount }),
+    buildMicroTable('micro', keyCount),
+  ];
+  const tables = [
+    { ...buildMainTable('plain', keyCount), secondBase },
+    buildQueueTable('follower'),
+    ...otherTables,
+  ];
   console.log('Three replicas of Quorate on shared cores are compared with one process.');
+  if (secondBase === undefined)
+    console.log(
+      'Kvrocks is left out, because kvrocks is not on the PATH. conda-forge has a package.',
+    );
   await runComparison({ base: { name: 'Redis', start: startRedis }, measured, tables }, options);
   if (ledis === undefined) return;
+  // LedisDB runs only the tests that redis-benchmark has built in.
+  const ledisTables = [buildPlainTable('plain', keyCount), ...otherTables];
   const base = { name: 'LedisDB', start: (directory: string) => startLedis(ledis, directory) };
-  await runComparison({ base, measured, tables }, options);
+  await runComparison({ base, measured, tables: ledisTables }, options);
 }
 
 /** Compares the Redis commands of this build with those of a commit. The case names start with `redis`. */
@@ -192,6 +208,11 @@ export function compareRedisWithCommit(
       startQuorateRedis(directory, shards, { program: server }),
   };
   const measured = { name: 'this build', start: startQuorateRedis };
-  const tables = [requireParity(buildMicroTable('redis', scaleKeyCount(options)))];
+  const keyCount = scaleKeyCount(options);
+  const tables = [
+    buildMainTable('redis plain', keyCount),
+    buildQueueTable('redis follower'),
+    buildMicroTable('redis', keyCount),
+  ].map(requireParity);
   return runComparison<RespServer>({ base, measured, tables }, options);
 }

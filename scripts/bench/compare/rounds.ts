@@ -3,7 +3,7 @@
  * them equally. Only the ratio within a round is meaningful.
  */
 import type { LoadStats } from '../load/load-stats.js';
-import { sumCpuSeconds, waitUntilIdle } from '../process-figures.js';
+import { readThreadCpuSeconds, sumCpuSeconds, waitUntilIdle } from '../process-figures.js';
 import type { ComparedSystem } from '../stores/compared-store.js';
 import { warmUpCpuSeconds, warmUpSeconds } from '../warm-up.js';
 
@@ -33,6 +33,8 @@ export interface Workload<System> {
   readonly target?: Target | undefined;
   /** Workloads with the same code path share one full warm-up. */
   readonly codePath: string;
+  /** The nearest cheap load. The measured system also runs it in each round, to compare their costs. */
+  readonly baseline?: Workload<System>;
   /** Restores the data that a run of this duration needs. This is not measured. */
   reset?(system: System, seconds: number): Promise<void>;
   /** Runs the load for about the given time, and rejects unless it has had its effects. */
@@ -46,6 +48,14 @@ export interface RoundMeasurement extends LoadStats {
   readonly cpuUs: number;
   /** The worst node's p99.9 event loop delay, or NaN for a system other than Quorate. */
   readonly loopDelayMs: number;
+  /** The work per operation, if the system counts it. */
+  readonly work?: RoundWork | undefined;
+}
+
+export interface RoundWork {
+  /** The part of `cpuUs` that the event loops took. */
+  readonly loopCpuUs: number;
+  readonly counts: Readonly<Record<string, number>>;
 }
 
 const referenceKeyCount = 1_000_000;
@@ -120,7 +130,7 @@ export async function warmUp<System extends ComparedSystem>(
   scale: number,
 ): Promise<void> {
   const paths = warmCodePaths.get(system) ?? new Set();
-  const share = paths.has(workload.codePath) ? 0 : scale;
+  const share = paths.has(workload.codePath) || system.startsWarm === true ? 0 : scale;
   warmCodePaths.set(system, paths.add(workload.codePath));
   const endMs = performance.now() + scaleSeconds(warmUpSeconds, share) * 1000;
   // Only Quorate compiles its code while it runs, and so needs a minimum of CPU time.
@@ -141,37 +151,64 @@ async function measureRound<System extends ComparedSystem>(
 ): Promise<RoundMeasurement> {
   await workload.reset?.(system, seconds);
   await system.takeLoopDelay?.();
-  const cpuBefore = sumCpuSeconds(system.pids);
+  const readLoopSeconds = (): number => readThreadCpuSeconds(system.pids, ({ isMain }) => isMain);
+  const countsBefore = await system.readWorkCounts?.();
+  const [cpuBefore, loopBefore] = [sumCpuSeconds(system.pids), readLoopSeconds()];
   const stats = await workload.run(system, seconds);
   const loopDelay = await system.takeLoopDelay?.();
   await waitUntilIdle(system.pids, backgroundWorkTimeoutMs);
+  const cpuUs = ((sumCpuSeconds(system.pids) - cpuBefore) * 1e6) / stats.operations;
+  const loopCpuUs = ((readLoopSeconds() - loopBefore) * 1e6) / stats.operations;
+  const counts = Object.entries((await system.readWorkCounts?.()) ?? {}).map(
+    ([name, total]) => [name, (total - (countsBefore?.[name] ?? NaN)) / stats.operations] as const,
+  );
   return {
     ...stats,
     perSecond: stats.operations / stats.seconds,
-    cpuUs: ((sumCpuSeconds(system.pids) - cpuBefore) * 1e6) / stats.operations,
+    cpuUs,
+    work: countsBefore && { loopCpuUs, counts: Object.fromEntries(counts) },
     loopDelayMs: loopDelay?.p999Ms ?? NaN,
   };
 }
 
-/** The rounds of one workload. Equal positions in the two lists belong to the same round. */
+/** The rounds of one workload. Equal positions in the lists belong to the same round. */
 export interface WorkloadResult {
   readonly name: string;
   readonly target: Target | undefined;
   readonly base: readonly RoundMeasurement[];
   readonly measured: readonly RoundMeasurement[];
+  readonly secondBase?: readonly RoundMeasurement[];
+  /** The rounds of the workload's baseline on the measured system. */
+  readonly baseline?: readonly RoundMeasurement[];
+}
+
+export interface ComparedSystems<System> {
+  readonly base: System;
+  readonly measured: System;
+  readonly secondBase?: System | undefined;
 }
 
 /** Runs a workload in alternating rounds. The system that starts a round alternates as well. */
 export async function runAlternatingRounds<System extends ComparedSystem>(
-  systems: Readonly<Record<'base' | 'measured', System>>,
+  systems: ComparedSystems<System>,
   workload: Workload<System>,
   { turns, seconds, scale }: ComparisonOptions,
 ): Promise<WorkloadResult> {
-  const sides = ['base', 'measured'] as const;
-  const rounds: Record<'base' | 'measured', RoundMeasurement[]> = { base: [], measured: [] };
-  for (const side of sides) await warmUp(systems[side], workload, scale);
+  const rounds: Record<keyof typeof systems | 'baseline', RoundMeasurement[]> = {
+    base: [],
+    secondBase: [],
+    measured: [],
+    baseline: [],
+  };
+  const sides = [
+    { system: systems.base, load: workload, results: rounds.base },
+    { system: systems.secondBase, load: workload, results: rounds.secondBase },
+    { system: systems.measured, load: workload, results: rounds.measured },
+    { system: systems.measured, load: workload.baseline, results: rounds.baseline },
+  ].flatMap(({ system, load, results }) => (system && load ? { system, load, results } : []));
+  for (const { system, load } of sides) await warmUp(system, load, scale);
   for (let turn = 0; turn < turns; turn++)
-    for (const side of turn % 2 === 0 ? sides : sides.toReversed())
-      rounds[side].push(await measureRound(systems[side], workload, scaleSeconds(seconds, scale)));
+    for (const { system, load, results } of turn % 2 === 0 ? sides : sides.toReversed())
+      results.push(await measureRound(system, load, scaleSeconds(seconds, scale)));
   return { name: workload.name, target: workload.target, ...rounds };
 }

@@ -8,12 +8,14 @@ import {
   describeRun,
   runAlternatingRounds,
   selectWorkloads,
+  type ComparedSystems,
   type ComparisonOptions,
   type RoundMeasurement,
   type Target,
   type Workload,
   type WorkloadResult,
 } from './rounds.js';
+import { printWorkTable } from './work-table.js';
 
 export interface Competitor<System> {
   readonly name: string;
@@ -24,6 +26,8 @@ export interface Competitor<System> {
 export interface ComparisonTable<System> {
   readonly title: string;
   readonly shards: number;
+  /** Another system that takes part in this table's rounds, and gets its own ratios. */
+  readonly secondBase?: Competitor<System> | undefined;
   /** Loads the data that the workloads need. */
   readonly prepare?: (system: System) => Promise<void>;
   readonly workloads: readonly Workload<System>[];
@@ -62,22 +66,35 @@ export async function runComparison<System extends ComparedSystem>(
     const workloads = table.workloads.filter((workload) => selected.includes(workload));
     if (workloads.length === 0) continue;
     console.log(`\n${table.title}`);
-    await withSystem(
-      (directory) => base.start(directory, table.shards),
-      (first) =>
-        withSystem(
-          (directory) => measured.start(directory, table.shards),
-          (second) => runTable({ base: first, measured: second }, { ...table, workloads }, options),
-        ),
+    const use = <Result>(
+      { start }: Competitor<System>,
+      run: (system: System) => Promise<Result>,
+    ): Promise<Result> => withSystem((directory) => start(directory, table.shards), run);
+    const results = await use(base, (first) =>
+      use(measured, (second) => {
+        const run = (secondBase?: System): Promise<readonly WorkloadResult[]> =>
+          runTable({ base: first, measured: second, secondBase }, { ...table, workloads }, options);
+        return table.secondBase === undefined ? run() : use(table.secondBase, run);
+      }),
     );
+    if (table.secondBase !== undefined) {
+      console.log(`\nThe same rounds, with pairs of: ${table.secondBase.name}, ${measured.name}.`);
+      const rebased = results.map((each) => ({
+        ...each,
+        target: undefined,
+        base: each.secondBase ?? [],
+      }));
+      printTable(columnTitles, rebased.map(formatRow));
+    }
+    printWorkTable(results, base.name);
   }
 }
 
 async function runTable<System extends ComparedSystem>(
-  systems: Readonly<Record<'base' | 'measured', System>>,
+  systems: ComparedSystems<System>,
   { prepare, workloads }: ComparisonTable<System>,
   options: ComparisonOptions,
-): Promise<void> {
+): Promise<readonly WorkloadResult[]> {
   const both = [systems.base, systems.measured];
   const formatMemory = (): string =>
     both
@@ -87,23 +104,23 @@ async function runTable<System extends ComparedSystem>(
   await waitUntilIdle(systems.measured.pids, startupWorkTimeoutMs);
   console.log(`Idle memory of all nodes: ${formatMemory()} MB (at most ${idleMemoryLimitMb}).`);
   if (prepare !== undefined)
-    for (const system of both) {
+    for (const system of both.concat(systems.secondBase ?? [])) {
       const startMs = performance.now();
       await prepare(system);
       const seconds = (performance.now() - startMs) / 1000;
       process.stderr.write(`loaded the keys of one system in ${seconds.toFixed(0)} s\n`);
     }
-  const rows: string[][] = [];
+  const results: WorkloadResult[] = [];
   for (const workload of workloads) {
     const result = await runAlternatingRounds(systems, workload, options);
-    const row = formatRow(result);
-    process.stderr.write(`${row.join(' | ')}\n`);
-    rows.push(row);
+    process.stderr.write(`${formatRow(result).join(' | ')}\n`);
+    results.push(result);
     if ([...result.base, ...result.measured].some(({ failures }) => failures > 0))
       process.exitCode = 1;
   }
-  printTable(columnTitles, rows);
+  printTable(columnTitles, results.map(formatRow));
   console.log(`Memory of all nodes after the load: ${formatMemory()} MB.`);
+  return results;
 }
 
 const columnTitles = [

@@ -11,6 +11,10 @@ import type { LoadStats } from './load-stats.js';
 const execFileAsync = promisify(execFile);
 const benchmarkTimeoutMs = 300_000;
 const redisConnections = 50;
+/** redis-benchmark ends each key with a random number of this many digits. */
+export const keyDigits = 12;
+
+export const formatKeyNumber = (n: number): string => String(n).padStart(keyDigits, '0');
 
 export interface RespServer extends ComparedSystem {
   /** The port for clients that do not speak the Redis Cluster protocol. */
@@ -19,6 +23,8 @@ export interface RespServer extends ComparedSystem {
   readonly clusterPort?: number;
   /** The plain port of a node that forwards to the leader, if the server is replicated. */
   readonly followerPort?: number;
+  /** True if DBSIZE is missing, or reports an earlier scan. */
+  readonly lacksKeyCount?: boolean;
   /** The database that the clients select. */
   readonly database?: number;
   /**

@@ -24,13 +24,15 @@ export async function setKeys(
   port: number,
   count: number,
   buildPair: (n: number) => readonly [key: string | Buffer, value: Buffer],
+  ttlSeconds?: number,
 ): Promise<void> {
   let next = 0;
   const sendPipelines = async (client: Redis): Promise<void> => {
     while (next < count) {
       const pipeline = client.pipeline();
       for (const end = Math.min(count, next + commandsPerPipeline); next < end; next++)
-        pipeline.set(...buildPair(next));
+        if (ttlSeconds === undefined) pipeline.set(...buildPair(next));
+        else pipeline.set(...buildPair(next), 'EX', ttlSeconds);
       for (const [error] of (await pipeline.exec()) ?? []) if (error !== null) throw error;
     }
   };

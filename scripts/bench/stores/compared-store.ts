@@ -10,6 +10,10 @@ export interface ComparedSystem {
   readonly pids: readonly number[];
   /** Returns the event loop delay since the previous call. Only Quorate has this method. */
   takeLoopDelay?(): Promise<LoopDelayReport>;
+  /** Returns the totals of log entries, peer bytes and other work, by name. */
+  readWorkCounts?(): Promise<Readonly<Record<string, number>>>;
+  /** True for a native program that reaches its speed within a second. */
+  readonly startsWarm?: boolean;
   stop(): Promise<void>;
 }
 

@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { LocalCluster, LocalClusterOptions } from '../../../src/testing/local-cluster.js';
 import { freePortBlock, parsePort } from '../../../src/testing/ports.js';
-import { sumMetric } from '../node-metrics.js';
+import { readWorkCounts, sumMetric } from '../node-metrics.js';
 import type { RespServer } from '../load/redis-benchmark.js';
 import { startProbedCluster } from './quorate-cluster.js';
 
@@ -41,6 +41,7 @@ export async function startQuorateRedis(
     port: parsePort(redisPlainAddress),
     clusterPort: parsePort(redisAddress),
     followerPort: parsePort(cluster.node(leader === 1 ? 2 : 1).redisPlainAddress ?? ''),
+    readWorkCounts: () => readWorkCounts(cluster),
     readCommandCount: (command) =>
       sumMetric(cluster, `quorate_redis_commands_total{command="${command}",error=""}`),
   };
@@ -67,6 +68,16 @@ export async function startRedis(directory: string): Promise<RespServer> {
   ]);
 }
 
+/** Starts the kvrocks on the PATH. */
+export async function startKvrocks(directory: string): Promise<RespServer> {
+  const port = await freePortBlock([0]);
+  const options = { port, bind: '127.0.0.1', dir: directory, 'rocksdb.write_options.sync': 'yes' };
+  const flags = Object.entries(options).flatMap(([name, value]) => [`--${name}`, String(value)]);
+  return Object.assign(await RespServerProcess.start(port, 'kvrocks', flags), {
+    lacksKeyCount: true,
+  });
+}
+
 /** Starts LedisDB. `program` is the path of ledis-server. */
 export async function startLedis(program: string, directory: string): Promise<RespServer> {
   const port = await freePortBlock([0]);
@@ -83,10 +94,12 @@ export async function startLedis(program: string, directory: string): Promise<Re
     ([name, value]) => `${name} = ${JSON.stringify(value)}`,
   );
   writeFileSync(config, `${lines.join('\n')}\n`);
-  return RespServerProcess.start(port, program, [`-config=${config}`]);
+  const server = await RespServerProcess.start(port, program, [`-config=${config}`]);
+  return Object.assign(server, { lacksKeyCount: true });
 }
 
 class RespServerProcess implements RespServer {
+  readonly startsWarm = true;
   readonly port: number;
   readonly pids: readonly number[];
   private readonly child: ChildProcess;

@@ -1,0 +1,84 @@
+/** The loads that applications send besides plain SET and GET: keys with a TTL, INFO and job queues. */
+import { valueBytes } from '../load/key-space.js';
+import { LoadRecorder, type LoadStats } from '../load/load-stats.js';
+import { formatKeyNumber, runRedisBenchmark, type RespServer } from '../load/redis-benchmark.js';
+import { setKeys, withRedisClient } from '../load/redis-keys.js';
+import { runQueueRound } from './job-queue.js';
+import { runByDuration, type Workload } from './rounds.js';
+import type { ComparisonTable } from './tables.js';
+
+const firstCallCount = 4000;
+const cacheKeysMax = 20_000;
+/** No key expires during a run, so every GET finds its key. */
+const ttlSeconds = 86_400;
+const value = 'v'.repeat(valueBytes);
+
+/** Sends INFO on one connection, because concurrent calls would share their count of the keys. */
+function runInfo({ port }: RespServer, seconds: number): Promise<LoadStats> {
+  return withRedisClient(port, async (client) => {
+    const recorder = new LoadRecorder();
+    for (const endMs = performance.now() + seconds * 1000; performance.now() < endMs;) {
+      const sentMs = performance.now();
+      if (/^db0:keys=/m.test(await client.info())) recorder.recordSuccess(sentMs);
+      else recorder.recordFailure();
+    }
+    return recorder.summarize();
+  });
+}
+
+/** The server must have `keyCount` keys without a TTL, under redis-benchmark's usual names. */
+export function buildApplicationLoads(
+  label: string,
+  keyCount: number,
+): readonly Workload<RespServer>[] {
+  const keyRange = Math.min(keyCount, cacheKeysMax);
+  const loadedServers = new WeakSet<RespServer>();
+  const loadKeysOnce = async (server: RespServer): Promise<void> => {
+    if (loadedServers.has(server)) return;
+    loadedServers.add(server);
+    const buildPair = (n: number): [string, Buffer] => [
+      `ttl:${formatKeyNumber(n)}`,
+      Buffer.from(value),
+    ];
+    await setKeys(server.port, keyRange, buildPair, ttlSeconds);
+  };
+  const buildLoad = (name: string, ...args: readonly string[]): Workload<RespServer> => ({
+    name,
+    codePath: name,
+    run: runByDuration(firstCallCount, (server, calls) =>
+      runRedisBenchmark(server, { name, args, calls, keyRange, depth: 1, prefersCluster: false }),
+    ),
+  });
+  return [
+    {
+      ...buildLoad('set', 'ttl:__rand_int__', value, 'EX', String(ttlSeconds)),
+      name: `${label}: SET with TTL`,
+      codePath: 'set with TTL',
+      reset: loadKeysOnce,
+      baseline: buildLoad('set', 'key:__rand_int__', value),
+    },
+    {
+      ...buildLoad('get', 'ttl:__rand_int__'),
+      name: `${label}: GET with TTL`,
+      codePath: 'get with TTL',
+      reset: loadKeysOnce,
+      baseline: buildLoad('get', 'key:__rand_int__'),
+    },
+    { name: `${label}: INFO`, codePath: 'info', run: runInfo },
+  ];
+}
+
+export function buildQueueTable(label: string): ComparisonTable<RespServer> {
+  const run = async (
+    { port, followerPort = port, pids }: RespServer,
+    duration: number,
+  ): Promise<LoadStats> => {
+    const { jobs, jobsPerSecond } = await runQueueRound({ port: followerPort, pids }, duration);
+    return { operations: jobs, failures: 0, seconds: jobs / jobsPerSecond, p50Us: NaN, p99Us: NaN };
+  };
+  return {
+    title: 'BullMQ jobs in database 1, one shard, plain port of a follower',
+    shards: 1,
+    workloads: [{ name: `${label}: BullMQ`, codePath: 'queue', run }],
+  };
+}
