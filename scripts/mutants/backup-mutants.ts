@@ -17,6 +17,14 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [pruneTests],
   },
   {
+    name: 'backup-ignores-the-identity',
+    breaks: 'The backups of an empty cluster replace those of a lost one with the same id (D220)',
+    file: 'src/backup/origin.ts',
+    find: 'return earlier.identity === later.identity;',
+    replace: 'return true;',
+    checks: [tests('backup/origin')],
+  },
+  {
     name: 'prune-trusts-a-pack-name',
     breaks: 'Prune deletes the file of another program that is named after its SHA-256 (D60)',
     file: 'src/backup/packs.ts',

@@ -32,6 +32,7 @@ export interface ClusterAccess {
    */
   findLeaders(): Promise<{
     readonly clusterId: string;
+    readonly identity?: string | undefined;
     readonly clusterLevel: number;
     readonly leaders: ReadonlyMap<number, string>;
   }>;
@@ -55,6 +56,8 @@ export interface ClusterAccess {
 const incrementsLevel = 5;
 const attemptsMax = 3;
 const backoffMsMax = 1000;
+/** The pause between two rounds of attempts doubles, because each attempt delays writes. */
+const [roundPauseMsMin, roundPauseMsMax] = [2000, 30_000];
 /**
  * The timeout for opening a snapshot. A shard pauses its writes for a backup for at most one
  * second.
@@ -83,6 +86,33 @@ interface OpenSnapshot extends ShardSnapshot {
   readonly heldMs: number;
 }
 
+/** A cut has failed for a reason that may pass, such as an election or an overloaded machine. */
+export class TransientCutFailure extends Unhealthy {}
+
+export interface RetryOptions {
+  readonly perShard: boolean;
+  /** No further round of attempts starts after this time. */
+  readonly retryForMs: number;
+  /** Announces a failed round, and waits before the next. It may reject to end the retries. */
+  readonly pause: (ms: number, failure: Error) => Promise<void>;
+}
+
+/** Repeats `takeClusterSnapshot` with exponential backoff while its failures are transient. */
+export async function retryClusterSnapshot(
+  cluster: ClusterAccess,
+  { perShard, retryForMs, pause }: RetryOptions,
+): Promise<Cut> {
+  const deadlineMs = cluster.wallMs() + retryForMs;
+  for (let pauseMs = roundPauseMsMin; ; pauseMs = Math.min(2 * pauseMs, roundPauseMsMax))
+    try {
+      return await takeClusterSnapshot(cluster, perShard);
+    } catch (error) {
+      const leftMs = deadlineMs - cluster.wallMs();
+      if (!(error instanceof TransientCutFailure) || leftMs <= 0) throw error;
+      await pause(Math.min(pauseMs, leftMs), error);
+    }
+}
+
 /**
  * Opens a snapshot of every shard. With `perShard`, the snapshots need not form a consistent cut.
  * After three failed attempts, rejects with an Unhealthy error that names the remedy.
@@ -93,7 +123,7 @@ export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = fal
     let failure: Error = createSnapshotError('slots have migrated to a new shard', perShard);
     let foundLeaders = false;
     try {
-      const { clusterId, clusterLevel, leaders } = await cluster.findLeaders();
+      const { clusterId, identity = '', clusterLevel, leaders } = await cluster.findLeaders();
       foundLeaders = true;
       const takenMs = cluster.wallMs();
       snapshots.push(...(await openSnapshots(cluster, leaders, perShard)));
@@ -102,6 +132,7 @@ export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = fal
       if (slots !== undefined && missing <= 0)
         return {
           clusterId,
+          ...(identity !== '' && { identity }),
           takenMs,
           isConsistent: !perShard,
           heldMs: Math.max(...snapshots.map((snapshot) => snapshot.heldMs)),
@@ -301,7 +332,7 @@ function createSnapshotError(reason: string, perShard: boolean): Unhealthy {
   const alternatives = perShard
     ? ''
     : ', run this command closer to the nodes, or use --per-shard, which takes an independent snapshot of each shard';
-  return new Unhealthy(
+  return new TransientCutFailure(
     `no snapshot of the cluster could be taken in ${attemptsMax} attempts, the last time because ${reason}: ` +
       `try again when its leaders are stable (quorate cluster check)${alternatives}`,
   );

@@ -52,6 +52,8 @@ const slotSchema = z.object({
 const backupSchema = z.object({
   id: z.string(),
   clusterId: z.string(),
+  /** The cluster's identity. Versions before 0.4.0 do not write this field, and ignore it. */
+  identity: z.string().exactOptional(),
   takenMs: nonNegativeInt,
   isConsistent: z.boolean(),
   /** The backup that this one was compared with. It may have been pruned since. */

@@ -23,7 +23,8 @@ import {
   type BackupRepository,
   type BackupListing,
 } from './repository.js';
-import type { Pack } from './manifest.js';
+import type { Manifest, Pack } from './manifest.js';
+import { isSameCluster } from './origin.js';
 import { hasPackHeader, isPackName, packDirectory, requirePacks } from './packs.js';
 import { stripTemporarySuffix } from './stores/store.js';
 
@@ -46,10 +47,16 @@ interface ListedBackup {
   readonly name: string;
   /** True for a manifest that an operator has copied to another name. It is never pruned. */
   readonly isCopy: boolean;
+  readonly hasIdentity: boolean;
+  /** True if the latest backup is from another cluster than this one. */
+  readonly isForeign: boolean;
   readonly packs: readonly Pack[];
 }
 
-/** Deletes all but the last `keep` backups, and the packs that no remaining backup references. */
+/**
+ * Deletes all but the last `keep` backups of the cluster that wrote the latest one, and the packs
+ * that no remaining backup references.
+ */
 export async function pruneBackups(
   repository: BackupRepository,
   keep: number,
@@ -60,7 +67,7 @@ export async function pruneBackups(
   const originals = all.filter(({ isCopy }) => !isCopy);
   const latest = originals.at(-1);
   if (latest === undefined) return { backups: [], packs: 0, running: undefined };
-  const old = originals.slice(0, -keep);
+  const old = chooseOldBackups(repository, originals, keep);
   const kept = all.filter((backup) => !old.includes(backup));
   const files = await store.list(packDirectory);
   // Older backups must not be deleted if the latest one cannot be restored.
@@ -90,16 +97,44 @@ export async function pruneBackups(
   return { backups, packs: removed.length, running: undefined };
 }
 
+/** Chooses the backups to delete. None is deleted in favour of another cluster's backup (D220). */
+function chooseOldBackups(
+  repository: BackupRepository,
+  originals: readonly ListedBackup[],
+  keep: number,
+): readonly ListedBackup[] {
+  const own = originals.filter(({ isForeign }) => !isForeign);
+  const old = own.slice(0, -keep);
+  // Change numbers cannot prove that two clusters are the same, so one such backup always stays.
+  const unproven = own.findLast(({ hasIdentity }) => !hasIdentity);
+  const warn = ({ name }: ListedBackup, reason: string): void => {
+    repository.warn(
+      `warning: backup ${name} is kept, because ${reason}: remove ${manifestPath(name)} if you no longer need it`,
+    );
+  };
+  for (const backup of originals)
+    if (backup.isForeign) warn(backup, 'the latest backup is from another cluster');
+  if (unproven !== undefined && old.includes(unproven))
+    warn(unproven, 'it is the last one without a cluster identity');
+  return old.filter((backup) => backup !== unproven);
+}
+
 async function readBackups(
   repository: BackupRepository,
   names: readonly string[],
 ): Promise<readonly ListedBackup[]> {
   const backups: ListedBackup[] = [];
-  for (const name of names) {
-    const { id, packs } = await repository.readListedManifest(name);
-    backups.push({ name, isCopy: id !== name, packs });
+  let latest: Manifest | undefined;
+  // The latest manifest is read first, so that the slots of the others need not stay in memory.
+  for (const name of names.toReversed()) {
+    const manifest = await repository.readListedManifest(name);
+    const { id, identity, packs } = manifest;
+    const isCopy = id !== name;
+    if (!isCopy) latest ??= manifest;
+    const isForeign = latest !== undefined && !isSameCluster(manifest, latest);
+    backups.push({ name, isCopy, hasIdentity: identity !== undefined, isForeign, packs });
   }
-  return backups;
+  return backups.reverse();
 }
 
 function collectPackNames(backups: readonly ListedBackup[]): ReadonlySet<string> {

@@ -34,7 +34,7 @@ export interface BackupListing {
 
 export class BackupRepository {
   readonly store: BackupStore;
-  private readonly warn: (line: string) => void;
+  readonly warn: (line: string) => void;
 
   constructor(store: BackupStore, warn: (line: string) => void = console.error) {
     this.store = store;

@@ -38,6 +38,8 @@ export interface SlotSource {
 /** A snapshot of the whole cluster, made of one open storage engine snapshot for each shard. */
 export interface Cut {
   readonly clusterId: string;
+  /** Tells the cluster from others with the same id. It is absent if the nodes report none. */
+  readonly identity?: string;
   /** When the snapshots were opened, in Unix milliseconds. */
   readonly takenMs: number;
   /**

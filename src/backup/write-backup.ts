@@ -21,6 +21,7 @@ import {
   type Extent,
   type ManifestSlot,
 } from './manifest.js';
+import { isSameCluster } from './origin.js';
 import { runWorkers } from './parallel.js';
 import { packDirectory, PackWriter, UnreadablePack, type PackSizes } from './packs.js';
 import { addTotals, computeTotals, needsLevel5, emptyTotals } from './records.js';
@@ -79,7 +80,7 @@ export async function writeBackup(
   try {
     id = await repository.beginBackup();
     const backupId = id;
-    const work = readBaseManifest(repository, cut.clusterId, options.since).then((base) =>
+    const work = readBaseManifest(repository, cut, options.since).then((base) =>
       new BackupWriter(repository, { id: backupId, base }, cut, options).run(),
     );
     const written = await Promise.race([work, rejectOnAbort(options.signal)]);
@@ -104,17 +105,22 @@ async function rejectOnAbort(signal = new AbortController().signal): Promise<nev
 
 async function readBaseManifest(
   repository: BackupRepository,
-  clusterId: string,
+  cut: Cut,
   since: string | undefined,
 ): Promise<Manifest | undefined> {
   if ((await repository.listCompleteBackups()).length === 0) return undefined;
   const manifest = await repository.read(since);
-  if (manifest.clusterId !== clusterId)
-    throw new UsageError(
-      `${repository.store.name} has backups of cluster '${manifest.clusterId}', and this is cluster '${clusterId}': ` +
-        'use a separate directory for each cluster',
-    );
-  return since === undefined ? undefined : manifest;
+  if (isSameCluster(manifest, { ...cut, slots: cut.sources.map(({ metadata }) => metadata) }))
+    return since === undefined ? undefined : manifest;
+  const [stored, own] = [manifest, cut].map(({ identity, clusterId }) => identity ?? clusterId);
+  const remedy =
+    manifest.clusterId === cut.clusterId
+      ? `it has the same id, but does not continue backup ${manifest.id}. If its nodes have lost their data, restore ` +
+        'that backup with quorate backup restore; otherwise use a new directory'
+      : 'use a separate directory for each cluster, also for a restored one';
+  throw new UsageError(
+    `${repository.store.name} has backups of cluster '${stored}', and this is cluster '${own}': ${remedy}`,
+  );
 }
 
 /** A changed slot whose chain gets another increment. */
@@ -158,7 +164,7 @@ class BackupWriter {
 
   async run(): Promise<WrittenBackup> {
     const { base } = this;
-    const { clusterId, takenMs, isConsistent, requestChanges } = this.clusterSnapshot;
+    const { clusterId, identity, takenMs, isConsistent, requestChanges } = this.clusterSnapshot;
     const baseSlots = await this.listAvailableBaseSlots();
     // Slots are copied in ascending order, because the snapshot reader prefetches in that order.
     const changed = this.reuseUnchangedSlots(baseSlots).toSorted(
@@ -175,6 +181,7 @@ class BackupWriter {
     const manifest = {
       id: this.backupId,
       clusterId,
+      ...(identity !== undefined && { identity }),
       takenMs,
       isConsistent,
       // Below cluster level 5 the manifest names no base, which keeps it in format 1.

@@ -1,6 +1,10 @@
 import { expect } from 'chai';
 import type { SlotInView } from '../../proto/backup-messages.js';
-import { takeClusterSnapshot, type ClusterAccess } from '../../src/backup/cut.js';
+import {
+  retryClusterSnapshot,
+  takeClusterSnapshot,
+  type ClusterAccess,
+} from '../../src/backup/cut.js';
 import { chooseSnapshotPerSlot, type ShardSnapshot } from '../../src/backup/cut-slots.js';
 import { Unhealthy } from '../../src/cli/output.js';
 import { KvError, type ErrorCode } from '../../src/errors.js';
@@ -211,4 +215,36 @@ describe('taking a snapshot of all shards at one point in time for a backup', ()
       expect(await captureFailure(cluster)).to.match(message);
       expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, attempts]);
     });
+});
+
+describe('the retries of a cut', () => {
+  /** Retries for two minutes of a clock that only the pauses advance. */
+  async function retry(answers: Answers): Promise<{ outcome: string; seconds: number[] }> {
+    const cluster = new FakeCluster(answers);
+    const seconds: number[] = [];
+    cluster.wallMs = () => 1000 * seconds.reduce((sum, each) => sum + each, 0);
+    const pause = (ms: number): Promise<void> => {
+      expect(cluster.open.size).to.equal(0);
+      seconds.push(ms / 1000);
+      return Promise.resolve();
+    };
+    const cut = retryClusterSnapshot(cluster, { perShard: false, retryForMs: 120_000, pause });
+    return { outcome: await cut.then(() => 'taken', String), seconds };
+  }
+
+  it('outlast an overload', async () => {
+    const kept = Array<boolean>(7).fill(false);
+    expect(await retry({ kept })).to.deep.equal({ outcome: 'taken', seconds: [2, 4] });
+  });
+
+  it('back off, and end at the stated time', async () => {
+    const { outcome, seconds } = await retry({ failure: 'KV_UNAVAILABLE' });
+    expect(outcome).to.contain('no snapshot of the cluster');
+    expect(seconds).to.deep.equal([2, 4, 8, 16, 30, 30, 30]);
+  });
+
+  it('do not wait for what only an operator can repair', async () => {
+    for (const answers of [{ failure: 'KV_FORBIDDEN' }, { untouched: 8190 }] as const)
+      expect((await retry(answers)).seconds).to.deep.equal([]);
+  });
 });

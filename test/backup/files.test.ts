@@ -209,7 +209,7 @@ describe('a backup repository', () => {
     const repository = createRepository();
     await writeBackup(repository, createFakeCut(small));
     const other = writeBackup(repository, createFakeCut(small, 'other'));
-    expect(await failure(other)).to.match(/cluster 'made', and this is cluster 'other'/);
+    expect(await failure(other)).to.match(/cluster 'made\/1', and this is cluster 'other\/1'/);
     expect(await repository.listCompleteBackups()).to.have.length(1);
     const strange = createRepository();
     mkdirSync(join(strange.store.name, 'raft'), { recursive: true });

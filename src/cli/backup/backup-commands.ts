@@ -41,6 +41,7 @@ function addCreateCommand(backup: Command): void {
     )
     .option('--rate <bytes>', 'maximum bytes read per second, e.g. 20MiB (default: none)')
     .option('--per-shard', 'snapshot each shard independently instead of taking a consistent cut')
+    .option('--retry-for <duration>', 'how long to repeat a failed cut, with backoff', '2m')
     .option(
       '--metrics-file <path>',
       'write the timestamp and size of the backup to this file, for the Prometheus textfile collector',

@@ -6,8 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { fetchClusterOverview } from '../cluster/cluster-overview.js';
-import { Unhealthy } from '../output.js';
-import type { ClusterAccess } from '../../backup/cut.js';
+import { TransientCutFailure, type ClusterAccess } from '../../backup/cut.js';
 
 export function createClusterAccess(client: QuorateClient): ClusterAccess {
   return {
@@ -31,11 +30,12 @@ async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess
   const leaders = new Map<number, string>();
   for (const { id, name, leader, problem } of groups.slice(1)) {
     const address = addresses.get(leader?.node ?? 0);
-    if (address === undefined) throw new Unhealthy(`${name}: ${problem}`);
+    if (address === undefined) throw new TransientCutFailure(`${name}: ${problem}`);
     leaders.set(id, address);
   }
   return {
     clusterId: topology.clusterId,
+    identity: topology.identity,
     clusterLevel: decodeClusterLevel(topology.level),
     leaders,
   };

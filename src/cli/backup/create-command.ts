@@ -1,10 +1,12 @@
 /** Implements `quorate backup create`, which backs up a running cluster. */
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
+import { parseDurationMs } from '../duration.js';
 import { parseBytes, withClient, type ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, reportError, UsageError } from '../output.js';
 import { startProgressBar } from '../terminal.js';
 import { createClusterAccess } from './cluster-calls.js';
-import { takeClusterSnapshot } from '../../backup/cut.js';
+import { retryClusterSnapshot } from '../../backup/cut.js';
 import { writeMetricsFile } from '../../backup/metrics-file.js';
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import { writeBackup, type WrittenBackup } from '../../backup/write-backup.js';
@@ -16,6 +18,8 @@ export interface CreateFlags extends ClientFlags {
   readonly rate?: string;
   /** If true, each shard is snapshotted independently, not at one common point in time. */
   readonly perShard?: boolean;
+  /** How long to repeat a failed cut, such as '2m'. */
+  readonly retryFor: string;
   readonly metricsFile?: string;
 }
 
@@ -23,10 +27,22 @@ export async function runCreate(path: string, flags: CreateFlags): Promise<void>
   const { since, rate, perShard = false, metricsFile } = flags;
   const bytesPerSecond = rate === undefined ? undefined : parseBytes('--rate', rate);
   if (bytesPerSecond === 0) throw new UsageError('--rate must be at least 1 byte per second');
+  const retryForMs = parseDurationMs('--retry-for', flags.retryFor, {
+    unit: 's',
+    min: 0,
+    max: 86_400,
+  });
   const repository = await openRepository(path);
   let heldMs = 0;
   const write = async (client: QuorateClient, signal: AbortSignal): Promise<WrittenBackup> => {
-    const cut = await takeClusterSnapshot(createClusterAccess(client), perShard);
+    const cut = await retryClusterSnapshot(createClusterAccess(client), {
+      perShard,
+      retryForMs,
+      pause: (ms, { message }) => {
+        console.error(`warning: ${message}; retrying in ${Math.ceil(ms / 1000)} s`);
+        return sleep(ms, undefined, { signal });
+      },
+    });
     heldMs = cut.heldMs;
     const bar = process.stderr.isTTY
       ? startProgressBar(cut.sources.length, progressBarOptions)

@@ -70,7 +70,7 @@ export async function runList(path: string, { output }: OutputFlag): Promise<voi
     all.map((each) => [
       each.backup,
       each.taken,
-      each.clusterId,
+      each.identity ?? each.clusterId,
       formatCount(each.keys),
       formatBytes(each.bytes),
       formatBytes(each.fileBytes),
@@ -86,6 +86,8 @@ interface BackupSummary {
   /** The backup's timestamp in ISO 8601 format. */
   readonly taken: string;
   readonly clusterId: string;
+  /** The cluster's identity, or null for a backup that has none. */
+  readonly identity: string | null;
   /** True if all shards were snapshotted at the same point in time. */
   readonly isConsistent: boolean;
   readonly keys: number;
@@ -100,6 +102,7 @@ interface BackupSummary {
 export function summarizeBackup({
   id,
   clusterId,
+  identity,
   takenMs,
   isConsistent,
   packs,
@@ -109,6 +112,7 @@ export function summarizeBackup({
     backup: id,
     taken: new Date(takenMs).toISOString(),
     clusterId,
+    identity: identity ?? null,
     isConsistent,
     keys: sumBy(slots, ({ keys }) => keys),
     bytes: sumBy(slots, ({ bytes }) => bytes),

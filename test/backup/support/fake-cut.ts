@@ -20,6 +20,7 @@ export interface FakeSlot extends Omit<
 export function createFakeCut(slots: readonly FakeSlot[], clusterId = 'made'): Cut {
   return {
     clusterId,
+    identity: `${clusterId}/1`,
     takenMs: 1_700_000_000_000,
     heldMs: 9,
     isConsistent: true,

@@ -75,6 +75,7 @@ describe('a backup', function () {
         /^quorate_backup_keys\{cluster="local"\} 310$/m,
       );
       const manifest = await folder.read();
+      expect(manifest.identity).to.equal((await client.topology()).identity);
       await cluster.stop();
 
       const fresh = await LocalCluster.prepare({

@@ -199,7 +199,7 @@ function findLeaders(
     if (node === undefined) throw new Unhealthy(`shard ${id} has no leader`);
     leaders.set(id, addressOf(node.host));
   }
-  return { clusterId: 'sim', clusterLevel: topology.level, leaders };
+  return { clusterId: 'sim', identity: 'sim/1', clusterLevel: topology.level, leaders };
 }
 
 async function joinChunks(chunks: AsyncIterable<Uint8Array>): Promise<Buffer> {
