@@ -25,6 +25,14 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('backup/origin')],
   },
   {
+    name: 'half-restored-cluster-is-healthy',
+    breaks: 'A cluster counts as healthy although no shard serves some of its slots (D222)',
+    file: 'src/overview/overview.ts',
+    find: 'if (unservedSlots <= 0) return group;',
+    replace: 'if (unservedSlots <= 16_384) return group;',
+    checks: [tests('overview/problems')],
+  },
+  {
     name: 'prune-trusts-a-pack-name',
     breaks: 'Prune deletes the file of another program that is named after its SHA-256 (D60)',
     file: 'src/backup/packs.ts',

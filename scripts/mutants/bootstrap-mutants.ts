@@ -8,6 +8,14 @@ const servers = (titles: string): ReturnType<typeof tests> =>
 
 export const bootstrapMutants: readonly Omit<Mutant, 'section'>[] = [
   {
+    name: 'one-shard-makes-all-nodes-unready',
+    breaks: 'A shard without a quorum takes running nodes out of their load balancer (D221)',
+    file: 'src/node/readiness.ts',
+    find: 'this.hasBeenReady ||= reason === undefined;',
+    replace: '',
+    checks: [tests('node/readiness')],
+  },
+  {
     name: 'seed-accepts-a-second-list',
     breaks: 'A seed drops its list of founders for the list of another seed (D91)',
     file: protocol,

@@ -23,6 +23,8 @@ import { runAsMicrotask } from '../observe/clock.js';
 import type { LockSample } from '../observe/lock-gauges.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
 import { skewWarningThresholdMs } from '../shard/log-time.js';
+import { isMigrationSource, isServing, type SlotState } from '../shard/migration/slot-state.js';
+import type { Slot } from '../slots/slot.js';
 import { sampleLocks } from '../shard/transactions/lock-sample.js';
 import type { NodeComponents } from './components.js';
 import { packageVersion } from '../config/package-version.js';
@@ -67,21 +69,45 @@ export class NodeStatus {
     return describeRemoval(this.components.view.topology, this.components.infrastructure.node);
   }
 
-  /** Returns the reason why this node's replicas cannot serve requests now, or undefined. */
-  notReadyReason(): string | undefined {
+  /** Returns what the replicas of a starting node still wait for, or undefined if all can serve. */
+  describeStartup(): string | undefined {
     const { view, shards, infrastructure } = this.components;
     if (view.version === 0) return this.bootstrapReason ?? noClusterMessage;
     for (const { id, group } of shards.all()) {
       if (group.isRestoring) return `its replica of shard ${id} is being rebuilt`;
       if (group.leaderNode === undefined) return `shard ${id} has no leader`;
     }
-    if (!this.mayBeRebuilding) return undefined;
+    const unfilled = this.describeUnfilledShard();
+    if (unfilled !== undefined || !this.mayBeRebuilding) return unfilled;
     const rebuild = describeRebuild(view.topology, infrastructure.node, (id) => {
       const group = shards.get(groupId(id))?.group;
       return group?.status().membership.membership.incoming.includes(group.replica) === true;
     });
     this.mayBeRebuilding = rebuild !== undefined;
     return rebuild;
+  }
+
+  /**
+   * Describes a shard that was created on this node and still lacks slots that it is to start with.
+   * Those have epoch 1 in the slot map, and come from the shard's first command or from a restore.
+   */
+  private describeUnfilledShard(): string | undefined {
+    const { view, shards, infrastructure } = this.components;
+    for (const { shard, first, last, epoch } of view.topology.slots) {
+      const record = findShard(view.topology, shard);
+      if (record === undefined || epoch !== 1) continue;
+      const own = record.replicas.find(({ node }) => node === infrastructure.node)?.replica ?? 0;
+      const isFounder = record.founders.some(({ replica }) => replica === own);
+      if (!isFounder || own <= infrastructure.host.removedFloor(record.id)) continue;
+      const local = shards.get(record.id)?.shard;
+      if (local === undefined) return `its replica of shard ${shard} is being created`;
+      for (let slot = first; slot <= last; slot++)
+        if (!hasEverServed(local.slotState(slot as Slot)))
+          return record.birthSlots.length > 0
+            ? `shard ${shard} is being created`
+            : `the restore of shard ${shard} is incomplete: if \`quorate backup restore\` has ended, repeat it`;
+    }
+    return undefined;
   }
 
   /** The number of migrations that this node runs as the leader of their source shard. */
@@ -274,6 +300,10 @@ export class NodeStatus {
       ...(locks && locks.lockedSlots + locks.decisions > 0 && { locks }),
     };
   }
+}
+
+function hasEverServed(state: SlotState): boolean {
+  return isServing(state) || isMigrationSource(state.ownership) || state.lastEndedMigration > 0;
 }
 
 /** Advises a split of each large shard that this node leads, so that each is named only once. */

@@ -6,6 +6,9 @@
  * So each replica that the node starts with must first complete a ReadIndex request, which proves
  * that it has applied everything that was committed before the start. Later lag does not count,
  * because a node under load would otherwise drop out of its load balancer.
+ *
+ * Once a node has been ready, only a cause on the node itself makes it unready (D221). A shard
+ * without a quorum affects all nodes alike, and would leave the other shards without an endpoint.
  */
 import type { HostedGroup } from '../group/host.js';
 import { metadataGroup } from '../meta/topology/topology.js';
@@ -38,9 +41,10 @@ const rejectionsOfThisNode = new Set(['OTHER_DIRECTORY', 'UNKNOWN_NODE', 'RUNS_T
 
 export class Readiness {
   private readonly sources: ReadinessSources;
-  private readonly status: Pick<NodeStatus, 'describeRemoval' | 'notReadyReason'>;
+  private readonly status: Pick<NodeStatus, 'describeRemoval' | 'describeStartup'>;
   private readonly catchingUp = new Set<Replica>();
   private startedMs = 0;
+  private hasBeenReady = false;
   private isStopping = false;
 
   /** `status` reports the problems of the node's membership and shards. */
@@ -66,12 +70,24 @@ export class Readiness {
   notReadyReason(): string | undefined {
     if (this.isStopping) return 'the node is shutting down';
     // The peers also reject a removed node, but only the message about its removal names the remedy.
-    return (
+    const reason =
       this.status.describeRemoval() ??
       this.describeRejection() ??
-      this.status.notReadyReason() ??
-      this.describeCatchUp()
-    );
+      (this.hasBeenReady ? this.describeIsolation() : this.status.describeStartup()) ??
+      this.describeCatchUp();
+    this.hasBeenReady ||= reason === undefined;
+    return reason;
+  }
+
+  /** A minority of the nodes may hold the majority of a shard, and then still serves that shard. */
+  private describeIsolation(): string | undefined {
+    const { host, transport } = this.sources.infrastructure;
+    const peers = transport.peers();
+    const lost = new Set(peers.filter((peer) => !peer.connected).map(({ node }) => node));
+    const reachesLeader = ({ leaderNode }: Replica): boolean =>
+      leaderNode !== undefined && !lost.has(leaderNode);
+    if (2 * lost.size <= peers.length || host.allGroups().some(reachesLeader)) return undefined;
+    return `it is isolated: it reaches no leader, and ${peers.length - lost.size} of ${peers.length} other nodes`;
   }
 
   private waitForCatchUp(replica: Replica): void {

@@ -10,6 +10,7 @@ import type {
   TopologyReply,
 } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
+import { isUnfinished } from './slot-moves.js';
 
 /** The group id of the metadata group. Shard ids start at 1. */
 export const metadataGroupId = 0;
@@ -35,6 +36,8 @@ export interface GroupOverview {
   readonly replicas: ReadonlyMap<number, GroupStatusMessage>;
   /** The nodes whose replica is a voter and is not being rebuilt from a snapshot. */
   readonly availableNodes: readonly number[];
+  /** The number of slots that the slot map gives to this shard, and that it does not serve. */
+  readonly unservedSlots: number;
   /** A description of why the group is unhealthy, or '' if it is healthy. */
   readonly problem: string;
 }
@@ -68,7 +71,39 @@ export async function gatherOverview(
   ].map((shard) =>
     buildGroupOverview(shard, replicasByGroup.get(shard.shardId) ?? new Map(), silent),
   );
-  return { topology, nodes, groups };
+  return { topology, nodes, groups: markUnservedSlots(topology, groups) };
+}
+
+/**
+ * Compares the slots that the shards serve with the slot map (D222). The map lags behind
+ * migrations, so a shard's deficit counts only if the cluster as a whole lacks more slots than may
+ * be moving. A shard without a leader is left out, because it is reported anyway.
+ */
+function markUnservedSlots(
+  { slots, migrations, pins }: TopologyReply,
+  groups: readonly GroupOverview[],
+): readonly GroupOverview[] {
+  const expected = new Map<number, number>();
+  const add = (shard: number, count: number): void => {
+    expected.set(shard, (expected.get(shard) ?? 0) + count);
+  };
+  for (const { shardId, first, last } of slots) add(shardId, last - first + 1);
+  for (const { source, slotCount, moved } of migrations.filter(isUnfinished))
+    add(source, moved - slotCount);
+  // A hash slot pauses while keys move between it and a pin.
+  for (const { shardId, state } of pins) if (state !== 'pinned') add(shardId, -1);
+  const countDeficit = ({ id, leader, replicas }: GroupOverview): number => {
+    // A new leader may have applied less than its followers.
+    const served = Math.max(...Array.from(replicas.values(), (status) => status.slots));
+    return leader === undefined ? 0 : (expected.get(id) ?? 0) - served;
+  };
+  if (groups.reduce((sum, group) => sum + countDeficit(group), 0) <= 0) return groups;
+  return groups.map((group) => {
+    const unservedSlots = countDeficit(group);
+    if (unservedSlots <= 0) return group;
+    const problems = [`does not serve ${unservedSlots} of its slots`, group.problem];
+    return { ...group, unservedSlots, problem: problems.filter(Boolean).join('; ') };
+  });
 }
 
 async function fetchNodeStatus(
@@ -107,6 +142,7 @@ function buildGroupOverview(
     leader,
     replicas,
     availableNodes,
+    unservedSlots: 0,
     problem: describeGroupProblem({
       wanted,
       replication,

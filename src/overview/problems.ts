@@ -1,4 +1,4 @@
-/** Derives the problems of a cluster from its overview, for `cluster status` and the dashboard. */
+/** Derives the problems of a cluster from its overview, for `cluster status`, the dashboard and the metrics. */
 import {
   metadataGroupId,
   type ClusterOverview,
@@ -12,7 +12,22 @@ import {
  */
 export type Severity = 'critical' | 'degraded' | 'warning';
 
+/** The kinds of problems, which are label values of the metric `quorate_problems`. */
+const severityByKind = {
+  identity_conflict: 'critical',
+  no_quorum: 'critical',
+  slots_not_served: 'critical',
+  slots_locked: 'critical',
+  node_unreachable: 'degraded',
+  disk_full: 'degraded',
+  replicas_missing: 'degraded',
+  node_warning: 'warning',
+} as const satisfies Record<string, Severity>;
+
+export type ProblemKind = keyof typeof severityByKind;
+
 export interface Problem {
+  readonly kind: ProblemKind;
   readonly severity: Severity;
   readonly subject:
     { readonly kind: 'cluster' } | { readonly kind: 'node' | 'group'; readonly id: number };
@@ -27,6 +42,10 @@ const severityOrder: readonly Severity[] = ['critical', 'degraded', 'warning'];
 /** A lock normally lasts milliseconds. An election on its coordinator's shard ends within this time. */
 const lockAgeMsMax = 5000;
 
+export const unservedSlotsRemedy =
+  'Requests for these slots fail. If the cluster was created from a backup, the restore is incomplete: wait for ' +
+  '`quorate backup restore`, or repeat the same command to resume it. Otherwise see `quorate recover --help`.';
+
 /** Lists all problems, the most severe first. */
 export function listProblems({ nodes, groups }: ClusterOverview): readonly Problem[] {
   const silent = new Set(nodes.flatMap(({ node, reply }) => (reply ? [] : [node.nodeId])));
@@ -39,6 +58,21 @@ export function listProblems({ nodes, groups }: ClusterOverview): readonly Probl
   ].sort((a, b) => severityOrder.indexOf(a.severity) - severityOrder.indexOf(b.severity));
 }
 
+/** Counts the problems of each kind, including the kinds that do not occur. */
+export function countProblems(
+  problems: readonly Problem[],
+): readonly { readonly kind: string; readonly severity: Severity; readonly count: number }[] {
+  return Object.entries(severityByKind).map(([kind, severity]) => ({
+    kind,
+    severity,
+    count: problems.filter((problem) => problem.kind === kind).length,
+  }));
+}
+
+function classify(kind: ProblemKind): Pick<Problem, 'kind' | 'severity'> {
+  return { kind, severity: severityByKind[kind] };
+}
+
 export function makesUnhealthy({ severity }: Problem): boolean {
   return severity !== 'warning';
 }
@@ -47,23 +81,26 @@ function listIdentityConflicts({ node: { nodeId: id }, reply }: NodeStatus): Pro
   const conflict = reply?.identityConflict ?? '';
   if (conflict === '') return [];
   const text = `node ${id} ${conflict}`;
-  return [{ severity: 'critical', subject: { kind: 'node', id }, text, remedy: '' }];
+  return [{ ...classify('identity_conflict'), subject: { kind: 'node', id }, text, remedy: '' }];
 }
 
 function listNodeProblems({ node, reply, error }: NodeStatus): Problem[] {
   const { nodeId: id, state } = node;
-  const report = (text: string, remedy: string): Problem[] => [
-    { severity: 'degraded', subject: { kind: 'node', id }, text, remedy },
+  const report = (kind: ProblemKind, text: string, remedy: string): Problem[] => [
+    { ...classify(kind), subject: { kind: 'node', id }, text, remedy },
   ];
   if (reply === undefined)
     return report(
+      'node_unreachable',
       `node ${id} ${error}`,
       'Start the node, or check its network. If its disk is lost, start it on an empty directory. ' +
         `If it is gone for good, add another node and run \`quorate node decommission ${id}\`.`,
     );
-  if (reply.diskFull) return report(`node ${id}: disk nearly full: free space there`, '');
+  if (reply.diskFull)
+    return report('disk_full', `node ${id}: disk nearly full: free space there`, '');
   if (state !== 'suspect' && state !== 'down') return [];
   return report(
+    'node_unreachable',
     `node ${id} is ${state}`,
     `Check that the other nodes can reach its peer address, ${node.peerAddress}.`,
   );
@@ -71,7 +108,7 @@ function listNodeProblems({ node, reply, error }: NodeStatus): Problem[] {
 
 function listNodeWarnings({ node: { nodeId: id }, reply }: NodeStatus): Problem[] {
   return (reply?.warnings ?? []).map((text) => ({
-    severity: 'warning',
+    ...classify('node_warning'),
     subject: { kind: 'node', id },
     text: `node ${id}: ${text}`,
     remedy: '',
@@ -81,9 +118,10 @@ function listNodeWarnings({ node: { nodeId: id }, reply }: NodeStatus): Problem[
 function listGroupProblems(group: GroupOverview, silent: ReadonlySet<number>): Problem[] {
   const { id, name, problem } = group;
   if (problem === '') return [];
+  const kind = group.unservedSlots > 0 ? 'slots_not_served' : 'replicas_missing';
   return [
     {
-      severity: hasQuorum(group) ? 'degraded' : 'critical',
+      ...classify(hasQuorum(group) ? kind : 'no_quorum'),
       subject: { kind: 'group', id },
       text: `${name}: ${problem}`,
       remedy: suggestGroupRemedy(group, silent),
@@ -100,7 +138,7 @@ export function listLockProblems({ id, name, leader }: GroupOverview): Problem[]
   const slots = locks.lockedSlots === 1 ? '1 slot is' : `${locks.lockedSlots} slots are`;
   return [
     {
-      severity: 'critical',
+      ...classify('slots_locked'),
       subject: { kind: 'group', id },
       text: `${name}: ${slots} locked; the oldest lock has waited ${seconds} s for ${coordinator}`,
       remedy:
@@ -126,6 +164,7 @@ function suggestGroupRemedy(group: GroupOverview, silent: ReadonlySet<number>): 
           'lost for good, see `quorate recover --help`.'
       : `${effect} until an election ends. If it does not, check the network between the nodes.`;
   }
+  if (group.unservedSlots > 0) return unservedSlotsRemedy;
   if (isWaitingForNodes)
     return 'Start the missing nodes. Otherwise their replicas are rebuilt on spare nodes after the time `replaceAfterMs`.';
   return nodes.length < replication

@@ -27,7 +27,11 @@ export function notServedError(state: SlotState, slot: Slot): KvError {
     });
   }
   const shardId = findNewOwner(state);
-  return new KvError('this shard does not own the slot of this key: ask its owner', {
+  const remedy =
+    shardId === undefined
+      ? 'if this persists, a restore may be incomplete, which `quorate cluster status` shows'
+      : 'ask its owner';
+  return new KvError(`this shard does not own the slot of this key: ${remedy}`, {
     code: 'KV_WRONG_SHARD',
     outcome: 'notApplied',
     ...(shardId === undefined ? {} : { shardId, slotEpoch: state.epoch }),

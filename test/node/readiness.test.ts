@@ -31,6 +31,7 @@ function start(
   replicas: readonly FakeReplica[],
   states: readonly string[] = [],
   removal?: string,
+  describeStartup: () => string | undefined = () => undefined,
 ): { readonly readiness: Readiness; readonly clock: ManualClock } {
   const clock = new ManualClock();
   const peers = states.map((code, at) => ({
@@ -39,7 +40,7 @@ function start(
     rejection: /^[A-Z]/.test(code) ? { code, message: 'why' } : undefined,
   }));
   const infrastructure = { host: { allGroups: () => replicas }, transport: { peers: () => peers } };
-  const status = { describeRemoval: () => removal, notReadyReason: () => undefined };
+  const status = { describeRemoval: () => removal, describeStartup };
   const readiness = new Readiness({ clock, infrastructure }, status);
   readiness.start();
   return { readiness, clock };
@@ -58,6 +59,34 @@ describe('the readiness of a node', () => {
     readiness.markStopping();
     expect(readiness.notReadyReason()).to.equal('the node is shutting down');
   });
+
+  it('D221: depends on the leaders of all local shards only until it has first been ready', () => {
+    let problem: string | undefined = 'shard 1 has no leader';
+    const { readiness } = start([], ['connected', 'down'], undefined, () => problem);
+    expect(readiness.notReadyReason()).to.equal(problem);
+    problem = undefined;
+    expect(readiness.notReadyReason()).to.equal(undefined);
+    problem = 'shard 1 has no leader';
+    expect(readiness.notReadyReason()).to.equal(undefined);
+  });
+
+  for (const [peers, leader, isReady] of [
+    [[], undefined, true],
+    [['down'], 1, true],
+    [['down'], undefined, false],
+    [['down', 'down'], 2, false],
+    [['connected', 'connected', 'down', 'down'], undefined, true],
+    [['connected', 'down', 'down', 'down'], 2, true],
+    [['connected', 'down', 'down', 'down'], undefined, false],
+  ] as const)
+    it(`D221: ${isReady ? 'lasts' : 'ends'} with the peers [${peers.join()}] and leader ${leader ?? 'none'}`, () => {
+      const replica = new FakeReplica(groupId(1));
+      const { readiness } = start([replica], peers);
+      replica.answer(caughtUp);
+      expect(readiness.notReadyReason()).to.equal(undefined);
+      replica.leaderNode = leader && nodeId(leader);
+      expect(readiness.notReadyReason() ?? 'ready').to.match(isReady ? /^ready$/ : /isolated/);
+    });
 
   it('does not wait for a replica that has been removed', () => {
     const replica = new FakeReplica(groupId(1));

@@ -3,6 +3,7 @@ import type { GroupStatusMessage, StatusReply, TopologyReply } from '../../proto
 import { buildTopologyReply } from '../../src/api/admin-service.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
+import { countSlots } from '../../src/slots/slot-spans.js';
 
 export function createTopology(nodeCount: number, shards: number): Topology {
   const ids = Array.from({ length: nodeCount }, (_, index) => index + 1);
@@ -37,7 +38,7 @@ export function createTopologyReply(nodeCount: number, shards: number): Topology
 
 /** Returns the status of a node in a healthy cluster, where the first replica of a group leads. */
 export function createStatus(
-  { metadataNodes, shards }: TopologyReply,
+  { metadataNodes, shards, slots }: TopologyReply,
   nodeId: number,
 ): StatusReply {
   const groups = [{ shardId: 0, nodes: metadataNodes }, ...shards]
@@ -56,7 +57,7 @@ export function createStatus(
       appliedIndex: 9,
       voters: nodes,
       learners: [],
-      slots: 0,
+      slots: countSlots(slots.filter((range) => range.shardId === shardId)),
       keys: 5,
       restoring: false,
       voterReplicas: [],

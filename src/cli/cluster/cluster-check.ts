@@ -9,7 +9,7 @@ import type { QuorateClient } from '../../client/index.js';
 import { KvError } from '../../errors.js';
 import { fetchClusterOverview } from './cluster-overview.js';
 import type { GroupOverview, NodeStatus, ClusterOverview } from '../../overview/overview.js';
-import { listLockProblems } from '../../overview/problems.js';
+import { listLockProblems, unservedSlotsRemedy } from '../../overview/problems.js';
 import type { ClientFlags } from '../options.js';
 import { ExitCode, formatBytes, formatCount, printJson } from '../output.js';
 import { paint } from '../terminal.js';
@@ -59,7 +59,11 @@ export async function runClusterCheck(
 ): Promise<void> {
   const overview = await fetchClusterOverview(client);
   const results = await runCheckWithProgress(new ReplicaCheck(client, overview, withinMs));
-  const problems = [...results.flatMap(listProblems), ...listRunningReplacements(overview)];
+  const problems = [
+    ...results.flatMap(listProblems),
+    ...listRunningReplacements(overview),
+    ...(await findUnservedSlots(client, overview)),
+  ];
   const warnings = [
     ...overview.groups.flatMap(listLockProblems).map(({ text }) => text),
     ...findRedisPortWarnings(overview),
@@ -101,6 +105,21 @@ function listRunningReplacements({ topology }: ClusterOverview): readonly string
   return topology.operations
     .filter(({ kind, state }) => kind === 'replaceReplica' && state === 'running')
     .map(({ operationId, what }) => `${what}: is still running (operation ${operationId})`);
+}
+
+/**
+ * Reports slots that no shard serves, although the replicas may agree. Restarted replicas may not
+ * have applied their logs before the check, so the overview from then is only a suspicion.
+ */
+async function findUnservedSlots(
+  client: QuorateClient,
+  before: ClusterOverview,
+): Promise<readonly string[]> {
+  const count = ({ groups }: ClusterOverview): number =>
+    groups.reduce((sum, { unservedSlots }) => sum + unservedSlots, 0);
+  const slots = count(before) === 0 ? 0 : count(await fetchClusterOverview(client));
+  if (slots === 0) return [];
+  return [`no shard serves ${formatCountWithNoun(slots, 'slot')}. ${unservedSlotsRemedy}`];
 }
 
 /** The options that all plain ports should share, each with the consequence of a difference. */

@@ -113,9 +113,17 @@ describe('a backup', function () {
           3,
           / [1-9]\d* slots have no owner yet, because a restore has not finished/,
         );
+        await again.expect('cluster status', 3, /restore is incomplete[^]*not healthy/);
+        await again.expect('cluster check', 3, /no shard serves [\d,]+ slots.*backup restore/);
+        const readyz = async (): Promise<string> => {
+          const response = await fetch(`http://${fresh.node(1).httpAddress}/readyz`);
+          return `${response.status} ${await response.text()}`;
+        };
+        expect(await readyz()).to.match(/^503 .*the restore of shard \d is incomplete/);
         const restore = argv`backup restore ${folder.store.name} --shards 3 --replicas 1`;
         await again.expect(restore, 0, /cluster 'new' has backup \S+: 310 keys/);
         await again.expect(restore, 0, /cluster 'new' has backup/);
+        expect(await readyz()).to.match(/^200/);
         await again.expect(half, 0, /is complete: 310 keys/);
         const other = restore.with(restore.indexOf('--shards') + 1, '2');
         await again.expect(other, 2, /was not created by this restore: .* the same backup/);
