@@ -21,6 +21,46 @@ groups:
           summary: Prometheus finds no Quorate node to scrape
           description: Check that the nodes exist, and that the name of their scrape job contains "quorate".
 
+      # These three rules cover every problem of `cluster status`, also a shard with no replica left.
+      - alert: QuorateClusterCritical
+        expr: max by (job, kind) (quorate_problems{severity="critical"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Requests to {{ $labels.job }} fail because of {{ $labels.kind }}
+          description: Run `quorate cluster status`, which names each problem and its remedy.
+
+      - alert: QuorateClusterDegraded
+        expr: max by (job, kind) (quorate_problems{severity="degraded"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The redundancy of {{ $labels.job }} is reduced because of {{ $labels.kind }}
+          description: Run `quorate cluster status`, which names each problem and its remedy.
+
+      - alert: QuorateClusterNeedsAttention
+        expr: max by (job, kind) (quorate_problems{severity="warning"}) > 0
+        for: 5m
+        labels: { severity: info }
+        annotations:
+          summary: The nodes of {{ $labels.job }} report {{ $value }} warnings
+          description: Run `quorate cluster status`, which names each problem and its remedy.
+
+      - alert: QuorateProblemsNotReported
+        expr: count by (job) (quorate_cluster_info) unless on (job) quorate_problems
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: No node of {{ $labels.job }} reports the problems of the cluster
+          description: The metadata group has no leader, or its leader is not scraped or older than 0.4.0. Run `quorate cluster status`.
+
+      - alert: QuorateNodeRestarting
+        expr: changes(process_start_time_seconds{job=~".*quorate.*"}[30m]) > 2
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes'
+          description: Read the end of its previous log, and check whether it was killed for lack of memory.
+
       - alert: QuorateShardHasNoLeader
         expr: count by (job, shard) (quorate_shard_term) unless on (job, shard) quorate_shard_role{role="leader"}
         for: 10s
@@ -100,6 +140,13 @@ groups:
           summary: A transaction keeps slots of shard {{ $labels.shard }} locked, so their requests fail
           description: The lock waits for shard {{ $labels.coordinator }}. Bring back a majority of its replicas.
 
+      - alert: QuorateMigrationFailed
+        expr: time() - max by (job) (quorate_migration_failed_timestamp_seconds > 0) < 3600
+        labels: { severity: warning }
+        annotations:
+          summary: A slot migration in {{ $labels.job }} has failed within the last hour
+          description: Its remaining slots stay on their shard. The dashboard's page of migrations shows the reason.
+
       - alert: QuorateExpiryLag
         expr: quorate_shard_expiry_lag_seconds > 60
         for: 5m
@@ -167,8 +214,16 @@ groups:
           summary: Stalls of {{ $labels.instance }} reach half an election timeout
           description: The node has too much load or too few cores. Remove any CPU limit.
 
+      - alert: QuorateMemoryNearLimit
+        expr: process_resident_memory_bytes / quorate_memory_limit_bytes > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit'
+          description: A container is killed at its limit. Give the node more memory, and check the options that override parts of --memory-mib.
+
       - alert: QuorateDiskFilling
-        expr: quorate_disk_free_bytes < 4 * quorate_disk_reserve_bytes
+        expr: quorate_disk_free_bytes < 4 * quorate_disk_reserve_bytes or quorate_disk_free_bytes < 0.15 * quorate_disk_size_bytes
         labels: { severity: warning }
         annotations:
           summary: '{{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space'

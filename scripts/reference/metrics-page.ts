@@ -25,6 +25,7 @@ export const emptyMetricsSource: MetricsSource = {
   watchCounts: () => ({ events: 0, resets: 0 }),
   watchHistory: () => ({ end: 0, oversizedEntries: 0 }),
   clusterIdentity: () => '',
+  problems: () => Promise.resolve([]),
   loopDelay: { read: () => ({ p50Ms: 0, p99Ms: 0, p999Ms: 0, maxMs: 0 }) },
 };
 

@@ -2,6 +2,8 @@
  * Opens and closes a node's client-facing listeners: the gRPC port and the Redis ports. It also
  * connects the HTTP port, which is already open, to the node's readiness and metrics.
  */
+import { statfsSync } from 'node:fs';
+import { buildOperatorReply } from '../api/admin-service.js';
 import { Caller } from '../auth/access.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
 import {
@@ -27,12 +29,17 @@ import { rpc } from '../wire/rpc.js';
 import type { ClientServices } from './client-services.js';
 import { resolveListenAddress, createMetricsSource } from './infrastructure.js';
 import type { NodeComponents } from './components.js';
+import { createClusterSource } from './dashboard-port.js';
 import type { NodeStatus } from './node-status.js';
 import { Readiness } from './readiness.js';
 import { RedisPorts } from './redis-port.js';
 import type { Cancel } from '../observe/clock.js';
 import { LoopDelayWindow } from '../observe/loop-delay.js';
-import { Metrics } from '../observe/metrics.js';
+import { LatestValue } from '../observe/latest-value.js';
+import { Metrics, type ProblemSample } from '../observe/metrics.js';
+import { metadataGroup } from '../meta/topology/topology.js';
+import { gatherOverview } from '../overview/overview.js';
+import { countProblems, listProblems } from '../overview/problems.js';
 
 export interface ClientPortOptions {
   readonly components: NodeComponents;
@@ -166,13 +173,28 @@ export class ClientPort {
     this.eventLoopDelay.close();
   }
 
+  /** Only one node asks all others for their status, so that each problem is counted once. */
+  private async gatherProblems(): Promise<readonly ProblemSample[]> {
+    const { components, services, adminMethods } = this.options;
+    const groups = components.infrastructure.host.allGroups();
+    const leads = groups.some(({ id, isLeader }) => id === metadataGroup && isLeader);
+    if (!leads || components.view.version === 0) return [];
+    const source = createClusterSource(components, services, adminMethods);
+    const overview = await gatherOverview(buildOperatorReply(source.topology()), ({ nodeId }) =>
+      source.callNode(nodeId, rpc.status, {}),
+    );
+    return countProblems(listProblems(overview));
+  }
+
   private createMetrics(): Metrics {
     const { components, status, services } = this.options;
     const { infrastructure, disk } = components;
     const { tls } = infrastructure;
     const { historyRing } = components.shards;
     const watching = (): number => this.grpc?.health.watcherCount ?? 0;
+    const problems = new LatestValue(components.clock, () => this.gatherProblems());
     const source = createMetricsSource(infrastructure, {
+      problems: async () => (await problems.read()) ?? [],
       loopDelay: this.eventLoopDelay,
       queues: () => {
         const { bytes = 0, bytesMax = 0 } = this.listener?.requestBudget ?? {};
@@ -198,6 +220,7 @@ export class ClientPort {
         redis_tracking_bytes: () => this.redis.tracker.table.bytes,
         client_requests_waiting: () => services.deadlines.size,
         migrations_driven: () => status.migrationsDriven,
+        migration_failed_timestamp_seconds: () => status.lastMigrationFailureMs / 1000,
         slots_in_migration: () => status.slotsInMigration,
         watch_history_bytes: () => historyRing.end - historyRing.start,
         memory_limit_bytes: () => components.config.memoryMib * 2 ** 20,
@@ -205,6 +228,10 @@ export class ClientPort {
         exposed_without_tls: () => Number(tls.isExposed),
         certificate_days_left: () => tls.daysLeft,
         cluster_identity_conflict: () => Number(infrastructure.clusterIdentity.conflict !== ''),
+        disk_size_bytes: () => {
+          const { blocks, bsize } = statfsSync(components.config.dataDirectory);
+          return blocks * bsize;
+        },
         disk_free_bytes: () => disk.freeBytes,
         disk_reserve_bytes: () => disk.reserveBytes,
       },

@@ -290,7 +290,14 @@ export function createMetricsSource(
   infrastructure: NodeInfrastructure,
   rest: Pick<
     MetricsSource,
-    'loopDelay' | 'gauges' | 'queues' | 'shardTimes' | 'shardLocks' | 'watchHistory' | 'watchCounts'
+    | 'loopDelay'
+    | 'gauges'
+    | 'queues'
+    | 'shardTimes'
+    | 'shardLocks'
+    | 'watchHistory'
+    | 'watchCounts'
+    | 'problems'
   >,
 ): MetricsSource {
   const { host, transport, raftLog, engine, forwarder, peerForwarder, budget } = infrastructure;

@@ -1,10 +1,9 @@
 /** Counts the keys of each Redis database, for DBSIZE and INFO. */
 import { KvError } from '../errors.js';
-import type { DatabaseSize } from '../resp/commands/server/key-count.js';
 import { leaderWaitMs } from '../resp/execution/store.js';
 import type { LeaderCalls } from '../router/leader-calls.js';
 import type { ShardKeys } from '../shard/key-counter.js';
-import { databaseCount, getDatabasePrefix } from '../slots/databases.js';
+import { databaseCount, getDatabasePrefix, type DatabaseSize } from '../slots/databases.js';
 import type { NodeComponents } from './components.js';
 
 const ownerPollIntervalMs = 20;

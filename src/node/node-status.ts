@@ -117,6 +117,14 @@ export class NodeStatus {
       .reduce((sum, { id }) => sum + [...this.listMigrationStats(id)].length, 0);
   }
 
+  /** The Unix time at which a migration last failed, or 0 if the topology lists no such failure. */
+  get lastMigrationFailureMs(): number {
+    const failed = this.components.view.topology.migrations.filter(
+      ({ state }) => state === 'failed',
+    );
+    return Math.max(0, ...failed.map(({ endedMs }) => endedMs));
+  }
+
   get slotsInMigration(): number {
     return this.components.shards
       .all()

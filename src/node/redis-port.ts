@@ -10,7 +10,7 @@ import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
 import type { ConnectedClient } from '../resp/command.js';
-import { KeyCount } from '../resp/commands/server/key-count.js';
+import { LatestValue } from '../observe/latest-value.js';
 import { SlowLog } from '../resp/connection/slow-log.js';
 import { ClientRegistry } from '../resp/connection/client-registry.js';
 import { ConfigParameters } from '../resp/commands/server/config-parameters.js';
@@ -269,7 +269,7 @@ export class RedisPorts {
   ): Promise<RespListener> {
     const { limits } = this.options.services;
     const { keyCounts } = this.options.services;
-    const keyCount = new KeyCount(this.options.components.clock, () =>
+    const keyCount = new LatestValue(this.options.components.clock, () =>
       context.cluster === undefined
         ? keyCounts.countInCluster({ withExpiring: true })
         : keyCounts.countInLedShards({ withExpiring: true }),

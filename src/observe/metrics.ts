@@ -50,6 +50,12 @@ export interface QueueSample {
   readonly limit: number;
 }
 
+export interface ProblemSample {
+  readonly kind: string;
+  readonly severity: string;
+  readonly count: number;
+}
+
 /** Supplies the values of the metrics. Each function is called at scrape time. */
 export interface MetricsSource {
   readonly shards: () => readonly ShardSample[];
@@ -70,6 +76,8 @@ export interface MetricsSource {
   readonly watchCounts: () => { readonly events: number; readonly resets: number };
   /** Returns the identity of the node's cluster, or an empty string while it knows none. */
   readonly clusterIdentity: () => string;
+  /** Counts the cluster's problems. The list is empty unless this node leads the metadata group. */
+  readonly problems: () => Promise<readonly ProblemSample[]>;
   readonly loopDelay: { read(): LoopDelay };
 }
 
@@ -85,6 +93,8 @@ export const nodeGaugeHelp = {
   redis_tracking_bytes: 'Estimated size of the tracking table (--redis-tracking-mib)',
   client_requests_waiting: 'Client requests in flight',
   migrations_driven: 'Running migrations whose source shard this node leads',
+  migration_failed_timestamp_seconds:
+    'Unix time at which a migration in the cluster last failed, or 0',
   slots_in_migration: 'Slots that are migrating to or from replicas on this node',
   watch_history_bytes: 'Memory that holds recent changes for watches, up to --watch-history-mib',
   memory_limit_bytes: 'Resident memory within which the node stays (--memory-mib)',
@@ -94,6 +104,7 @@ export const nodeGaugeHelp = {
     "Days until the node's certificate or a CA in its chain expires; +Inf without TLS",
   cluster_identity_conflict:
     '1 if the node has met a node of another cluster with the same name in the last 30 s, otherwise 0',
+  disk_size_bytes: 'Size of the file system of the data directory',
   disk_free_bytes: 'Free space on the file system of the data directory',
   disk_reserve_bytes:
     'Free space below which the node transfers its leaderships (--disk-reserve-mib)',
@@ -194,6 +205,7 @@ export class Metrics {
   private readonly source: MetricsSource;
   /** The values collected for the current scrape. */
   private sample: ScrapeSample;
+  private problems: readonly ProblemSample[] = [];
 
   constructor(source: MetricsSource, meters: Meters) {
     const { registry } = this;
@@ -224,6 +236,14 @@ export class Metrics {
         if (identity !== '') add({ identity }, 1);
       },
     });
+    this.addGaugeFamily({
+      name: 'problems',
+      help: 'Problems that `cluster status` lists; only the leader of the metadata group reports them',
+      labels: ['severity', 'kind'],
+      read: (add) => {
+        for (const { severity, kind, count } of this.problems) add({ severity, kind }, count);
+      },
+    });
     this.registerRedisCounters();
     this.addCounter(
       'forwarded_requests_total',
@@ -243,7 +263,8 @@ export class Metrics {
   }
 
   /** Returns all metrics in the Prometheus text format. */
-  text(): Promise<string> {
+  async text(): Promise<string> {
+    this.problems = await this.source.problems();
     this.sample = collectSample(this.source);
     return this.registry.metrics();
   }

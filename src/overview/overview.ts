@@ -80,7 +80,7 @@ export async function gatherOverview(
  * be moving. A shard without a leader is left out, because it is reported anyway.
  */
 function markUnservedSlots(
-  { slots, migrations, pins }: TopologyReply,
+  { slots, migrations }: TopologyReply,
   groups: readonly GroupOverview[],
 ): readonly GroupOverview[] {
   const expected = new Map<number, number>();
@@ -90,8 +90,6 @@ function markUnservedSlots(
   for (const { shardId, first, last } of slots) add(shardId, last - first + 1);
   for (const { source, slotCount, moved } of migrations.filter(isUnfinished))
     add(source, moved - slotCount);
-  // A hash slot pauses while keys move between it and a pin.
-  for (const { shardId, state } of pins) if (state !== 'pinned') add(shardId, -1);
   const countDeficit = ({ id, leader, replicas }: GroupOverview): number => {
     // A new leader may have applied less than its followers.
     const served = Math.max(...Array.from(replicas.values(), (status) => status.slots));

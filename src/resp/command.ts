@@ -14,7 +14,8 @@ import type { ReadinessCheck } from '../shard/executor/blocked-jobs.js';
 import type { TransactionKeyspace } from '../shard/values/keyspace.js';
 import type { ClusterTopology } from './cluster/cluster-topology.js';
 import type { Reply, RespVersion } from './protocol/reply.js';
-import type { DatabaseSize, KeyCount } from './commands/server/key-count.js';
+import type { DatabaseSize } from '../slots/databases.js';
+import type { LatestValue } from '../observe/latest-value.js';
 import type { Subscriptions } from './pubsub/subscriptions.js';
 import type { PubSubBroker } from './pubsub/broker.js';
 import type { ClientBuffers, ClientDetails, ClientRegistry } from './connection/client-registry.js';
@@ -127,7 +128,7 @@ export interface CommandContext {
   /** Returns this node's sections of the INFO reply. */
   readonly info: () => Readonly<Record<string, InfoSection>>;
   /** Provides the key count of each database for INFO, which counts the same keys as DBSIZE. */
-  readonly keyCount?: KeyCount<readonly DatabaseSize[]>;
+  readonly keyCount?: LatestValue<readonly DatabaseSize[]>;
   /** Returns the wall-clock time in Unix milliseconds. */
   readonly wallMs: () => number;
   /** The connections of this node. */

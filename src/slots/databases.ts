@@ -49,3 +49,10 @@ export function findDatabase(storedKey: Uint8Array): number {
   // The empty prefix of database 0 comes first, and matches every key.
   return prefixes.findLastIndex(isPrefix);
 }
+
+export interface DatabaseSize {
+  readonly keys: number;
+  /** The number of keys that have a TTL. */
+  readonly expires: number;
+  readonly meanTtlMs: number;
+}

@@ -190,7 +190,7 @@ describe("the dashboard's pages", function () {
       await tab.see('Node 3 does not answer at', problems);
       await tab.see('Start the node', problems);
       await tab.see('Unreachable', tab.row('Shards', 'Shard 1'));
-      await tab.see(/seen \d+ s ago/, tab.row('Nodes', 'Node 3'));
+      await tab.see(/(suspect|down) for \d+ s/, tab.row('Nodes', 'Node 3'));
       await problems.getByRole('link', { name: 'Node 3' }).click();
       await tab.see(/as of \d+ s ago/);
 

@@ -47,6 +47,7 @@ async function withMetrics(run: (fixture: Fixture) => Promise<void>): Promise<vo
     watchCounts: () => ({ events: 0, resets: 0 }),
     watchHistory: () => ({ end: 0, oversizedEntries: 0 }),
     clusterIdentity: () => 'prod/3f9ac21b77e0',
+    problems: () => Promise.resolve([]),
     loopDelay,
   };
   const fixture: Fixture = {

@@ -38,6 +38,19 @@ const syncBucket = 'quorate_raft_log_sync_duration_seconds_bucket';
 const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>> = {
   NodeDown: vary('up{job="db/quorate"}', '0x9', '1x8 0', { 'up{job="other"}': '0x9' }),
   NoNodeFound: vary('up{job="db/quorate"}', '1 stale', '1x9', { 'up{job="other"}': '1x9' }),
+  // The alert must not start over when another node becomes the metadata leader.
+  ClusterCritical: vary('quorate_problems{instance="2",severity="critical"}', '_x9 1', '_x9 0', {
+    'quorate_problems{instance="1",severity="critical"}': '1x8 stale',
+  }),
+  ClusterDegraded: vary('quorate_problems{severity="degraded"}', '2x9', '0x6 2 2 2'),
+  ClusterNeedsAttention: vary('quorate_problems{severity="warning"}', '1x9', '0x9'),
+  ProblemsNotReported: vary('quorate_problems{job="a"}', '0 stale', '0x9', {
+    'quorate_cluster_info{job="a"}': '1x9',
+    'quorate_problems{job="b"}': '0x9',
+  }),
+  NodeRestarting: vary('process_start_time_seconds{job="quorate"}', '1x6 2 3 4', '1x7 2 3', {
+    'process_start_time_seconds{job="other"}': '1+1x9',
+  }),
   // The leader of the same shard in another cluster must not silence the alert.
   ShardHasNoLeader: vary('quorate_shard_role{job="a",shard="1",role="leader"}', '1 stale', '1x9', {
     'quorate_shard_term{job="a",shard="1"}': '2x9',
@@ -67,6 +80,7 @@ const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>>
   ApplyLag: vary('quorate_shard_apply_lag_entries', '10001x9', '10000x9'),
   ReplicaLag: vary('quorate_shard_log_lag_entries', '100001x9', '100000x9'),
   SlotsLocked: vary('quorate_shard_oldest_lock_seconds', '6x9', '5x9'),
+  MigrationFailed: vary('quorate_migration_failed_timestamp_seconds', '0x5 300x3', '0x9'),
   ExpiryLag: vary('quorate_shard_expiry_lag_seconds', '61x9', '60x9'),
   ClockSkew: vary('quorate_clock_offset_seconds', '-3x9', '-1x9'),
   LogTimeAhead: vary('quorate_shard_log_time_ahead_seconds', '3x9', '2x9'),
@@ -78,7 +92,11 @@ const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>>
     [`${syncBucket}{le="+Inf"}`]: '0+100x9',
   }),
   EventLoopStalls: vary('quorate_event_loop_delay_seconds{quantile="0.999"}', '0.3x9', '0.1x9'),
+  MemoryNearLimit: vary('process_resident_memory_bytes', '91x9', '90x9', {
+    quorate_memory_limit_bytes: '100x9',
+  }),
   DiskFilling: vary('quorate_disk_free_bytes', '399x9', '400x9', {
+    quorate_disk_size_bytes: '1000x9',
     quorate_disk_reserve_bytes: '100x9',
   }),
   // Other programs export these two metrics too.
@@ -118,6 +136,11 @@ describe('alerts.yaml', () => {
       toRuleTest(alert, firing, 1),
       toRuleTest(alert, silent, 0),
     ]);
+    const [nearlyFull, roomy] = vary('quorate_disk_free_bytes', '149x9', '150x9', {
+      quorate_disk_size_bytes: '1000x9',
+      quorate_disk_reserve_bytes: '1x9',
+    });
+    tests.push(toRuleTest('DiskFilling', nearlyFull, 1), toRuleTest('DiskFilling', roomy, 0));
     const directory = mkdtempSync(join(tmpdir(), 'quorate-alerts-'));
     try {
       const file = join(directory, 'tests.json');

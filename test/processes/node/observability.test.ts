@@ -93,6 +93,28 @@ describe('the metrics and health of a node', function () {
       });
     }));
 
+  it('D221: stay ready beside shards without a quorum, which one node counts as problems', () =>
+    withCluster({ nodes: 3, shards: 3, replicas: 2 }, async ({ cluster, client }) => {
+      const readyz = (): Promise<number[]> =>
+        Promise.all([1, 2].map((node) => http(cluster, node, '/readyz')));
+      await cluster.waitFor('readiness', 60_000, async () => (await readyz()).join() === '200,200');
+      const lost = (await client.topology()).shards.filter(({ nodes }) => nodes.includes(3));
+      expect(lost).to.have.length(2);
+      await cluster.kill(3);
+      for (const { shardId, nodes } of lost)
+        await cluster.waitFor(`shard ${shardId} has no leader`, 60_000, async () => {
+          return (await health(cluster, Math.min(...nodes), `shard/${shardId}`)) === 'NOT_SERVING';
+        });
+      await cluster.waitFor('one node reports both shards', 60_000, async () => {
+        const scrapes = await Promise.all([1, 2].map((node) => scrape(cluster, node)));
+        const counts = scrapes
+          .filter((each) => each.get('quorate_problems')?.samples.length !== 0)
+          .map((each) => valueOf(each, 'quorate_problems', { kind: 'no_quorum' }));
+        return counts.join() === '2';
+      });
+      expect(await readyz()).to.deep.equal([200, 200]);
+    }));
+
   it('omit a shard that has moved off the node, and each log line names the node', () =>
     withCluster({ nodes: 3, shards: 1 }, async ({ cluster, client }) => {
       const added = await cluster.addNode();

@@ -64,11 +64,14 @@ const renderProcess =
     </span>
   );
 
-function Uptime({ node: { process, error } }: { readonly node: NodeSummary }): JSX.Element {
+function Uptime({ node }: { readonly node: NodeSummary }): JSX.Element {
   const { gatheredAtMs } = useDashboard().overview;
-  if (process === null) return <span class="muted">{unknownFigure}</span>;
-  if (error === '') return <>{formatDuration(process.uptimeMs)}</>;
-  return <span class="muted">seen {formatDuration(gatheredAtMs - process.gatheredAtMs)} ago</span>;
+  const { process, error, state, stateSinceMs } = node;
+  if (process !== null && error === '') return <>{formatDuration(process.uptimeMs)}</>;
+  // Nodes are asked only while a page is open, so only the topology knows when one failed.
+  const hasFailed = state === 'suspect' || state === 'down';
+  const failure = `${state} for ${formatDuration(gatheredAtMs - stateSinceMs)}`;
+  return <span class="muted">{hasFailed ? failure : unknownFigure}</span>;
 }
 
 const nodeColumns: readonly Column<NodeSummary>[] = [

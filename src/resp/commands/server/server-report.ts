@@ -2,7 +2,7 @@
 import type { CommandStats } from '../../../observe/command-counts.js';
 import type { CommandContext, InfoSection, SlotHandler } from '../../command.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
-import type { DatabaseSize } from './key-count.js';
+import type { DatabaseSize } from '../../../slots/databases.js';
 
 /** The Redis version that Quorate reports to clients, and whose behaviour it follows. */
 export const redisVersion = '7.0.15';

@@ -1,12 +1,12 @@
 import { expect } from 'chai';
-import { KeyCount } from '../../../src/resp/commands/server/key-count.js';
-import { ManualClock } from '../../support/manual-clock.js';
+import { LatestValue } from '../../src/observe/latest-value.js';
+import { ManualClock } from '../support/manual-clock.js';
 
-describe('the number of keys that Redis INFO reports', () => {
+describe('a value from other nodes, such as the key count of Redis INFO', () => {
   it('falls back to the last known value while a shard is unresponsive or after an error', async () => {
     const clock = new ManualClock();
     const asked: { resolve: (keys: number) => void; reject: (error: Error) => void }[] = [];
-    const count = new KeyCount(
+    const count = new LatestValue(
       clock,
       () => new Promise((resolve, reject) => asked.push({ resolve, reject })),
     );
