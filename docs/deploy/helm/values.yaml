@@ -40,6 +40,8 @@ httpAllowedHosts: []
 
 # Further server options, by the names of their flags, such as `log-level: debug`.
 options: {}
+# Further environment variables of the nodes, each with `name`, and `value` or `valueFrom`.
+extraEnv: []
 
 # Kubernetes does not allow changes to these values after the installation.
 persistence:
@@ -61,6 +63,17 @@ service:
   type: ClusterIP
   annotations: {}
 
+# A ServiceMonitor for the Prometheus Operator, which must be installed.
+serviceMonitor:
+  enabled: false
+  # The labels by which your Prometheus selects its ServiceMonitors.
+  labels: {}
+  # With access control, a Secret whose key `token` holds the token of any user.
+  tokenSecretName: ''
+
+# With RollingUpdate, `helm upgrade` fails unless the cluster is healthy. With OnDelete, a pod is
+# updated only when you delete it, so you can repair a broken pod first.
+updateStrategy: RollingUpdate
 # A stopping pod keeps serving this long, until the Service has stopped sending it connections.
 stopDelayMs: 5000
 # This covers the stop delay and the handover of leaderships, with a wide margin.

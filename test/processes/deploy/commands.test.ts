@@ -11,6 +11,7 @@ import {
   readComposeWorkloads,
   readManualWorkload,
   readUnitWorkload,
+  readUpgradeCheck,
   type Workload,
 } from './deploy-files.js';
 import { Orchestrator } from './orchestrator.js';
@@ -234,12 +235,17 @@ describe('as processes', function () {
       );
     });
 
-    it('shrinks to three pods, and then survives the loss of another', async () => {
+    it('shrinks to three pods, and then survives the loss of another, which forbids an upgrade', async () => {
       await quorate(pods[0], `node decommission ${pods[3].host} ${pods[4].host}`);
       await Promise.all(pods.slice(3).map((pod) => platform.stop(pod)));
       expect(await quorate(pods[0], 'cluster check')).to.match(/^ok: 8 shards, 24 replicas/m);
+      const check = { ...pods[0], ...(await readUpgradeCheck('tls.secretName=tls')) };
+      const allowsUpgrade = (): Promise<boolean> =>
+        platform.exec(check, check.argv).then(Boolean, () => false);
+      await platform.waitFor('the check before an upgrade passes', allowsUpgrade);
       await platform.stop(pods[1], 'SIGKILL');
       await quorate(pods[0], 'cluster settings spreadMax 1');
+      expect(await allowsUpgrade()).to.equal(false);
     });
   });
 });

@@ -177,10 +177,31 @@ export const toHelmFlags = (values: readonly string[]): readonly string[] =>
   ['image.repository=registry.example/quorate', ...values].flatMap((value) => ['--set', value]);
 
 /** Renders the chart as the release `db`, with values such as `replicaCount=5`. */
-export async function renderChart(...values: string[]): Promise<readonly Manifest[]> {
+export function renderChart(...values: string[]): Promise<readonly Manifest[]> {
+  return renderWithFlags(toHelmFlags(values));
+}
+
+async function renderWithFlags(flags: readonly string[]): Promise<readonly Manifest[]> {
   const args = ['template', 'db', chartDirectory, '--namespace', namespace];
-  const { stdout } = await execute('helm', [...args, ...toHelmFlags(values)]);
-  return loadAll(stdout) as Manifest[];
+  return loadAll((await execute('helm', [...args, ...flags])).stdout) as Manifest[];
+}
+
+/** Returns what the Job runs that precedes an upgrade. */
+export async function readUpgradeCheck(
+  ...values: string[]
+): Promise<Pick<Workload, 'argv' | 'env' | 'certificate'>> {
+  const manifests = await renderWithFlags(['--is-upgrade', ...toHelmFlags(values)]);
+  const job = required(
+    manifests.find(({ kind }) => kind === 'Job'),
+    'the Job',
+  );
+  const { template } = job.spec as Pick<StatefulSet['spec'], 'template'>;
+  const { args, env, volumeMounts } = required(template.spec.containers[0], 'the container');
+  return {
+    argv: [...readImage().entrypoint, ...args],
+    env: Object.fromEntries(env.map(({ name, value = '' }) => [name, value])),
+    certificate: volumeMounts[0]?.mountPath,
+  };
 }
 
 export const findStatefulSet = (manifests: readonly Manifest[]): StatefulSet =>

@@ -76,6 +76,10 @@ describe('quorate.service', () => {
 
 /** Sets every value that the templates treat as optional. */
 const allValues = [
+  'enabled=true',
+  'updateStrategy=OnDelete',
+  'extraEnv[0].name=TZ',
+  'extraEnv[0].value=UTC',
   'replicaCount=5',
   'image.tag=custom',
   'image.pullSecrets[0].name=registry',
@@ -132,11 +136,28 @@ describe('the Helm chart', function () {
     expect(pod?.env)
       .to.include({
         QUORATE_REQUEST_BYTES_MAX: '8388608',
+        TZ: 'UTC',
         QUORATE_LEASES: 'false',
         QUORATE_ENGINE_MEMORY_MIB: '256',
         QUORATE_EXPECT_CLUSTER: 'prod/3f9ac21b77e0',
       })
       .and.not.to.have.property('QUORATE_BOOTSTRAP');
+  });
+
+  it('lets a ServiceMonitor scrape the headless Service, with TLS and a token', async () => {
+    const values = ['serviceMonitor.enabled=true', 'serviceMonitor.tokenSecretName=prometheus'];
+    const manifests = await renderChart(...values, 'tls.secretName=tls');
+    const { selector, endpoints } = manifests.find(({ kind }) => kind === 'ServiceMonitor')
+      ?.spec as { selector: { matchLabels: object }; endpoints: object[] };
+    expect(manifests.find(({ metadata }) => metadata.name === 'db-quorate-nodes')?.metadata)
+      .to.have.property('labels')
+      .that.includes(selector.matchLabels);
+    expect(endpoints[0]).to.nested.include({
+      port: 'http',
+      scheme: 'https',
+      'tlsConfig.ca.secret.name': 'tls',
+      'authorization.credentials.name': 'prometheus',
+    });
   });
 
   describe('on a Kubernetes API server', () => {
@@ -166,6 +187,36 @@ describe('the Helm chart', function () {
         expect(manifests.map(({ kind }) => kind)).to.have.members(kinds);
         for (const manifest of [...manifests, createPod(manifests)]) await api.dryRun(manifest);
       }
+    });
+
+    it('stops no healthy pod for an upgrade until the broken one is repaired', async function () {
+      if (!isInstalled('kube-controller-manager')) this.skip();
+      api.startControllers();
+      const helm = (command: string, ...values: string[]): Promise<void> =>
+        api.helm([command, 'db', chartDirectory, ...toHelmFlags(['minReadySeconds=0', ...values])]);
+      const moreMemory = 'resources.limits.memory=4Gi';
+      const upgradeWithCheck = (phase: string): Promise<unknown> =>
+        Promise.all([helm('upgrade', moreMemory), api.runPod('db-quorate-is-healthy', phase)]);
+      const runNode = (ordinal: number, isReady = true): Promise<string> =>
+        api.runPod(`db-quorate-${ordinal}`, 'Running', isReady);
+      const listUids = async (): Promise<string[]> =>
+        (await api.listPods()).map(({ metadata }) => metadata.uid);
+      await helm('install');
+      await runNode(0, false);
+      const healthy = [await runNode(1), await runNode(2)];
+
+      expect(await readFailure(upgradeWithCheck('Failed'))).to.contain('pre-upgrade hooks failed');
+      expect(await api.waitForController('db-quorate')).to.equal(1);
+
+      await helm('upgrade', moreMemory, 'updateStrategy=OnDelete');
+      await api.waitForController('db-quorate');
+      await api.deletePod('db-quorate-0');
+      const repaired = await runNode(0);
+      expect(await listUids()).to.include.members(healthy);
+
+      await upgradeWithCheck('Succeeded');
+      const updated = [await runNode(2), await runNode(1)];
+      expect(await listUids()).to.include.members([repaired, ...updated]);
     });
 
     it('would fail with a misspelt field, or with a pod that may run as root', async () => {

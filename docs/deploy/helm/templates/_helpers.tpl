@@ -73,3 +73,46 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 {{- end }}
 {{- end -}}
+
+{{/* What the pods of the nodes and of the upgrade check have in common. */}}
+{{- define "quorate.podSettings" -}}
+automountServiceAccountToken: false
+# Service links would add QUORATE_* variables, which could be taken for options.
+enableServiceLinks: false
+securityContext:
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tls.secretName }}
+volumes:
+  - name: tls
+    secret:
+      secretName: {{ quote . }}
+      # This is 0440: the files belong to root and to the pod's fsGroup.
+      defaultMode: 288
+{{- end }}
+{{- end -}}
+
+{{- define "quorate.containerSettings" -}}
+image: "{{ required "image.repository is required: build the image, and push it to your registry" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities:
+    drop: [ALL]
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end -}}

@@ -15,7 +15,7 @@ spec:
   # No pod is ready without a quorum, so the first one must not block the others.
   podManagementPolicy: Parallel
   updateStrategy:
-    type: RollingUpdate
+    type: {{ .Values.updateStrategy | default "RollingUpdate" }}
   minReadySeconds: {{ .Values.minReadySeconds }}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -35,27 +35,8 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      automountServiceAccountToken: false
-      # Service links would add QUORATE_* variables, which could be taken for options.
-      enableServiceLinks: false
+      {{- include "quorate.podSettings" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      securityContext:
-        {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ quote . }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
       affinity:
         podAntiAffinity:
           {{- if eq .Values.podAntiAffinity "required" }}
@@ -86,11 +67,13 @@ spec:
         {{- end }}
       containers:
         - name: quorate
-          image: "{{ required "image.repository is required: build the image, and push it to your registry" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "quorate.containerSettings" . | nindent 10 }}
           args: [server]
           env:
             {{- include "quorate.environment" . | nindent 12 }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             - { name: grpc, containerPort: 7400 }
             - { name: raft, containerPort: 7401 }
@@ -116,12 +99,6 @@ spec:
             failureThreshold: 3
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            readOnlyRootFilesystem: true
-            allowPrivilegeEscalation: false
-            capabilities:
-              drop: [ALL]
-          terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - name: data
               mountPath: /data
@@ -130,14 +107,6 @@ spec:
               mountPath: /etc/quorate/tls
               readOnly: true
             {{- end }}
-      {{- with .Values.tls.secretName }}
-      volumes:
-        - name: tls
-          secret:
-            secretName: {{ quote . }}
-            # This is 0440: the files belong to root and to the pod's fsGroup.
-            defaultMode: 288
-      {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

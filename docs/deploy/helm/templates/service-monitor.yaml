@@ -1,0 +1,31 @@
+{{- if (.Values.serviceMonitor).enabled }}
+# Scrapes every pod, ready or not. The job gets the name of the headless Service.
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ include "quorate.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "quorate.labels" . | nindent 4 }}
+    {{- with .Values.serviceMonitor.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "quorate.selectorLabels" . | nindent 6 }}
+      app.kubernetes.io/component: nodes
+  endpoints:
+    - port: http
+      {{- with .Values.tls.secretName }}
+      scheme: https
+      tlsConfig:
+        serverName: node.quorate
+        ca:
+          secret: { name: {{ quote . }}, key: ca.crt }
+      {{- end }}
+      {{- with .Values.serviceMonitor.tokenSecretName }}
+      authorization:
+        credentials: { name: {{ quote . }}, key: token }
+      {{- end }}
+{{- end }}
