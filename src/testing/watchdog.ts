@@ -1,7 +1,7 @@
 /**
- * Kills the nodes of a local cluster when this process dies, even by SIGKILL. A separate shell reads
- * a pipe from this process, and acts when the pipe closes. The nodes cannot watch for that
- * themselves, because a node may be paused or run an older release.
+ * Kills child processes, such as the nodes of a local cluster, when this process dies, even by
+ * SIGKILL. A separate shell reads a pipe from this process, and acts when the pipe closes. The
+ * children cannot watch for that themselves, because one may be paused or run any program.
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import type { Socket } from 'node:net';
@@ -15,7 +15,7 @@ while read -r line; do pids=$line; done
 export class Watchdog {
   private readonly shell: ChildProcess;
 
-  /** The watchdog also removes `temporaryDirectory`, if one is given, after it has killed the nodes. */
+  /** The watchdog also removes `temporaryDirectory`, if one is given, after it has killed the processes. */
   constructor(temporaryDirectory = '') {
     // In a process group of its own, the shell survives a Ctrl-C that terminates this process.
     this.shell = spawn('/bin/sh', ['-c', watchdogScript, 'quorate-watchdog', temporaryDirectory], {
@@ -23,13 +23,13 @@ export class Watchdog {
       detached: true,
     });
     const warn = (error: Error): void => {
-      process.emitWarning(`Quorate's nodes may outlive this process: ${error.message}`);
+      process.emitWarning(`Quorate's child processes may outlive this process: ${error.message}`);
     };
     this.shell.on('error', warn).unref();
     (this.shell.stdin as Socket).on('error', warn).unref();
   }
 
-  /** Replaces the list of processes to kill. */
+  /** Replaces the list of processes to kill. A negative id names a process group. */
   watch(pids: readonly number[]): void {
     this.shell.stdin?.write(`${pids.join(' ')}\n`);
   }

@@ -21,8 +21,9 @@ type Acquire = (client: QuorateClient, options: LockOptions) => Promise<Lock | u
 const commandHelp = `
 Put -- before the command. It gets the fencing token as QUORATE_FENCE, and the key that has this revision while the
 lock is held as QUORATE_LOCK_KEY. Signals and its exit code are passed on. It runs in its own process group, without
-a controlling terminal. If the lock is lost, that group gets SIGTERM, and SIGKILL after a tenth of the TTL; the exit
-code is then 1. If quorate itself is killed or stopped, only the fencing token protects your data.
+a controlling terminal, and the lock is held until that group is empty. If the lock is lost, the group gets SIGTERM,
+and SIGKILL after a tenth of the TTL; the exit code is then 1. If quorate is killed, so is the group. If quorate is
+paused, or a process leaves the group, only the fencing token protects your data.
 
 Without a command, the fencing token is printed, and the lock is held until Ctrl-C.`;
 
@@ -38,6 +39,15 @@ function withLockFlags(command: Command): Command {
 function checkName(name: string): void {
   if (!lockNameRule.accepts(name))
     throw new UsageError(`the name must be ${lockNameRule.expected}, got '${name}'`);
+}
+
+/** Without `--`, the parser takes quorate's options out of the command, as in `lock NAME kubectl get -o json`. */
+function checkCommandIsWhole(command: readonly string[]): void {
+  const typed = process.argv.slice(process.argv.length - command.length);
+  if (command.some((word, n) => word !== typed[n]))
+    throw new UsageError(
+      `an option follows '${command[0]}': put quorate's options first, and then -- before the command`,
+    );
 }
 
 export function lockCommand(): Command {
@@ -93,6 +103,7 @@ async function holdLock(
   flags: LockFlags,
   acquire: Acquire,
 ): Promise<void> {
+  checkCommandIsWhole(command);
   const ttlMs = parseLeaseTtlMs(flags);
   const waitRange = { unit: 'ms', min: 1, max: 2 ** 31 - 1 } as const;
   const wait =

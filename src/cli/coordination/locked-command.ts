@@ -1,14 +1,23 @@
-/** Runs the command of `quorate lock` and `quorate elect`, and ends it when the lock is lost. */
-import { spawn } from 'node:child_process';
+/**
+ * Runs the command of `quorate lock` and `quorate elect` in a process group of its own. The lock is
+ * held until that group is empty, and the group is killed if the lock is lost or this process dies.
+ */
+import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { constants } from 'node:os';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { Lock } from '../../client/index.js';
 import { messageOf } from '../../errors.js';
+import { Watchdog } from '../../testing/watchdog.js';
+import { isGroupRunning, signalGroup } from './process-group.js';
 
 export const forwardedSignals = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR2'] as const;
 
 /** The exit codes with which a shell reports that it could not start a command. */
 const [notExecutableCode, notFoundCode] = [126, 127];
+const groupPollMs = 100;
+/** The user is told about the command's remaining processes once they have outlived it by this many polls. */
+const pollsBeforeNotice = 10;
 
 /** Returns the exit code with which a shell reports death by a signal. */
 export function signalExitCode(signal: NodeJS.Signals): number {
@@ -27,37 +36,55 @@ export async function runLockedCommand(
     QUORATE_FENCE: String(lock.fence),
     QUORATE_LOCK_KEY: Buffer.from(lock.guard.key).toString(),
   };
-  // In a process group of its own, a script can be ended together with its children.
-  const child = spawn(program, args, { env, stdio: 'inherit', detached: true });
-  const signalGroup = (signal: NodeJS.Signals): void => {
-    try {
-      if (child.pid !== undefined) process.kill(-child.pid, signal);
-    } catch (error) {
-      if ((error as NodeJS.ErrnoException).code !== 'ESRCH')
-        console.error(`cannot send ${signal} to the command: ${messageOf(error)}`);
+  const watchdog = new Watchdog();
+  try {
+    const child = spawn(program, args, { env, stdio: 'inherit', detached: true });
+    if (child.pid === undefined) {
+      const [error] = (await once(child, 'error')) as [NodeJS.ErrnoException];
+      console.error(`cannot run '${program}': ${messageOf(error)}`);
+      return error.code === 'ENOENT' ? notFoundCode : notExecutableCode;
     }
+    watchdog.watch([-child.pid]);
+    return await superviseGroup(child, child.pid, lock.signal, ttlMs);
+  } finally {
+    watchdog.cancel();
+  }
+}
+
+/** Forwards signals to the child's process group until the group has ended, and returns the child's exit code. */
+async function superviseGroup(
+  child: ChildProcess,
+  group: number,
+  lost: AbortSignal,
+  ttlMs: number,
+): Promise<number> {
+  let isKilled = false;
+  const send = (signal: NodeJS.Signals): void => {
+    signalGroup(group, signal);
+    isKilled ||= signal === 'SIGKILL';
   };
   let killTimer: NodeJS.Timeout | undefined;
   const onLost = (): void => {
-    signalGroup('SIGTERM');
+    send('SIGTERM');
     // The signal aborts a tenth of the TTL before the lease can expire.
-    killTimer = setTimeout(signalGroup, ttlMs / 10, 'SIGKILL');
+    killTimer = setTimeout(send, ttlMs / 10, 'SIGKILL');
   };
-  lock.signal.addEventListener('abort', onLost);
-  for (const name of forwardedSignals) process.on(name, signalGroup);
+  lost.addEventListener('abort', onLost);
+  for (const name of forwardedSignals) process.on(name, send);
   process.on('SIGTSTP', () => {
     console.error('Ctrl-Z is ignored, because the command would continue while its lock expires');
   });
   try {
     const [code, signal] = (await once(child, 'exit')) as [number | null, NodeJS.Signals];
+    for (let polls = 0; !isKilled && isGroupRunning(group); polls++) {
+      if (polls === pollsBeforeNotice)
+        console.error(`the command has exited: waiting for the rest of its process group ${group}`);
+      await sleep(groupPollMs);
+    }
     return code ?? signalExitCode(signal);
-  } catch (error) {
-    console.error(`cannot run '${program}': ${messageOf(error)}`);
-    return (error as NodeJS.ErrnoException).code === 'ENOENT' ? notFoundCode : notExecutableCode;
   } finally {
-    if (lock.signal.aborted) signalGroup('SIGKILL');
     clearTimeout(killTimer);
-    lock.signal.removeEventListener('abort', onLost);
-    for (const name of forwardedSignals) process.off(name, signalGroup);
+    lost.removeEventListener('abort', onLost);
+    for (const name of forwardedSignals) process.off(name, send);
   }
 }

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { ChildProcess } from 'node:child_process';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createCertificates, enableAccessControl } from '../../../src/cli/local/secure.js';
@@ -167,6 +167,35 @@ describe('quorate kv watch, lease, lock and elect, as a user with prefix permiss
     expect(code).to.equal(1);
   });
 
+  it('holds the lock until the children of the command have ended too', async () => {
+    const done = join(directory, 'done');
+    const worker = 'trap "" TERM; echo up; while [ -d "$1" -a ! -e "$0" ]; do sleep 0.1; done';
+    const holder = start(
+      argv`lock app4 --ttl 10m ${user} -- sh -c ${`(${worker}); true`} ${done} ${directory}`,
+    );
+    let isWaiting = false;
+    holder.child.stderr?.on('data', (text) => (isWaiting ||= /process group/.test(String(text))));
+    await holder.shows(/up/);
+    holder.child.kill('SIGTERM');
+    await cluster.waitFor('the end of the shell', 30_000, async () => isWaiting);
+    expect(await kv.tryLock('app4')).to.equal(undefined);
+    writeFileSync(done, '');
+    expect((await holder.ended).code).to.equal(143);
+    expect(await kv.leader('app4')).to.equal(undefined);
+  });
+
+  it('takes the command and its children with it when it is killed', async () => {
+    const script =
+      'trap "echo forwarded" USR2; (trap "" USR2; echo up; sleep 60; echo survived) & wait; wait';
+    const holder = start(argv`lock app5 ${user} -- sh -c ${script}`);
+    await holder.shows(/up/);
+    // A forwarded signal shows that quorate has finished starting the command.
+    holder.child.kill('SIGUSR2');
+    await holder.shows(/forwarded/);
+    holder.child.kill('SIGKILL');
+    expect((await holder.ended).out).to.equal('up\nforwarded\n');
+  });
+
   it('elects a leader, shows it, and leaves the queue when interrupted', async () => {
     const observer = start(argv`elect app3 --observe ${user}`);
     const leader = start(argv`elect app3 first --ttl 10m ${user}`);
@@ -193,6 +222,8 @@ describe('quorate kv watch, lease, lock and elect, as a user with prefix permiss
       quorate.expect('lease revoke 17', 2, /KEY@REVISION/),
       quorate.expect('kv watch k --from hello!', 2, /--from must be a token/),
       quorate.expect('lock {app}', 2, /without { and }, got '{app}'/),
+      quorate.expect('lock app echo hi -o json', 2, /an option follows 'echo'/),
+      quorate.expect('elect app me git log -- file', 2, /an option follows 'git'/),
       quorate.expect('elect app -- echo true', 2, /give a value before --/),
     ]);
   });
