@@ -83,10 +83,10 @@ export function formatTextOrBase64(bytes: Uint8Array): string {
 }
 
 /** Converts a key and its value to the JSON object that `get`, `scan` and `txn` print. */
-export function formatKeyValueJson(kv: KeyValueMessage): Record<string, unknown> {
+export function formatKeyValueJson(kv: KeyValueMessage, keysOnly = false): Record<string, unknown> {
   return {
     ...encodeBytesField('key', kv.key),
-    ...encodeBytesField('value', kv.value),
+    ...(keysOnly ? {} : encodeBytesField('value', kv.value)),
     revision: kv.revision,
     ...(kv.expiresAtMs > 0 ? { expires_at_ms: kv.expiresAtMs } : {}),
   };

@@ -7,6 +7,9 @@ import { useEverything } from './client-program.js';
 import { recordsFolder } from './recorded-directory.js';
 import { surfaceParts } from './surface.js';
 
+/** These lines describe wrong results of the releases. `kv load` stored this empty value over the real one. */
+const correctedLines = ['json quorate kv scan --keys-only: .value'];
+
 describe('the public interface of earlier releases', function () {
   this.timeout(120_000);
   const folder = join(projectRoot, recordsFolder);
@@ -21,7 +24,9 @@ describe('the public interface of earlier releases', function () {
           kinds.split(' ').includes(line.split(' ')[0] ?? ''),
         );
         expect(recorded).to.not.deep.equal([]);
-        const missing = recorded.filter((line) => !today.has(line));
+        const missing = recorded.filter(
+          (line) => !today.has(line) && !correctedLines.includes(line),
+        );
         expect(missing, `programs and scripts rely on these lines of ${record}`).to.deep.equal([]);
       }
     });

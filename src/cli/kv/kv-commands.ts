@@ -194,7 +194,13 @@ export function putCommand(): Command {
 }
 
 function parseTtlMs({ ttl = '0' }: PutFlags): number {
-  return parseDurationMs('--ttl', ttl, { unit: 'ms', min: 0, max: intMax });
+  const ttlMs = parseDurationMs('--ttl', ttl, { unit: 'ms', min: 0, max: intMax });
+  // Redis and etcd count a TTL in seconds, so their users are likely to mean those.
+  if (ttlMs === Number(ttl) && ttlMs > 0 && ttlMs < 1000)
+    console.error(
+      `warning: --ttl ${ttlMs} means ${ttlMs} milliseconds: write ${ttlMs}s or ${ttlMs}ms`,
+    );
+  return ttlMs;
 }
 
 function parseOptionalRevision(text: string | undefined): number | null {
@@ -372,7 +378,8 @@ export function scanCommand(): Command {
         for await (const page of readScanPages(client, flags, limit + 1, session)) {
           const shown = (page.kvs ?? []).slice(0, limit - found);
           found += page.kvs?.length ?? 0;
-          if (flags.output === 'json') for (const kv of shown) printJson(formatKeyValueJson(kv));
+          if (flags.output === 'json')
+            for (const kv of shown) printJson(formatKeyValueJson(kv, flags.keysOnly));
           else rows.push(...shown);
         }
         if (flags.output === 'table') printKeyValueTable(rows, flags.keysOnly ?? false);

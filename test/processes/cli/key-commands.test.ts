@@ -29,6 +29,23 @@ describe('the CLI commands get, put and del', function () {
     await quorate.expect('get a', 1, /no such key: a/);
   });
 
+  it('warn of a TTL that was probably meant in seconds', async () => {
+    await quorate.expect('put brief 1 --ttl 60', 0, /--ttl 60 means 60 milliseconds: write 60s/);
+    expect((await quorate.expect('put brief 1 --ttl 60ms', 0, /^ok/)).err).to.equal('');
+  });
+
+  it('keep a value when the output of kv scan --keys-only is given to kv load', async () => {
+    await quorate.expect('put listed kept', 0, /^ok/);
+    const { out } = await quorate.expect(
+      'kv scan --keys-only --prefix listed -o json',
+      0,
+      /listed/,
+    );
+    expect(JSON.parse(out)).to.have.keys('key', 'revision');
+    expect((await quorate.run(['kv', 'load', '-'], out)).err).to.match(/line 1.*value/);
+    await quorate.expect('get listed', 0, /^kept/);
+  });
+
   it('delete all strings and collections with a prefix, but reject an empty prefix', async () => {
     const { client } = running;
     const keys = ['user', ...Array.from({ length: 2500 }, (_, n) => `user:${n}`)];
