@@ -48,7 +48,11 @@ const unobservedState = '#';
  */
 export const registerModel: ModelFactory = (operations) => {
   const told = new Set(['null']);
-  for (const { op, output, expected } of operations) {
+  for (const { op, key, output, expected, status } of operations) {
+    if (op === 'cas' && status === 'ok' && output !== undefined && typeof output !== 'boolean')
+      throw new RangeError(
+        `key ${key}: a cas must return a boolean, not ${serializeValue(output)}`,
+      );
     if (op === 'read') told.add(serializeValue(output));
     if (op === 'cas') told.add(serializeValue(expected));
   }
@@ -136,7 +140,7 @@ export const counterModel: ModelFactory = () => ({
   step: (state, operation) => {
     const sum = Number(state);
     if (operation.op === 'read')
-      return !hasResult(operation) || sum === toNumber(operation.output) ? sum : undefined;
+      return !hasResult(operation) || sum === toNumber(operation.output ?? null) ? sum : undefined;
     if (operation.op !== 'add')
       throw new RangeError(`counterModel does not support ${operation.op}`);
     const next = sum + toNumber(operation.value);
