@@ -12,6 +12,8 @@ export function renderServerOptionsPage(): string {
     '1. as a flag: `--tick-ms 25`;\n' +
       '2. as an environment variable: `QUORATE_TICK_MS=25`;\n' +
       '3. in the TOML file that `--config` or `QUORATE_CONFIG` names: `tickMs = 25`.',
+    'Lists are separated by commas. In TOML, a list can also be an array, as in `seeds = ["a:7400", "b:7400"]`, and labels\n' +
+      'can be a table, as in `labels = { zone = "a" }`.',
     'Boolean options take `true` or `false`. `--print-config` prints the effective values and exits.\n' +
       '[Tuning](../tuning.md) explains when to change them.',
     renderTable(['option', 'description'], rows),

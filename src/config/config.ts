@@ -22,6 +22,7 @@ import {
   announcedAddressOption,
   booleanOption,
   enumOption,
+  hostListOption,
   integerOption,
   integerOrAutoOption,
   labelListOption,
@@ -74,11 +75,7 @@ const configSchema = z
     httpAddress: addressOption(defaultPorts.http)
       .default({ host: '127.0.0.1', port: defaultPorts.http })
       .describe('host:port of the dashboard, /metrics, /healthz and /readyz'),
-    httpAllowedHosts: patternOption(
-      /^[\w.-]+(, *[\w.-]+)*$/,
-      'must list host names without ports, separated by commas',
-    )
-      .transform((text): readonly string[] => text.toLowerCase().split(/, */))
+    httpAllowedHosts: hostListOption
       .default([])
       .describe('further host names under which browsers may reach the dashboard (default: none)'),
     dashboard: enumOption(['off', 'view', 'full'])

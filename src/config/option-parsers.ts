@@ -128,47 +128,48 @@ export const patternOption = (
     return z.NEVER;
   });
 
+/** Parses a comma-separated string, or an array of the TOML file. `parseItem` returns undefined for an invalid item. */
+const listOption = <T>(
+  form: string,
+  parseItem: (text: string) => T | undefined,
+): z.ZodType<readonly T[]> =>
+  z.unknown().transform((value, context) => {
+    const items: readonly unknown[] = typeof value === 'string' ? value.split(',') : [value].flat();
+    return items.flatMap((item) => {
+      const trimmed = typeof item === 'string' ? item.trim() : item;
+      const parsed = typeof trimmed === 'string' ? parseItem(trimmed) : undefined;
+      if (parsed !== undefined) return [parsed];
+      context.addIssue({
+        code: 'custom',
+        message: `must list ${form}, separated by commas, got ${formatValue(trimmed)}`,
+      });
+      return [];
+    });
+  });
+
 /**
  * Parses --initial-cluster, such as "1=127.0.0.1:7401/127.0.0.1:7400,2=...": node id, peer address,
  * client address.
  */
-export const membersOption = z.unknown().transform((value, context): readonly ClusterMember[] => {
-  const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [];
-  const parsed = parts.map(parseMember);
-  const bad = parts.find((_part, at) => parsed[at] === undefined);
-  if (parts.length === 0 || bad !== undefined) {
-    context.addIssue({
-      code: 'custom',
-      message: `must list node=peer-address/client-address, separated by commas, got ${formatValue(bad ?? value)}`,
-    });
-    return z.NEVER;
-  }
-  return parsed.filter((member) => member !== undefined);
-});
+export const membersOption = listOption('node=peer-address/client-address', parseMember);
 
-/** Parses a comma-separated list of addresses, such as "10.0.0.1:7400,node-2", into host:port. */
-export const addressListOption = z.unknown().transform((value, context): readonly string[] => {
-  const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [''];
-  const bad = parts.find((part) => completeClientAddress(part) === undefined);
-  if (bad === undefined) return parts.flatMap((part) => completeClientAddress(part) ?? []);
-  context.addIssue({
-    code: 'custom',
-    message: `must list host:port or hosts, separated by commas, got ${formatValue(bad)}`,
-  });
-  return z.NEVER;
-});
+/** Parses a list of addresses, such as "10.0.0.1:7400,node-2", into host:port. */
+export const addressListOption = listOption('host:port or hosts', completeClientAddress);
 
-/** Parses a comma-separated list of labels, such as "host=a,zone=b". */
-export const labelListOption = z.unknown().transform((value, context): readonly string[] => {
-  const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [''];
-  const bad = parts.find((part) => !isLabel(part));
-  if (bad === undefined) return parts;
-  context.addIssue({
-    code: 'custom',
-    message: `must list name=value, separated by commas, got ${formatValue(bad)}`,
-  });
-  return z.NEVER;
-});
+export const hostListOption = listOption('host names without ports', (text) =>
+  /^[\w.-]+$/.test(text) ? text.toLowerCase() : undefined,
+);
+
+const labelTable = z.record(z.string(), z.union([z.string(), z.number(), z.boolean()]));
+
+/** Parses a list of labels, such as "host=a,zone=b", or a table of the TOML file. */
+export const labelListOption = z.preprocess(
+  (value) => {
+    const { data: table } = labelTable.safeParse(value);
+    return table === undefined ? value : Object.entries(table).map((label) => label.join('='));
+  },
+  listOption('name=value', (text) => (isLabel(text) ? text : undefined)),
+);
 
 function parseMember(part: string): ClusterMember | undefined {
   const match = /^(\d+)=([^/]+)\/([^/]+)$/.exec(part);

@@ -51,6 +51,25 @@ describe('the server configuration', () => {
     return path;
   };
 
+  it('accepts TOML arrays for lists and a table for labels, and quotes an invalid item', () => {
+    const withFile = (content: string): Parameters<typeof loadConfig>[0] => ({
+      file: file(content),
+      environment: {},
+      flags: { clusterId: 'prod', dataDirectory: 'data' },
+    });
+    const lists =
+      'seeds = ["a:1", "b"]\nhttpAllowedHosts = ["DB"]\nlabels = { zone = "a", rack = 7 }';
+    expect(loadConfig(withFile(`advertiseHost = "c"\n${lists}`))).to.deep.include({
+      seeds: ['a:1', 'b:7400'],
+      httpAllowedHosts: ['db'],
+      labels: ['zone=a', 'rack=7'],
+    });
+    expect(collectProblems(withFile('seeds = ["a:1", 5]')).join()).to.contain('got 5');
+    expect(collectProblems(withFile('labels = { zone = [] }')).join()).to.contain(
+      'got {"zone":[]}',
+    );
+  });
+
   it('gives flags precedence over environment variables, the TOML file and defaults, in that order', () => {
     const path = file('tickMs = 11\nheartbeatTicks = 3\nelectionTicks = 20\nlogLevel = "warn"\n');
     const config = loadConfig({
