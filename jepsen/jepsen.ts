@@ -10,6 +10,7 @@ import { nemeses } from './nemesis/all.js';
 import { determineConclusion, writeReport } from './report/report.js';
 import { executePlan, http2Kinds, type RunOutcome, type RunPlan } from './run.js';
 import { rerunInSandbox } from './sandbox.js';
+import { smokeFaults, smokeOptions } from './smoke.js';
 import { workloads } from './workloads/all.js';
 
 const exitCode = { passed: 0, anomaly: 1, usage: 2, undecided: 3, rejected: 4, broken: 5 } as const;
@@ -44,24 +45,6 @@ interface CommandLineFlags {
   /** Selects the short preset for CI. */
   readonly smoke?: boolean;
 }
-
-/**
- * The preset for CI, which takes two to four minutes. It uses only faults that reliably have an
- * effect.
- */
-const smoke = {
-  nodes: 3,
-  shards: 2,
-  replicas: 3,
-  time: 120,
-  workload: 'append',
-  nemesis: ['kill', 'pause', 'partition', 'migrate', 'transfer', 'power', 'disk-error'],
-  clients: 8,
-  rate: 200,
-  timeout: 5000,
-  gap: 2,
-  effectsWanted: { power: 5 },
-} as const;
 
 const createIntegerParser =
   (min: number, max: number) =>
@@ -136,7 +119,7 @@ function createCommand(): Command {
     .option('--http2 <kind>', "the nodes' --http2 option", createChoiceParser(http2Kinds))
     .option(
       '--smoke',
-      'short run for CI (2 to 4 minutes, 3 nodes, all common faults, 5 power cuts); uses only --seed, --http2 and --report',
+      'short run for CI (about a minute, 3 nodes, faults that suit the workload); uses only --workload, --seed, --http2 and --report',
     )
     .option('--no-sandbox', 'use proxies on loopback instead of network namespaces')
     .option(
@@ -152,6 +135,7 @@ function createCommand(): Command {
 }
 
 function buildPlan(given: CommandLineFlags): RunPlan {
+  const smoke = { ...smokeOptions, nemesis: smokeFaults.get(given.workload) ?? given.nemesis };
   const flags = given.smoke === true ? { ...given, ...smoke } : given;
   const { nodes, time, workload, nemesis, seed, timeout, gap, leases = false, report } = flags;
   const { effectsWanted = {} } = flags;
@@ -164,9 +148,7 @@ function buildPlan(given: CommandLineFlags): RunPlan {
     gapFactor: gap,
     effectsWanted,
     leases,
-    report: resolve(
-      report ?? join('.build', 'jepsen', `${given.smoke === true ? 'smoke' : workload}-${seed}`),
-    ),
+    report: resolve(report ?? join('.build', 'jepsen', `${workload}-${seed}`)),
     program: findQuorateCli(),
   };
 }
@@ -221,8 +203,11 @@ function reportOutcome(outcome: RunOutcome): number {
 /** Builds the command line that repeats the run. */
 function formatRepeatCommand(plan: RunPlan): string {
   const endpoint = plan.http2 === undefined ? [] : [`--http2 ${plan.http2}`];
-  if (plan.effectsWanted === smoke.effectsWanted)
-    return [`npm run jepsen -- --smoke --seed ${plan.seed}`, ...endpoint].join(' ');
+  if (plan.effectsWanted === smokeOptions.effectsWanted)
+    return [
+      `npm run jepsen -- --smoke --workload ${plan.workload} --seed ${plan.seed}`,
+      ...endpoint,
+    ].join(' ');
   const flags: Readonly<Record<string, string | number>> = {
     nodes: plan.nodes,
     time: plan.durationMs / 1000,

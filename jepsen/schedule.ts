@@ -23,6 +23,8 @@ export interface ScheduleOptions {
   readonly say: (line: string) => void;
 }
 
+const extensionMsMin = 120_000;
+
 export class FaultScheduler {
   /** The faults that have healed so far, each with its start and end time. */
   readonly spans: FaultSpan[] = [];
@@ -39,8 +41,8 @@ export class FaultScheduler {
 
   /**
    * Injects faults, and resolves when the duration has passed and every fault has healed. The run
-   * is extended, up to twice the duration, while a nemesis has had too few effective faults.
-   * Rejects if a fault cannot be healed.
+   * is extended while a nemesis has had too few effective faults, by up to its duration or two
+   * minutes, whichever is longer. Rejects if a fault cannot be healed.
    */
   async run(): Promise<void> {
     const { durationMs } = this.options;
@@ -49,9 +51,12 @@ export class FaultScheduler {
       else this.isPastDuration = true;
     };
     const timer = setTimeout(over, durationMs);
-    const lastTimer = setTimeout(() => {
-      this.stop();
-    }, 2 * durationMs);
+    const lastTimer = setTimeout(
+      () => {
+        this.stop();
+      },
+      durationMs + Math.max(durationMs, extensionMsMin),
+    );
     try {
       const { nemeses, random } = this.options;
       const each = nemeses.map((nemesis) =>

@@ -1,12 +1,11 @@
 /**
  * Mutation testing: injects known bugs one at a time, and expects the checks to catch each.
- * - `npm run mutants` runs all mutants and writes docs/mutants.md.
+ * - `npm run mutants` runs all mutants and writes .build/mutants.md.
  * - `--slice 2/5` runs every fifth mutant, starting with the second.
- * - `--slice rota/5` picks the slice by commit count, so five commits cover all mutants.
  * - `--only NAME` runs one mutant with all its checks, or one section: raft, storage or service.
+ * - In CI's rotation, it runs mutants of recently changed files and five others.
  *
- * Exits with 0 if all mutants are caught (90 % for a slice), and each check that caught one passes
- * on unmodified code.
+ * Exits with 0 if every mutant is caught, and each check that caught one passes on unmodified code.
  */
 import { execFileSync } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
@@ -18,9 +17,11 @@ import type { Check, Mutant } from './mutants/mutant.js';
 import { describeCheck, runCheck, type CheckResult } from './mutants/run-check.js';
 import { MutantWorkspace } from './mutants/workplace.js';
 import { projectRoot } from './project-root.js';
+import { rotate } from './rotation.js';
 
-/** Fraction of mutants that a partial run (`--slice`) must catch. A full run must catch all. */
-const sliceCaughtFractionMin = 0.9;
+/** A file counts as recently changed if one of this many commits to the product has touched it. */
+const recentCommits = 20;
+const rotatedCounts = { changed: 10, others: 5 } as const;
 
 export interface MutantResult {
   readonly mutant: Mutant;
@@ -34,7 +35,7 @@ interface MutationRunPlan {
   readonly allChecks: boolean;
   /** Number of mutants that are tested in parallel. */
   readonly workers: number;
-  /** True if the run covers all mutants, and so rewrites docs/mutants.md. */
+  /** True if the run covers all mutants, and so writes .build/mutants.md. */
   readonly isWhole: boolean;
 }
 
@@ -54,28 +55,36 @@ function parseRunPlan(): MutationRunPlan {
     if (mutants.length === 0) throw new RangeError(`there is no mutant or section ${only}`);
     return { mutants, allChecks: mutants.length === 1, workers, isWhole: false };
   }
-  if (slice === undefined) return { mutants: allMutants, allChecks: true, workers, isWhole: true };
+  if (slice === undefined) {
+    const mutants = chooseMutants();
+    const isWhole = mutants.length === allMutants.length;
+    return { mutants, allChecks: isWhole, workers, isWhole };
+  }
   const { share, of } = parseSliceOption(slice);
   const mutants = allMutants.filter((_, n) => n % of === share);
   return { mutants, allChecks: false, workers, isWhole: false };
 }
 
 function parseSliceOption(text: string): { readonly share: number; readonly of: number } {
-  const [, which = '', count = ''] = /^(rota|\d+)\/(\d+)$/.exec(text) ?? [];
+  const [, which = '', count = ''] = /^(\d+)\/(\d+)$/.exec(text) ?? [];
   const of = Number(count);
-  const share = which === 'rota' ? countCommits() % of : Number(which) - 1;
-  if (!(share >= 0 && share < of)) throw new RangeError('--slice: 1/5 to 5/5, or rota/5');
+  const share = Number(which) - 1;
+  if (!(share >= 0 && share < of)) throw new RangeError('--slice: 1/5 to 5/5');
   return { share, of };
 }
 
-/** Returns the number of commits, or 0 if there is no git history. */
-function countCommits(): number {
-  try {
-    const count = execFileSync('git', ['rev-list', '--count', 'HEAD'], { cwd: projectRoot });
-    return Number(count.toString());
-  } catch {
-    return 0;
-  }
+function chooseMutants(): readonly Mutant[] {
+  const log = ['log', `-${recentCommits}`, '--format=', '--name-only', 'src', 'raft', 'storage'];
+  const changedFiles = execFileSync('git', log, { cwd: projectRoot, encoding: 'utf8' }).split('\n');
+  const listNames = (isChanged: boolean): readonly string[] =>
+    allMutants
+      .filter(({ file }) => changedFiles.includes(file) === isChanged)
+      .map(({ name }) => name);
+  const names = [
+    ...rotate('mutants of changed files', listNames(true), rotatedCounts.changed),
+    ...rotate('other mutants', listNames(false), rotatedCounts.others),
+  ];
+  return allMutants.filter(({ name }) => names.includes(name));
 }
 
 async function runMutant(
@@ -187,13 +196,11 @@ function reportSummary(
   for (const line of wrong) console.error(line);
   for (const { mutant } of survivors) console.error(`survived: ${mutant.name}: ${mutant.breaks}`);
   if (plan.isWhole && wrong.length === 0)
-    writeFileSync(join(projectRoot, 'docs/mutants.md'), renderMutantsPage(results));
+    writeFileSync(join(projectRoot, '.build/mutants.md'), renderMutantsPage(results));
   const caught = judged.length - survivors.length;
-  const shareMin = plan.isWhole || plan.mutants.length === 1 ? 1 : sliceCaughtFractionMin;
-  const isGood = wrong.length === 0 && caught >= shareMin * judged.length;
-  const bar = `the bar is ${Math.ceil(shareMin * judged.length)}`;
+  const isGood = wrong.length === 0 && survivors.length === 0;
   console.log(
-    `mutants: ${caught} of ${judged.length} caught, ${bar}; ` +
+    `mutants: ${caught} of ${judged.length} caught; ` +
       `${results.length - judged.length} equivalent: ${isGood ? 'ok' : 'FAILED'}`,
   );
   process.exitCode = isGood ? 0 : 1;

@@ -6,11 +6,17 @@
 import { existsSync, mkdirSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
 import { projectRoot } from './project-root.js';
+import { rotate } from './rotation.js';
 import { runProgram, type ProcessResult } from './run-program.js';
 
-const nodeVersions = ['22.24.0', '24.24.0'];
+const nodeVersions = rotate('Node.js versions', ['22.24.0', '24.24.0']);
 /** Directories under dist/test whose tests depend on Node.js APIs. */
-const testDirectories = ['api', 'cli', 'config', 'observe', 'transport', 'wire'];
+const testDirectories = [
+  'api',
+  'transport',
+  'wire',
+  ...rotate('further tests on those versions', ['cli', 'config', 'observe']),
+];
 /**
  * Repeats the flags of .mocharc.json, which cannot be used because it selects all tests. --exit is
  * needed because a failing test may leave a server running.
@@ -84,7 +90,7 @@ async function runTestsOnVersion(
 
 /** Returns an environment in which child processes also find this version of `node`. */
 function buildEnvironment(node: string): Readonly<Record<string, string>> {
-  return { PATH: [dirname(node), process.env['PATH']].join(delimiter) };
+  return { PATH: [dirname(node), process.env['PATH']].join(delimiter), TEST_CASES: 'tenth' };
 }
 
 const pendingTestRuns: Promise<TestCounts>[] = [];

@@ -2,6 +2,8 @@
  * Defines the parts of each test tier, and which of them may run in parallel. test/README.md
  * describes the tiers.
  */
+import { smokeFaults } from '../jepsen/smoke.js';
+import { hasTurn, rotate } from './rotation.js';
 import { toCompiledPath, filterBySource, listFilesInTier } from './test-files.js';
 
 /** One command of a test tier, such as a mocha run or a static check. */
@@ -72,6 +74,13 @@ const filesUsingRedisServer = filterBySource(
   /redis-server/,
 );
 
+const workloads = [...smokeFaults.keys()];
+const jepsenParts = [...workloads.slice(0, 2), ...rotate('workloads', workloads.slice(2))].map(
+  (name) => defineScriptPart(`jepsen-${name}`, 'jepsen/jepsen', '--smoke', '--workload', name),
+);
+
+const hasSoak = hasTurn('the soak test', 4);
+
 export const tiers = {
   quick: [
     [
@@ -123,12 +132,12 @@ export const tiers = {
     [[defineScriptPart('node-versions', 'scripts/node-versions')]],
   ],
   faults: [
-    [[defineScriptPart('jepsen', 'jepsen/jepsen', '--smoke')]],
+    [jepsenParts],
     // The soak test runs alone, because it needs a constant load throughout.
-    [[defineScriptPart('soak', 'scripts/soak', '--minutes', '3')]],
+    [hasSoak ? [defineScriptPart('soak', 'scripts/soak', '--minutes', '3')] : []],
     // Mutation testing runs alone, because a check that times out for lack of CPU would count as
     // having caught its mutant.
-    [[defineScriptPart('mutants', 'scripts/mutants', '--slice', 'rota/16')]],
+    [[defineScriptPart('mutants', 'scripts/mutants')]],
   ],
 } satisfies Readonly<Record<string, readonly TierStage[]>>;
 

@@ -7,6 +7,7 @@ import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Command, InvalidArgumentError } from 'commander';
 import { projectRoot } from './project-root.js';
+import { rotationPrefix } from './rotation.js';
 import { runProgram } from './run-program.js';
 import { simulations, tiers, type TierPart, type TierStage } from './tiers.js';
 
@@ -39,6 +40,8 @@ async function runPart({ name, command, environment }: TierPart, isLive: boolean
   totalTestCounts.skipped += Number(skipped);
   const told = lines.filter((line) => !fileDurationPattern.test(line));
   if (failures > 0 && !isLive) console.log(told.slice(-failureOutputLines).join('\n'));
+  if (!isLive)
+    for (const line of new Set(lines)) if (line.startsWith(rotationPrefix)) console.log(line);
   const seconds = Math.round((performance.now() - begunAt) / 1000);
   console.log(`${failures === 0 ? 'ok    ' : 'FAILED'} ${name}, ${seconds} s: ${last}`);
 }
@@ -59,11 +62,12 @@ function parseSelection(names: string): readonly TierPart[] {
   });
 }
 
-const { only } = new Command('verify')
+const { only, setup } = new Command('verify')
   .description('Runs all test tiers and the simulations.')
   .option('--only <names>', 'tiers or parts, separated by commas', parseSelection)
+  .option('--setup <program>', 'runs beside the quick tier, to install what the other tiers need')
   .parse()
-  .opts<{ only?: readonly TierPart[] }>();
+  .opts<{ only?: readonly TierPart[]; setup?: string }>();
 
 async function runPartsSequentially(row: readonly TierPart[]): Promise<void> {
   for (const part of row) if (only?.includes(part) ?? true) await runPart(part, only !== undefined);
@@ -75,9 +79,17 @@ async function runStages(stages: readonly TierStage[]): Promise<void> {
 
 // A full run starts the simulations only after `npm test` has finished, so that the reported
 // duration of `npm test` is what a user would see.
-await runStages(
-  only === undefined ? [[[{ name: 'npm-test', command: ['npm', '--silent', 'test'] }]]] : quick,
-);
+const npmTest: TierPart = {
+  name: 'npm-test',
+  command: ['npm', '--silent', 'test'],
+  environment: { ROTATE: '0' },
+};
+await Promise.all([
+  runStages(only === undefined ? [[[npmTest]]] : quick),
+  setup === undefined
+    ? undefined
+    : runPart({ name: 'setup', command: ['nice', 'bash', setup] }, false),
+]);
 await Promise.all([runStages(Object.values(slower).flat()), runPartsSequentially(simulations)]);
 if (totalTestCounts.skipped > 0) console.log(`${totalTestCounts.skipped} skipped`);
 console.log(`${totalTestCounts.passed} passed, ${totalTestCounts.failed} failed`);

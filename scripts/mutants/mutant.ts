@@ -27,11 +27,11 @@ export interface SimCheck {
 
 export type Check = TestCheck | SimCheck;
 
-/** The section of docs/mutants.md that lists a mutant. `--only` accepts these names too. */
+/** The section of .build/mutants.md that lists a mutant. `--only` accepts these names too. */
 export type MutantSection = 'raft' | 'storage' | 'service';
 
 interface Mutation {
-  /** The mutant's name in kebab-case, as used by `--only` and in docs/mutants.md. */
+  /** The mutant's name in kebab-case, as used by `--only` and in .build/mutants.md. */
   readonly name: string;
   /**
    * Describes the wrong behaviour in one sentence, and cites the rule or Raft paper section that it

@@ -1,5 +1,5 @@
 /**
- * Renders docs/mutants.md, which lists each mutant, the test that catches it, and how many seeds
+ * Renders .build/mutants.md, which lists each mutant, the test that catches it, and how many seeds
  * the simulator needs to catch it.
  */
 import type { CheckResult } from './run-check.js';

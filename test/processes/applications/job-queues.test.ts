@@ -5,6 +5,7 @@
 import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
+import { rotate } from '../../../scripts/rotation.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
 import { bytes, startCluster, type Fixture, type RunningCluster } from '../support/fixture.js';
@@ -142,9 +143,15 @@ describe('a job queue with 50 workers', function () {
   const round = [killOtherNode, moveSlots(blockSize), moveSlots(blockSize, killOtherNode)];
   const faults = isFull ? [...round, moveSlots(slotCount), ...round] : round;
 
+  const names = rotate(
+    'job queues in database 0',
+    queues.map(({ name }) => name),
+  );
+  const rotatedQueues = queues.filter(({ name }) => names.includes(name));
+
   // Database 0 is spread over all shards, and database 1 is one slot.
   for (const database of [0, 1])
-    for (const queue of isFull || database === 0 ? queues : [bullMq])
+    for (const queue of isFull || database === 0 ? rotatedQueues : [bullMq])
       it(`${queue.name} runs each job once in database ${database}, while leaders are killed and slots migrate`, async () => {
         const { failures, duplicates } = await runWithFaults(fixture, queue, database, faults);
         expect({ failures, duplicates }).to.deep.equal({ failures: [], duplicates: 0 });

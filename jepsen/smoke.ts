@@ -1,0 +1,33 @@
+/** Defines the short runs of `--smoke`, which CI uses. */
+
+/**
+ * The faults of each workload. CI always runs the first two workloads and rotates the others, so the
+ * rarer faults rotate with them. A large snapshot takes too long for such a run.
+ */
+export const smokeFaults: ReadonlyMap<string, readonly string[]> = new Map([
+  ['append', ['kill', 'partition', 'transfer', 'power', 'disk-error']],
+  ['txn', ['kill', 'pause', 'partition', 'migrate', 'transfer']],
+  ['set', ['kill', 'migrate', 'damage']],
+  ['register', ['partition', 'suspend', 'clock-rate']],
+  ['counter', ['kill', 'loss', 'pin']],
+  ['bank', ['partition', 'membership', 'disk-full']],
+  ['scan', ['pause', 'split-merge', 'snapshot']],
+  ['redis-list', ['kill', 'migrate', 'slow']],
+  ['redis-counter', ['partition', 'transfer', 'clock-minority']],
+  ['redis-queue', ['transfer', 'migrate', 'slow-disk']],
+  ['redis-strings', ['kill', 'partition', 'migrate']],
+  ['watch', ['kill', 'partition', 'split-merge']],
+  ['lock', ['pause', 'partition', 'clock-step']],
+]);
+
+export const smokeOptions = {
+  nodes: 3,
+  shards: 2,
+  replicas: 3,
+  time: 40,
+  clients: 8,
+  rate: 200,
+  timeout: 5000,
+  gap: 2,
+  effectsWanted: { power: 3 },
+} as const;
