@@ -11,7 +11,7 @@ export interface CommitBuild {
   readonly client: string;
 }
 
-const tscPath = join(projectRoot, 'node_modules/typescript/bin/tsc');
+const tscPath = join(projectRoot, 'node_modules/typescript-native/bin/tsc');
 
 function runCommand(cwd: string, command: string, ...args: readonly string[]): string {
   return execFileSync(command, args, { cwd, stdio: 'pipe', encoding: 'utf8' }).trim();
@@ -44,7 +44,7 @@ export function buildCommit(name: string): CommitBuild | string {
 
 /** Builds a commit. The directory gets its final name only once the build is complete. */
 function buildIntoDirectory(commit: string, folder: string): string | undefined {
-  const unfinished = `${folder}.unfinished`;
+  const unfinished = `${folder}.unfinished-${process.pid}`;
   rmSync(unfinished, { recursive: true, force: true });
   mkdirSync(unfinished, { recursive: true });
   const archive = join(unfinished, 'source.tar');
@@ -71,6 +71,8 @@ function buildIntoDirectory(commit: string, folder: string): string | undefined 
   runCommand(unfinished, process.execPath, tscPath, '-p', 'product.json');
   const bundler = join(unfinished, 'dist/scripts/bundle-node.js');
   if (existsSync(bundler)) runCommand(unfinished, process.execPath, bundler);
-  renameSync(unfinished, folder);
+  // Another test process may have built the same commit meanwhile.
+  if (existsSync(folder)) rmSync(unfinished, { recursive: true });
+  else renameSync(unfinished, folder);
   return undefined;
 }

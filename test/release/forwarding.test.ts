@@ -4,6 +4,7 @@ import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
 import { withCluster, type Fixture } from '../processes/support/fixture.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
 import { ForwardedCounters } from './forwarded-counters.js';
+import { releasedVersions, testedVersions } from './released-versions.js';
 
 /**
  * The test needs a kill that loses the reply to an applied write, and stops at the first. About half
@@ -41,13 +42,14 @@ async function killLeader(
 }
 
 describe('forwarding in a cluster with nodes of 0.2.0', function () {
+  if (!testedVersions.includes('0.2.0')) return;
   this.timeout(600_000);
   let releasedServer: string;
 
   before(function () {
     // The first run installs the release's packages and compiles it.
     this.timeout(900_000);
-    const found = buildCommit('0ab2a7a');
+    const found = buildCommit(releasedVersions['0.2.0'].commit);
     if (typeof found === 'string') {
       console.log(`      skipped: ${found}`);
       this.skip();

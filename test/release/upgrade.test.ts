@@ -5,7 +5,7 @@ import { buildCommit, type CommitBuild } from '../../scripts/build-commit.js';
 import { defaultServerEntryPoint, type LocalCluster } from '../../src/testing/local-cluster.js';
 import * as client from '../../src/client/index.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { bytes, withCluster } from '../processes/support/fixture.js';
+import { bytes, text, withCluster } from '../processes/support/fixture.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
 import { SeedNodes } from '../processes/support/seed-nodes.js';
 import { DashboardClient } from '../support/dashboard-client.js';
@@ -13,8 +13,7 @@ import { RedisClient } from '../support/redis-client.js';
 import { finish } from '../shard/support/parts.js';
 import { Replica, type MakeMachine } from '../shard/support/replica.js';
 import { Counting } from './counting.js';
-
-const releases = { '0.1.0': '1475a8e', '0.2.0': '0ab2a7a' } as const;
+import { releasedVersions, testedVersions } from './released-versions.js';
 
 /** Sends Redis commands of each kind through every node, whichever version leads the key's shard. */
 async function expectRedisServes({ nodes }: LocalCluster): Promise<void> {
@@ -46,6 +45,13 @@ async function expectRedisServes({ nodes }: LocalCluster): Promise<void> {
         expect(replies.slice(-3)).to.deep.equal([[1, 1], '1', 1]);
         expect(await blocked).to.deep.equal([`{${key}}queue`, 'job']);
         expect(await redis.ask(`TTL ${key}`)).to.be.within(540, 600);
+        expect(await redis.askAll([`SET ${key} cached EX 300`, `GET ${key}`])).to.deep.equal([
+          'OK',
+          'cached',
+        ]);
+        expect(await redis.ask(`TTL ${key}`)).to.be.within(240, 300);
+        const sha = String(await redis.ask('SCRIPT LOAD return(KEYS[1])'));
+        expect(await redis.ask(`EVALSHA ${sha} 1 ${key}`)).to.equal(key);
       }
       expect(await redis.ask('KEYS ?')).to.have.members(['a', 'b', 'c', 'd']);
     } finally {
@@ -85,9 +91,48 @@ async function addAcrossShards({ endpoints }: LocalCluster): Promise<readonly st
   return outcomes;
 }
 
-for (const [version, commit] of Object.entries(releases))
+async function expectTransactionsServe(cluster: LocalCluster): Promise<void> {
+  const { kv } = await cluster.admin.get({ key: bytes('{a}sum') });
+  const sums = cluster.ids.map((added) => Number(text(kv?.value) ?? 0) + added);
+  expect(await addAcrossShards(cluster)).to.deep.equal(
+    sums.map((sum) => Array(4).fill(sum).join()),
+  );
+}
+
+/** Checks that a lock of the release's client stays held during `run`, and that its watch continues. */
+async function whileCoordinating(
+  library: typeof client,
+  { endpoints }: LocalCluster,
+  run: () => Promise<void>,
+): Promise<void> {
+  const options = { endpoints, timeoutMs: 20_000 };
+  const [released, today] = [library.connect(options), client.connect(options)];
+  try {
+    const lock = await released.lock('upgrade', { ttlMs: 600_000 });
+    const watch = released.watch({ key: 'watched' });
+    await watch.ready;
+    await run();
+    expect(await today.tryLock('upgrade')).to.equal(undefined);
+    expect((await lock.txn().put('watched', 'done').commit()).succeeded).to.equal(true);
+    let seen: string | undefined;
+    for await (const event of watch) {
+      if (event.kind !== 'put') continue;
+      seen = event.value;
+      break;
+    }
+    expect(seen).to.equal('done');
+    await lock.release();
+    expect((await today.tryLock('upgrade'))?.fence).to.be.above(lock.fence);
+  } finally {
+    released.close();
+    today.close();
+  }
+}
+
+for (const version of testedVersions)
   describe(`a rolling upgrade from ${version}`, function () {
     this.timeout(180_000);
+    const { commit, level } = releasedVersions[version];
     let released: CommitBuild;
     let releasedClient: typeof client;
 
@@ -119,7 +164,8 @@ for (const [version, commit] of Object.entries(releases))
         const counting = new Counting(clients);
         try {
           await counting.goesOn(cluster);
-          await run(cluster, counting);
+          if (level < 5) await run(cluster, counting);
+          else await whileCoordinating(releasedClient, cluster, () => run(cluster, counting));
           await new QuorateCommand(cluster.endpoints).expect('cluster check', 0, /ok/);
         } finally {
           await counting.stop();
@@ -141,21 +187,23 @@ for (const [version, commit] of Object.entries(releases))
         await cluster.waitUntilReady(30_000);
         await counting.goesOn(cluster);
         if (version !== '0.1.0') await expectRedisServes(cluster);
-        for (const outcome of await addAcrossShards(cluster))
-          expect(outcome).to.match(
-            /KV_INVALID.*more than one slot|KV_UNIMPLEMENTED.*cluster upgrade/,
-          );
+        if (level >= 5) await expectTransactionsServe(cluster);
+        else
+          for (const outcome of await addAcrossShards(cluster))
+            expect(outcome).to.match(
+              /KV_INVALID.*more than one slot|KV_UNIMPLEMENTED.*cluster upgrade/,
+            );
       }
     };
 
     it('fails no request of old or new clients, and neither loses nor duplicates a write', () =>
       whileCounting(async (cluster, counting) => {
         await restartAll(cluster, counting, defaultServerEntryPoint);
-        if (version !== '0.1.0') await expectRedisNamesUpgrade(cluster);
+        if (level === 4) await expectRedisNamesUpgrade(cluster);
         await new QuorateCommand(cluster.endpoints).expect('cluster upgrade', 0, /ok/);
         await counting.goesOn(cluster);
         await expectRedisServes(cluster);
-        expect(await addAcrossShards(cluster)).to.deep.equal(['1,1,1,1', '2,2,2,2', '3,3,3,3']);
+        await expectTransactionsServe(cluster);
         for (const { redisAddress } of cluster.nodes) {
           const redis = new RedisClient(Number(redisAddress?.split(':').at(-1)));
           expect(await redis.ask('PING')).to.equal('PONG');
@@ -175,14 +223,15 @@ for (const [version, commit] of Object.entries(releases))
         expect((await page.overview()).nodes.map(({ error }) => error).join('')).to.equal('');
         const { missing } = await page.call('GET api/charts');
         expect(missing.map(({ node, reason }) => `${node} ${reason}`).join()).to.match(
-          /^1 runs an older.*,2 runs an older/,
+          level < 5 ? /^1 runs an older.*,2 runs an older/ : /^$/,
         );
         expect((await page.call('POST api/key', { key: key.toString('base64') })).type).to.equal(
           'string',
         );
-        expect(await page.call('POST api/key-changes', { prefix: '' })).to.deep.equal({
-          kind: 'unsupported',
-        });
+        if (level < 5)
+          expect(await page.call('POST api/key-changes', { prefix: '' })).to.deep.equal({
+            kind: 'unsupported',
+          });
         await cluster.waitFor('an action', 30_000, async () => {
           const confirmation = await page.prepare({ kind: 'createShard', replicas: 1 });
           return (await page.outcome('POST api/confirm', confirmation)) === 'ok';
@@ -206,18 +255,19 @@ for (const [version, commit] of Object.entries(releases))
         }
       }));
 
-    it('D16: cannot be rolled back on a shard that has taken part in a transaction, whose locks the release would ignore', async () => {
-      const file = `shard/${version === '0.1.0' ? '' : 'apply/'}shard-machine.js`;
-      const { ShardMachine } = (await import(
-        pathToFileURL(join(dirname(released.server), file)).href
-      )) as {
-        ShardMachine: new (...place: Parameters<MakeMachine>) => { load(): Promise<void> };
-      };
-      const replica = Replica.fresh();
-      await replica.apply([finish(1, 'aborted')]);
-      const loading = new ShardMachine(replica.engine, replica.prefix).load();
-      expect(await loading.catch(String)).to.equal('RangeError: shard summary of version 4');
-    });
+    if (level < 5)
+      it('D16: cannot be rolled back on a shard that has taken part in a transaction, whose locks the release would ignore', async () => {
+        const file = `shard/${version === '0.1.0' ? '' : 'apply/'}shard-machine.js`;
+        const { ShardMachine } = (await import(
+          pathToFileURL(join(dirname(released.server), file)).href
+        )) as {
+          ShardMachine: new (...place: Parameters<MakeMachine>) => { load(): Promise<void> };
+        };
+        const replica = Replica.fresh();
+        await replica.apply([finish(1, 'aborted')]);
+        const loading = new ShardMachine(replica.engine, replica.prefix).load();
+        expect(await loading.catch(String)).to.equal('RangeError: shard summary of version 4');
+      });
 
     it('can be rolled back node by node without data loss', () =>
       whileCounting(async (cluster, counting) => {
