@@ -16,7 +16,6 @@ import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { findFreeBasePort } from '../../../src/cli/local/demo-steps.js';
-import { redisPortOffset } from '../../../src/config/address.js';
 import { testCoordinationExamples } from './coordination-examples.js';
 import { readProgramExample, readShellExample } from './readme-examples.js';
 
@@ -134,7 +133,7 @@ describe('an installed package', function () {
     try {
       await printed(dev, 'serving until Ctrl-C');
       const options = { cwd: app, env: { ...process.env, QUORATE_ENDPOINTS: `127.0.0.1:${port}` } };
-      const session = readShellExample(port - redisPortOffset);
+      const session = readShellExample(port + 3);
       expect((await execute('sh', ['-ec', session.code], options)).stdout).to.equal(session.output);
       expect((await execute('node', ['readme.mjs'], options)).stdout).to.equal(example.output);
       expect(await run(app, 'node', 'program.mjs', `127.0.0.1:${port}`)).to.equal('hello\n');

@@ -17,7 +17,7 @@ function readBlock(language: string): string {
 
 /** Splits the terminal session into its commands, which start with "$ ", and their output. */
 export function readShellExample(redisPort: number): Example {
-  const block = readBlock('console').replaceAll('-p 7379', `-p ${redisPort}`);
+  const block = readBlock('console').replaceAll('-p 7403', `-p ${redisPort}`);
   const commands = [...block.matchAll(/^\$ (.*)$/gm)].map(([, command = '']) => command);
   return { code: commands.join('\n'), output: block.replace(/^\$ .*\n/gm, '') };
 }
