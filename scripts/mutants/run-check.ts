@@ -122,6 +122,7 @@ function runNode(args: readonly string[]): Promise<ProcessResult> {
   return new Promise((resolve, reject) => {
     const child = spawn(process.execPath, args, {
       cwd: projectRoot,
+      env: { ...process.env, ROTATE: '0' },
       stdio: ['ignore', 'pipe', 'pipe'],
     });
     let output = '';

@@ -4,7 +4,8 @@ import { join } from 'node:path';
 import { connect } from '../../src/client/index.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { errorOf } from '../client/support/fake-cluster.js';
-import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
+import { argv } from '../processes/support/quorate-command.js';
+import { ReusedQuorateCommand } from '../processes/support/reused-command.js';
 import {
   clockFrom,
   readRecord,
@@ -45,7 +46,7 @@ function fieldsOf(value: unknown, path = ''): readonly string[] {
 /** Runs `quorate kv dump`, and compares its file with the recorded keys and values. */
 async function expectDump({ recorded, cluster, directory }: Opened): Promise<void> {
   const file = join(directory, 'dump.jsonl');
-  await new QuorateCommand(cluster.endpoints).expect(argv`kv dump ${file}`, 0, /records/);
+  await new ReusedQuorateCommand(cluster.endpoints).expect(argv`kv dump ${file}`, 0, /records/);
   const lines = readFileSync(file, 'utf8').trimEnd().split('\n');
   const items = lines.map((line) => JSON.parse(line) as Readonly<Record<string, string>>);
   const field = (item: Readonly<Record<string, string>>, name: string): string => {
@@ -103,7 +104,7 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
       30_000,
       async () => (await cluster.status(1)) !== undefined,
     );
-    const command = new QuorateCommand(cluster.endpoints);
+    const command = new ReusedQuorateCommand(cluster.endpoints);
     const backups = join(directory, 'backup');
     expect(await command.json(argv`backup list ${backups}`)).to.have.length(2);
     await command.expect(argv`backup verify ${backups}`, 0, /complete/);
@@ -117,7 +118,7 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
 }
 
 async function expectUsers({ recorded, cluster, client }: Opened): Promise<void> {
-  const listed = await new QuorateCommand(cluster.endpoints).json('auth list');
+  const listed = await new ReusedQuorateCommand(cluster.endpoints).json('auth list');
   expect(listed).to.deep.equal(recorded.users?.listed);
   await withRedis(cluster, async (redis) => {
     await client.changeCluster({ kind: 'enableRights', enabled: true });
@@ -226,7 +227,7 @@ describe('a data directory written by a release and opened by the current code',
           expect(keysOf((await stateOf(client)).entries)).to.deep.equal(keysOf(kept));
           const count = { key: bytesOf('first-count'), delta: 1 };
           expect((await client.increment(count)).value).to.equal(36);
-          const command = new QuorateCommand(cluster.endpoints);
+          const command = new ReusedQuorateCommand(cluster.endpoints);
           const open = (await client.topology()).migrations.find(({ endedMs }) => endedMs === 0);
           await command.expect(`migration resume ${open?.migrationId}`, 0, /ok/);
           await command.expect(`migration watch ${open?.migrationId}`, 0, /done/);

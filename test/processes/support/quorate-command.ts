@@ -42,7 +42,7 @@ export function argv(
 }
 
 export class QuorateCommand {
-  private readonly env: Readonly<Record<string, string | undefined>>;
+  protected readonly env: Readonly<Record<string, string | undefined>>;
 
   /** `endpoints` replaces the CLI's default endpoints. */
   constructor(endpoints?: readonly string[]) {
