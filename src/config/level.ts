@@ -30,6 +30,9 @@ export const wallClockTtlLevel = 6;
 /** The level from which a node forwards a script's hash instead of its source. */
 export const scriptHashLevel = 6;
 
+/** The level from which a participant tells a round that it has lost its reservation. */
+export const woundedVoteLevel = 6;
+
 /** The level that enables the session buffer. */
 export const sessionBufferLevel = 5;
 

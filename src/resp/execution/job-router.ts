@@ -90,6 +90,7 @@ export class JobRouter {
           job,
           call,
           isReadOnly,
+          isBlocking: job.blocking !== undefined,
           growsData,
           resolve,
           reject,

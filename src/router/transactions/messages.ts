@@ -53,7 +53,7 @@ const prepare: Format<part.Prepare> = {
   read: (reader) => partCodec.decodePrepare(reader.lengthPrefixed()),
 };
 const recordKind = oneOf(Object.values(KeyKind));
-const vote = oneOf<part.Vote>(['valid', 'changed']);
+const vote = oneOf<call.RoundVote>(['valid', 'changed', 'wounded']);
 const claim = optional(struct<call.Claim>({ round, arrivedAtMs: f64 }));
 const pinStart = optional(
   struct<SlotPosition>({ slot, epoch: u64, revision: u64, logTimeMs: f64 }),
@@ -104,7 +104,7 @@ export const callDefinitions: {
   read: {
     path: transactionPaths.read,
     request: struct({ claim, queries: list(struct({ slot, change: u64, query })) }),
-    reply: union({ answered: { answers: list(answer) }, changed: {} }),
+    reply: union({ answered: { answers: list(answer) }, changed: {}, wounded: {} }),
     timeoutMs: () => longTimeoutMs,
     invoke: (replica, request) => replica.read(request),
   },

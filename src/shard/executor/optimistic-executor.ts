@@ -147,7 +147,11 @@ export class OptimisticExecutor {
         startedAtMs,
         routingVersion: this.routingVersion,
         resolve,
-        reject,
+        reject: (error) => {
+          if (error instanceof KvError && error.outcome === 'notApplied')
+            call.mayHaveApplied = false;
+          reject(error);
+        },
         ...job,
       });
     }) as Promise<T>;
@@ -248,6 +252,8 @@ export class OptimisticExecutor {
     // one batch at a time.
     for (const job of served) if (!inSlot.includes(job)) this.enqueue(job);
     if (inSlot.length === 0) return [];
+    // From here on a timeout has an unknown outcome, so the batch need not run again for it (D240).
+    for (const { call, blocking } of inSlot) if (blocking === undefined) call.mayHaveApplied = true;
     let executed: ExecutedBatch | undefined;
     try {
       executed = await this.executeBatch(slot, inSlot);
@@ -258,6 +264,7 @@ export class OptimisticExecutor {
     }
     if (executed === undefined) return [];
     const { blocked, deferredWakeups, postponed } = executed;
+    for (const { call } of postponed) call.mayHaveApplied = false;
     const remaining = await this.commitBatch(slot, executed);
     if (remaining !== 'done') return [...remaining, ...this.unblock(blocked), ...postponed];
     this.blockedJobs.startTimeouts(blocked);
@@ -277,8 +284,10 @@ export class OptimisticExecutor {
     slot: Slot,
     { buildCommit, results, close, isOutdated }: ExecutedBatch,
   ): Promise<readonly QueuedJob[] | 'done'> {
-    const remaining = [...results.keys()].filter(({ call }) => call.ended !== true);
-    // Never propose a job whose caller already received `notApplied` (D04).
+    const remaining = [...results.keys()].filter(
+      ({ call, blocking }) => blocking === undefined || call.ended !== true,
+    );
+    // An element that is popped for a client that has stopped waiting would be lost (D66).
     if (remaining.length < results.size) {
       close();
       return remaining;

@@ -116,9 +116,16 @@ export interface ReadRequest {
   }[];
 }
 
+/**
+ * A participant's answer to a round. `wounded` means that the round has lost its reservation, which
+ * is no fault of its jobs. Below cluster level 6, that is reported as `changed`.
+ */
+export type RoundVote = Vote | 'wounded';
+
 export type ReadReply =
   | { readonly kind: 'answered'; readonly answers: readonly SlotAnswer[] }
-  | { readonly kind: 'changed' };
+  | { readonly kind: 'changed' }
+  | { readonly kind: 'wounded' };
 
 export interface CheckRequest {
   /** The round whose reservations end with this call, if there is one. */
@@ -142,13 +149,13 @@ export interface TransactionCalls {
   reserve(request: ReserveRequest): Promise<ReserveReply>;
   read(request: ReadRequest): Promise<ReadReply>;
   /** Resolves once the prepare is applied. It never waits for a slot. */
-  prepare(request: Prepare): Promise<Vote>;
+  prepare(request: Prepare): Promise<RoundVote>;
   /** Ends the round's reservations too. Resolves once the round holds no lock here (T6). */
   finish(request: Finish): Promise<void>;
   /** Asks a round's coordinator for its decision (T5). */
   status(round: RoundId): Promise<Decision | 'pending'>;
   /** Waits for a new read index, and then checks that the reads are still valid (T8). */
-  check(request: CheckRequest): Promise<Vote>;
+  check(request: CheckRequest): Promise<RoundVote>;
   /** Resolves when the key's revision, leader or owner changes, or when the timeout expires. */
   awaitChange(request: AwaitRequest): Promise<'changed' | 'timedOut'>;
 }

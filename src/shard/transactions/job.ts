@@ -20,6 +20,8 @@ export interface RoundJob {
   readonly ignoresValues?: boolean;
   /** True if the job may read keys beyond `keys`, as a Lua script or SORT BY can. */
   readonly loadsKeys?: boolean;
+  /** True for a blocking command, which must not commit once its request has ended (D66). */
+  readonly isBlocking?: boolean;
   /** How long the job has waited before it was submitted, which raises its priority. */
   readonly waitedMs?: number;
   /** Fails the job with an error of the commit protocol, such as a shard without a leader. */
@@ -29,6 +31,11 @@ export interface RoundJob {
 /** Returns the keys that a round loads for a job. The first one decides the coordinator. */
 export function listDeclaredKeys({ keys }: RoundJob): readonly Uint8Array[] {
   return keys.length > 0 ? keys : [noKey];
+}
+
+/** Returns whether this is a blocking command whose client has stopped waiting. */
+export function isAbandonedWait({ isBlocking = false, call }: RoundJob): boolean {
+  return isBlocking && call.ended === true;
 }
 
 /** A slot that a round has reserved. All its reads show the state with the change number `change`. */

@@ -5,15 +5,11 @@ import { Coordinator } from './coordinator/coordinator.js';
 import type { RoundRunner } from './job.js';
 import { Participant, type ParticipantOptions } from './participant/participant.js';
 
-export interface ShardTransactionsOptions extends ParticipantOptions {
-  readonly level: () => number;
-}
-
 export class ShardTransactions implements TransactionCalls, RoundRunner {
   private readonly participant: Participant;
   private readonly coordinator: Coordinator;
 
-  constructor(options: ShardTransactionsOptions) {
+  constructor(options: ParticipantOptions) {
     this.participant = new Participant(options);
     this.coordinator = new Coordinator({
       ...options,

@@ -115,13 +115,14 @@ describe('the optimistic executor of jobs (Redis commands that run on the leader
     }
   });
 
-  it('D04: does not commit a job whose caller was already told that it was not applied', async () => {
+  it('D240: gives a job that times out while it runs an unknown outcome, and does not repeat its batch', async () => {
     const served = ServedShard.leading();
     const call = new EndedCall();
     const late = served.shard.execute(
       {
         keys: [bytes('k')],
         execute: (keyspace) => {
+          expect(call.mayHaveApplied).to.equal(true);
           call.ended = true;
           return Promise.resolve(append('k', 'late')(keyspace));
         },
@@ -131,9 +132,8 @@ describe('the optimistic executor of jobs (Redis commands that run on the leader
     void late.catch(() => undefined);
     const other = perform(served, ['k'], append('k', 'a'));
     await served.settle();
-    expect(await other).to.equal('');
-    expect(call.mayHaveApplied).to.equal(false);
-    expect(await served.values(['k'])).to.deep.equal(['a']);
+    expect(await other).to.equal('late');
+    expect(await served.values(['k'])).to.deep.equal(['latea']);
   });
 
   it('limits a commit to the size that a slot migration can send in one chunk', async () => {

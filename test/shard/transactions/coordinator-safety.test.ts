@@ -51,7 +51,7 @@ describe('the coordinator of transactions', () => {
     const job = world.submit(TextJob.setAll([a, b, c], '1'));
     await world.pass(50);
     expect(world.leader(2).machine.locks.size).to.equal(1);
-    expect([job.outcome, job.call.mayHaveApplied]).to.deep.equal([undefined, false]);
+    expect([job.outcome, world.leader(1).machine.decisions.size]).to.deep.equal([undefined, 0]);
     prepares.release();
     expect((await world.outcome(job)).result).to.equal('OK');
   });
@@ -325,9 +325,10 @@ describe('the coordinator of transactions', () => {
     expect(await world.finalValues([a, b])).to.deep.equal(['1', '1']);
   });
 
-  it('D04: does not commit a job whose request has ended, but the others of its round', async () => {
+  it('D66: does not commit a blocking job whose request has ended, but the others of its round', async () => {
     const prepares = world.link.hold('prepare');
     const ended = world.submit(TextJob.appendAll([a, b], 'x'));
+    ended.isBlocking = true;
     const other = world.submit(TextJob.appendAll([a, b], 'y'));
     await world.settle();
     ended.call.ended = true;

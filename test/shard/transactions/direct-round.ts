@@ -1,10 +1,10 @@
 /** Plays a coordinator by hand, with direct calls to one participant. */
 import { groupId } from '../../../raft/index.js';
 import { KvError } from '../../../src/errors.js';
-import type { Decision, RoundId, Vote } from '../../../src/shard/apply/transactions/part.js';
+import type { Decision, RoundId } from '../../../src/shard/apply/transactions/part.js';
 import { decodeValue } from '../../../src/shard/apply/value-codec.js';
 import type { Shard } from '../../../src/shard/shard.js';
-import type { Claim, ReserveReply } from '../../../src/shard/transactions/calls.js';
+import type { Claim, ReserveReply, RoundVote } from '../../../src/shard/transactions/calls.js';
 import { bytes, text } from '../support/command-texts.js';
 import { store } from '../support/planted-locks.js';
 
@@ -64,7 +64,7 @@ export class DirectRound {
   }
 
   /** Prepares a write of a key that the round has reserved. */
-  prepare(key: string, value: string): Promise<Vote> {
+  prepare(key: string, value: string): Promise<RoundVote> {
     const granted = this.grantsByKey.get(key);
     if (granted === undefined) throw new Error(`${key} was not granted`);
     const { slot, change } = granted;

@@ -2,8 +2,13 @@ import { expect } from 'chai';
 import { KeyKind } from '../../../storage/index.js';
 import { MiB } from '../../../src/bytes.js';
 import { encodeTimeCommand } from '../../../src/shard/apply/command-codec.js';
-import type { SlotRead, Vote } from '../../../src/shard/apply/transactions/part.js';
-import type { ReadReply, ReserveReply, SlotQuery } from '../../../src/shard/transactions/calls.js';
+import type { SlotRead } from '../../../src/shard/apply/transactions/part.js';
+import type {
+  ReadReply,
+  ReserveReply,
+  RoundVote,
+  SlotQuery,
+} from '../../../src/shard/transactions/calls.js';
 import { findVisibleRevision } from '../../../src/shard/transactions/participant/slot-reader.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { bytes, put, remove, text, write } from '../support/command-texts.js';
@@ -47,7 +52,7 @@ function ask({ slot, change }: SlotRead, query: SlotQuery): Promise<ReadReply> {
   return served.shard.transactions.read({ claim: undefined, queries: [{ slot, change, query }] });
 }
 
-function check(...reads: readonly SlotRead[]): Promise<Vote> {
+function check(...reads: readonly SlotRead[]): Promise<RoundVote> {
   return served.shard.transactions.check({ round: undefined, reads });
 }
 
@@ -74,7 +79,7 @@ describe('a participant: prepare and finish', () => {
     await each.finish('aborted');
     await each.finish('aborted');
     votes.push(await each.prepare('a', 'new'));
-    expect(votes).to.deep.equal(['valid', 'valid', 'valid', 'changed']);
+    expect(votes).to.deep.equal(['valid', 'valid', 'valid', 'wounded']);
     expect(served.group.proposed).to.have.length(length + 2);
   });
 

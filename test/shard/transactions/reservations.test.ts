@@ -56,7 +56,7 @@ describe('reservations', () => {
     await reserving(5, 'a');
     expect(await served.written(write(put('b', 'free')))).to.have.property('results');
     expect(await younger.reserve()).to.deep.equal({ kind: 'wounded' });
-    expect(await younger.prepare('a', 'new')).to.equal('changed');
+    expect(await younger.prepare('a', 'new')).to.equal('wounded');
     expect(served.replica.machine.locks.size).to.equal(0);
   });
 
@@ -161,14 +161,14 @@ describe('reservations', () => {
     await served.settle();
     expect([waiter.value?.kind, refused.error?.code]).to.deep.equal(['wounded', 'KV_NOT_LEADER']);
     served.group.lead();
-    expect(await holder.prepare('a', 'new')).to.equal('changed');
+    expect(await holder.prepare('a', 'new')).to.equal('wounded');
   });
 
   it('T9: refuses the prepares and reservations of excluded slots, but no write', async () => {
     const holder = await reserving(5, 'a');
     const exclusion = served.shard.reservations.exclude(isSlotOfA);
     await exclusion.whenFree;
-    expect(await holder.prepare('a', 'new')).to.equal('changed');
+    expect(await holder.prepare('a', 'new')).to.equal('wounded');
     const next = track(round(6).reserve('a'));
     await reserving(7, 'b');
     await served.written(write(put('a', 'direct')));

@@ -29,6 +29,7 @@ export class TextJob implements RoundJob {
   readonly call = { ended: false, mayHaveApplied: false };
   readonly program: TextProgram;
   isReadOnly = false;
+  isBlocking = false;
   waitedMs = 0;
   executions = 0;
   outcome: { readonly result: unknown } | { readonly error: Error } | undefined;

@@ -16,6 +16,7 @@ import { RangeReader } from '../watch/range-reader.js';
 import { WatchClient } from '../watch/watch-client.js';
 import { clusterCovered } from '../watch/watch-sim.js';
 import { watchCovered, WatchWorld } from '../watch/watch-world.js';
+import { boundAttempts } from './attempt-bound.js';
 import { Teller } from './bank.js';
 import { ListClient } from './list-client.js';
 import { RoundFaults } from './round-faults.js';
@@ -36,11 +37,11 @@ export const txnKind = {
     // Scripts yield after some real time, which would make a run depend on the machine's speed.
     const { monotonicMs } = stopwatch;
     Object.assign(stopwatch, { monotonicMs: () => 0 });
-    const result = await runPlan(
-      drawTxnPlan(options.seed),
-      options,
-      (sim, operator) => new TxnScript(createTxnWorld(sim, coverage), operator, options.seconds),
-    );
+    let stopObserving: (() => void) | undefined;
+    const result = await runPlan(drawTxnPlan(options.seed), options, (sim, operator) => {
+      stopObserving = boundAttempts((error) => sim.fail(error));
+      return new TxnScript(createTxnWorld(sim, coverage), operator, options.seconds);
+    }).finally(() => stopObserving?.());
     Object.assign(stopwatch, { monotonicMs });
     return { ...result, coverage: { ...result.coverage, ...coverage.counts } };
   },

@@ -204,6 +204,7 @@ export class Coordinator implements RoundRunner {
         break;
       case 'conflict':
         transactionCounts.conflicts++;
+        queue.regroupAfterConflict(entries);
         break;
       case 'wounded':
         transactionCounts.wounds++;

@@ -1,12 +1,16 @@
 /**
  * The jobs that wait at a coordinator, in order of arrival. A job stays in the queue until it is
  * answered, so it keeps its place and its priority when its round fails.
+ *
+ * Invariant (D241): a job suffers a bounded number of conflicts that other jobs cause. After one, its
+ * round takes no new jobs, and each further one halves the round. A wound does neither, because
+ * contention would then destroy batching; the round's age already guarantees its progress.
  */
 import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
 import { TransientSet } from '../../../transient-map.js';
 import { findGiveUpMs } from '../../../wire/give-up-time.js';
-import { listDeclaredKeys, type RoundExecutor, type RoundJob } from '../job.js';
+import { isAbandonedWait, listDeclaredKeys, type RoundExecutor, type RoundJob } from '../job.js';
 import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js';
 import type { Blockage } from './round-calls.js';
 import { callEndedError } from './round-errors.js';
@@ -17,8 +21,8 @@ export interface QueuedJob {
   readonly executor: RoundExecutor<RoundJob>;
   /** The wall-clock time of the job's arrival, which is its priority. */
   readonly arrivedAtMs: number;
-  /** Limits the jobs of a round that begins with this one. It shrinks when a round is too large. */
-  roundLengthMax: number;
+  /** Only jobs of one cohort share a round. New jobs have 0, and a failed round forms new cohorts. */
+  cohort: number;
   /**
    * True once the job's round was aborted because a shard did not answer in time. Its later rounds
    * wait for the full call timeout, because the shard may only be slow.
@@ -37,6 +41,8 @@ export interface JobQueueOptions extends ObstaclesOptions {
 }
 
 const roundLengthMax = 256;
+/** A job runs alone after this many conflicts: the first, one of blocking jobs, and the halvings. */
+export const sharedConflictsMax = 2 + Math.log2(roundLengthMax);
 /** A job fails after waiting this long for obstacles. The node that received it then retries it. */
 const blockedMsMax = 1000;
 
@@ -45,6 +51,7 @@ export class JobQueue {
   private readonly clock: Clock;
   private readonly checkOwnership: JobQueueOptions['checkOwnership'];
   private readonly obstacles: Obstacles;
+  private lastCohort = 0;
 
   constructor(options: JobQueueOptions) {
     this.clock = options.clock;
@@ -61,7 +68,7 @@ export class JobQueue {
       job,
       executor,
       arrivedAtMs: Math.floor(this.clock.wallMs() - (job.waitedMs ?? 0)),
-      roundLengthMax,
+      cohort: 0,
       isPatient: false,
       obstacle: undefined,
       giveUpMs: undefined,
@@ -83,16 +90,17 @@ export class JobQueue {
     for (const entry of this.entries) if (!kept.has(entry)) this.reject(entry, error);
   }
 
-  /** Returns the jobs of the next round: the oldest that is ready, and others with its executor. */
+  /** Returns the jobs of the next round: the oldest that is ready, and others with its executor and cohort. */
   selectJobs(): readonly QueuedJob[] {
     const selected: QueuedJob[] = [];
     let keys = 0;
     for (const entry of this.entries) {
       const [first = entry] = selected;
-      if (entry.executor !== first.executor || !this.admit(entry)) continue;
+      if (entry.executor !== first.executor || entry.cohort !== first.cohort) continue;
+      if (!this.admit(entry)) continue;
       keys += entry.job.keys.length;
       if (entry !== first && keys > jobKeysMax) break;
-      if (selected.push(entry) === first.roundLengthMax) break;
+      if (selected.push(entry) === roundLengthMax) break;
     }
     return selected;
   }
@@ -126,10 +134,36 @@ export class JobQueue {
   splitOrReject(entries: readonly QueuedJob[], error: Error): void {
     const code = error instanceof KvError ? error.code : undefined;
     const canSplit = entries.length > 1 && code !== 'KV_OVERLOADED' && code !== 'KV_UNAVAILABLE';
-    for (const entry of entries) {
-      if (canSplit) entry.roundLengthMax = Math.ceil(entries.length / 2);
-      else this.reject(entry, error);
+    if (canSplit) this.halve(entries);
+    else for (const entry of entries) this.reject(entry, error);
+  }
+
+  /** Decides with which others each job of a round runs again after a conflict. */
+  regroupAfterConflict(entries: readonly QueuedJob[]): void {
+    const [first] = entries;
+    const nonblocking = entries.filter(({ job }) => job.isBlocking !== true);
+    if (nonblocking.length > 0 && entries.some(({ job }) => isAbandonedWait(job))) {
+      // Any other blocking job may be abandoned next, so those run apart.
+      this.formCohort(entries.filter(({ job }) => job.isBlocking === true));
+      this.formCohort(nonblocking);
+    } else if (first?.cohort === 0) this.formCohort(entries);
+    else if (entries.length > 1) this.halve(entries);
+    else if (first !== undefined && this.entries.delete(first)) {
+      // A job that conflicts alone may do so until its deadline, so the others go first.
+      this.formCohort(entries);
+      this.entries.add(first);
     }
+  }
+
+  private halve(entries: readonly QueuedJob[]): void {
+    const middle = Math.ceil(entries.length / 2);
+    this.formCohort(entries.slice(0, middle));
+    this.formCohort(entries.slice(middle));
+  }
+
+  private formCohort(entries: readonly QueuedJob[]): void {
+    this.lastCohort++;
+    for (const entry of entries) entry.cohort = this.lastCohort;
   }
 
   /** Returns whether a job can run now, and rejects it if it never will. */

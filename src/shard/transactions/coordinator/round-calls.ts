@@ -7,12 +7,13 @@
 import type { GroupId } from '../../../../raft/index.js';
 import type { KvError } from '../../../errors.js';
 import { toKvError } from '../../../wire/status.js';
+import type { RoundVote } from '../calls.js';
 import { RoundInterrupted } from '../job.js';
 import { participantUnavailableError, toJobError } from './round-errors.js';
 
 /** The reason why a round did not commit. */
 export type Setback =
-  /** A read is no longer valid, or a job's request has ended. The jobs run again at once. */
+  /** A read is no longer valid, or a blocking job's request has ended. The jobs run again at once. */
   | { readonly kind: 'conflict' }
   /** An older round has taken a reservation. The jobs run again at once. */
   | { readonly kind: 'wounded' }
@@ -122,6 +123,10 @@ export class RoundCalls {
   throwIfInterrupted(): void {
     if (this.reason !== undefined) this.fail(this.reason);
   }
+}
+
+export function classifyRefusal(vote: Exclude<RoundVote, 'valid'>): Setback {
+  return { kind: vote === 'wounded' ? 'wounded' : 'conflict' };
 }
 
 /** Classifies the error of a call to a shard. */

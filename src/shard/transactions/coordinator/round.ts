@@ -24,15 +24,26 @@ import {
   type Decision,
   type Part,
   type RoundId,
-  type Vote,
 } from '../../apply/transactions/part.js';
 import { asError } from '../../executor/optimistic-executor.js';
 import { checkWriteSetSize } from '../../executor/write-set.js';
 import { writeError } from '../../shard-errors.js';
 import type { ShardTime } from '../../time-scale.js';
-import type { Claim, TransactionLink } from '../calls.js';
-import type { Execution, RoundExecutor, RoundJob, RoundPosition } from '../job.js';
-import { RoundCalls, roundTickMs, type Blockage, type Setback } from './round-calls.js';
+import type { Claim, RoundVote, TransactionLink } from '../calls.js';
+import {
+  isAbandonedWait,
+  type Execution,
+  type RoundExecutor,
+  type RoundJob,
+  type RoundPosition,
+} from '../job.js';
+import {
+  classifyRefusal,
+  RoundCalls,
+  roundTickMs,
+  type Blockage,
+  type Setback,
+} from './round-calls.js';
 import { SlotReader } from './slot-reader.js';
 
 export interface RoundOptions {
@@ -44,7 +55,7 @@ export interface RoundOptions {
    * Proposes the commit, unless the round has lost a reservation here. That is also how a backup
    * aborts a round (T9). Rejects only if the commit cannot be encoded.
    */
-  readonly commit: (commit: Commit) => Promise<ProposeOutcome<Vote>>;
+  readonly commit: (commit: Commit) => Promise<ProposeOutcome<RoundVote>>;
 }
 
 export interface Batch {
@@ -74,8 +85,8 @@ const ticksPerRenewal = 3;
 export class Round {
   readonly id: RoundId;
   readonly reader: SlotReader;
+  readonly batch: Batch;
   private readonly options: RoundOptions;
-  private readonly batch: Batch;
   private readonly calls: RoundCalls;
   private isProposed = false;
   private ticks = 0;
@@ -102,6 +113,19 @@ export class Round {
 
   /** Runs the round. It never rejects, and leaves it to the caller to answer the jobs. */
   async run(): Promise<RoundOutcome> {
+    const { jobs } = this.batch;
+    // From here on a timeout has an unknown outcome, so the round need not abort for it (D240).
+    for (const { call, isReadOnly, isBlocking = false } of jobs)
+      if (!isReadOnly && !isBlocking) call.mayHaveApplied = true;
+    const outcome = await this.attempt();
+    const mayHaveCommitted =
+      this.isProposed && (outcome.kind === 'validated' || outcome.kind === 'unknown');
+    for (const job of jobs)
+      if (!mayHaveCommitted || !outcome.finished.has(job)) job.call.mayHaveApplied = false;
+    return outcome;
+  }
+
+  private async attempt(): Promise<RoundOutcome> {
     const { jobs, executor } = this.batch;
     const stopTicks = this.options.clock.every(roundTickMs, () => {
       this.tick();
@@ -142,8 +166,9 @@ export class Round {
     const ownParts = partsByShard.get(round.shard) ?? [this.buildAnchorPart()];
     partsByShard.delete(round.shard);
     const prepares = [...partsByShard].map(async ([shard, parts]) => {
-      const send = (): Promise<Vote> => link.leaderOf(shard).prepare({ round, parts });
-      if ((await calls.ask({ shard, send })) !== 'valid') calls.fail({ kind: 'conflict' });
+      const send = (): Promise<RoundVote> => link.leaderOf(shard).prepare({ round, parts });
+      const vote = await calls.ask({ shard, send });
+      if (vote !== 'valid') calls.fail(classifyRefusal(vote));
     });
     await Promise.all(prepares);
     return { round, parts: ownParts, participants: [...partsByShard.keys()] };
@@ -162,12 +187,11 @@ export class Round {
   private async commit(commit: Commit, finished: FinishedJobs): Promise<RoundOutcome> {
     const writers = [...finished.keys()].filter(({ isReadOnly }) => !isReadOnly);
     this.calls.throwIfInterrupted();
-    // Never propose a job whose caller was already told that nothing was applied (D04).
-    if (writers.some(({ call }) => call.ended === true)) this.calls.fail({ kind: 'conflict' });
+    // An element that is popped for a client that has stopped waiting would be lost (D66).
+    if (writers.some(isAbandonedWait)) this.calls.fail({ kind: 'conflict' });
     for (const { call } of writers) call.mayHaveApplied = true;
     this.isProposed = true;
     const abort = (setback: Setback): Setback => {
-      for (const { call } of writers) call.mayHaveApplied = false;
       this.releaseExcept([], 'aborted');
       return setback;
     };
@@ -177,7 +201,7 @@ export class Round {
     if (outcome.kind === 'unknown')
       return { kind: 'unknown', finished, error: writeError(outcome) };
     if (outcome.kind === 'notApplied') return abort({ kind: 'failed', error: writeError(outcome) });
-    if (outcome.result !== 'valid') return abort({ kind: 'conflict' });
+    if (outcome.result !== 'valid') return abort(classifyRefusal(outcome.result));
     this.releaseExcept([this.id.shard, ...commit.participants], 'committed');
     const position = { index: outcome.index, logTimeMs: this.options.machine.logTimeMs };
     return { kind: 'validated', finished, position };

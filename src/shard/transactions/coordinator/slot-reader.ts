@@ -29,7 +29,7 @@ import {
   type RoundReader,
   type SlotSnapshot,
 } from '../job.js';
-import type { Blockage, RoundCalls } from './round-calls.js';
+import { classifyRefusal, type Blockage, type RoundCalls } from './round-calls.js';
 import { jobTooLargeError, slotBusyError } from './round-errors.js';
 
 /** Limits the keys of a job, and the declared keys of a round. */
@@ -173,7 +173,7 @@ export class SlotReader implements RoundReader {
     const { calls, reach } = this.options;
     const checks = [...parts].map(async ([shard, reads]) => {
       const vote = await calls.ask({ shard, send: () => reach(shard).check({ round, reads }) });
-      if (vote !== 'valid') calls.fail({ kind: 'conflict' });
+      if (vote !== 'valid') calls.fail(classifyRefusal(vote));
     });
     await Promise.all(checks);
   }
@@ -301,7 +301,7 @@ export class SlotReader implements RoundReader {
     const { calls, reach, claim } = this.options;
     const queries = pending.map(({ request }) => request);
     const reply = await calls.ask({ shard, send: () => reach(shard).read({ claim, queries }) });
-    if (reply.kind === 'changed') return calls.fail({ kind: 'conflict' });
+    if (reply.kind !== 'answered') return calls.fail(classifyRefusal(reply.kind));
     const bytes = reply.answers.reduce((sum, answer) => sum + measureAnswer(answer), 0);
     this.queriedBytes += bytes;
     this.countBytes(bytes);

@@ -8,6 +8,7 @@
  */
 import { KeyKind } from '../../../../storage/index.js';
 import { MiB } from '../../../bytes.js';
+import { woundedVoteLevel } from '../../../config/level.js';
 import { KvError } from '../../../errors.js';
 import type { Group, ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../observe/clock.js';
@@ -35,6 +36,7 @@ import type {
   ReadRequest,
   ReserveReply,
   ReserveRequest,
+  RoundVote,
   TransactionCalls,
   TransactionLink,
 } from '../calls.js';
@@ -67,6 +69,7 @@ export interface ParticipantOptions {
   readonly isLeading: () => boolean;
   /** Returns true if too few replicas of the shard have free disk space. */
   readonly isDiskFull: () => boolean;
+  readonly level: () => number;
 }
 
 export class Participant implements Omit<TransactionCalls, 'status'> {
@@ -139,7 +142,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
 
   async read({ claim, queries }: ReadRequest): Promise<ReadReply> {
     if (claim !== undefined && !this.options.reservations.renew(claim.round))
-      return { kind: 'changed' };
+      return { kind: this.woundedVote };
     const answers = await this.reader.answer(queries);
     if (answers === undefined) return { kind: 'changed' };
     const values = queries.map(({ query }, n) => {
@@ -151,21 +154,23 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     return { kind: 'answered', answers };
   }
 
-  async check({ round, reads }: CheckRequest): Promise<Vote> {
+  async check({ round, reads }: CheckRequest): Promise<RoundVote> {
     try {
       await this.waitForReadIndex();
-      return (await this.reader.areValid(reads)) ? 'valid' : 'changed';
+      if (await this.reader.areValid(reads)) return 'valid';
+      const isWounded = round !== undefined && !this.options.reservations.renew(round);
+      return isWounded ? this.woundedVote : 'changed';
     } finally {
       if (round !== undefined) this.options.reservations.release(round);
     }
   }
 
-  async prepare(request: Prepare): Promise<Vote> {
+  async prepare(request: Prepare): Promise<RoundVote> {
     const { round } = request;
     if (this.options.machine.locks.find(round) !== undefined) return 'valid';
     this.requireLeading();
     const outcome = await (this.preparing.get(formatRoundId(round)) ?? this.startPrepare(request));
-    if (outcome === undefined) return 'changed';
+    if (outcome === undefined) return this.woundedVote;
     if (outcome.kind !== 'applied') throw writeError(outcome);
     return outcome.result;
   }
@@ -191,13 +196,13 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
 
   /**
    * Proposes the commit of a round that this shard coordinates, and ends its reservation. The vote is
-   * `changed`, without a log entry, if the round has lost one of its slots.
+   * `wounded`, without a log entry, if the round has lost one of its slots.
    */
-  async commit(commit: Commit): Promise<ProposeOutcome<Vote>> {
+  async commit(commit: Commit): Promise<ProposeOutcome<RoundVote>> {
     const { group, reservations } = this.options;
     const release = reservations.holdForProposal(commit.round, listSlots(commit));
     if (release !== undefined) return this.roundLog.commit(commit).finally(release);
-    return { kind: 'applied', index: group.appliedIndex, term: group.term, result: 'changed' };
+    return { kind: 'applied', index: group.appliedIndex, term: group.term, result: 'wounded' };
   }
 
   async finish(request: Finish): Promise<void> {
@@ -233,6 +238,10 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     if (!records.some(isDue)) return;
     this.requireLeading();
     await commitLogTime();
+  }
+
+  private get woundedVote(): Exclude<RoundVote, 'valid'> {
+    return this.options.level() >= woundedVoteLevel ? 'wounded' : 'changed';
   }
 
   private toBusyReply(keys: readonly SlotKey[], busy: ReadonlySet<Slot>): ReserveReply {
