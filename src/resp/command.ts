@@ -341,8 +341,8 @@ export interface SlotCommand extends CommandDefinition {
   readonly needsDiskSpace: boolean;
   /** True if the handler may load other keys, and so must check permissions itself. */
   readonly loadsKeys: boolean;
-  /** True if the handler asks only whether its keys exist, or deletes them, as DEL does. */
-  readonly ignoresValues: boolean;
+  /** True if the handler needs neither the old values of its keys nor their types, as with DEL and MSET. */
+  readonly ignoresValues: boolean | ((argv: Argv) => boolean);
   /** Predicts whether the handler will load a key of another slot. If so, the job starts in a round. */
   readonly leavesSlot: ((argv: Argv, database: number) => boolean) | undefined;
   /** Lists the keys whose permissions are checked up front. The handler checks any in another database. */

@@ -31,6 +31,11 @@ export const transactionCommands: readonly Command[] = [
   define.node('multi', 1, multi, transactionControlOptions),
   define.node('exec', 1, exec, transactionControlOptions),
   define.node('discard', 1, discard, transactionControlOptions),
-  define.read('watch', -2, watch, { keys: allKeys, bypassesMulti: true, forbiddenInScripts: true }),
+  define.read('watch', -2, watch, {
+    keys: allKeys,
+    ignoresValues: true,
+    bypassesMulti: true,
+    forbiddenInScripts: true,
+  }),
   define.node('unwatch', 1, unwatch, { permission: 'user', forbiddenInScripts: true }),
 ];

@@ -82,10 +82,10 @@ export class JobRouter {
     const { isRead: isReadOnly, growsData } = request;
     const runOnce: RunInRound = <T>(job: Job<T>, call: JobCall) =>
       new Promise<unknown>((resolve, reject) => {
-        const { keys, ignoresValues = false, loadsKeys = false } = job;
+        const { keys, loadsKeys = false } = job;
         const roundJob = {
           keys,
-          ignoresValues,
+          valueKeys: job.listValueKeys?.(),
           loadsKeys,
           job,
           call,
@@ -108,6 +108,8 @@ export class JobRouter {
 }
 
 /** Returns whether a round can run a job that has failed in one slot. Only a round can omit values. */
-function needsRound({ ignoresValues }: Job<Replies>, error: KvError): boolean {
-  return isCrossSlotError(error) || (ignoresValues === true && error.code === 'KV_TOO_LARGE');
+function needsRound({ keys, loadsKeys, listValueKeys }: Job<Replies>, error: KvError): boolean {
+  if (isCrossSlotError(error)) return true;
+  if (error.code !== 'KV_TOO_LARGE' || error.outcome !== 'notApplied') return false;
+  return loadsKeys !== true && (listValueKeys?.() ?? keys).length < keys.length;
 }

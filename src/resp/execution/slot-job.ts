@@ -214,7 +214,8 @@ export function buildJobRequest(
       keys:
         reach === 'oneSlot' || steps.length < longJobCommandsMin ? keys : leadWithLowestSlot(keys),
       loadsKeys,
-      ignoresValues: steps.every(({ command }) => command.kind === 'slot' && command.ignoresValues),
+      listValueKeys: () =>
+        steps.filter(readsValues).flatMap((step) => extractStoredKeys(step, database)),
       execute: async (keyspace) => {
         // Each run has its own outbox, so the messages of an earlier run are dropped (rule D112).
         job = origin && {
@@ -299,6 +300,12 @@ export function findJobHandler(command: Command): SlotHandler | undefined {
   return command.publishes || command.flags.includes('readonly')
     ? command.executeInScript
     : undefined;
+}
+
+function readsValues({ command, argv }: JobCommand): boolean {
+  if (command.kind !== 'slot') return true;
+  const { ignoresValues } = command;
+  return !(typeof ignoresValues === 'boolean' ? ignoresValues : ignoresValues(argv));
 }
 
 function extractStoredKeys({ command, argv }: JobCommand, database: number): readonly Buffer[] {

@@ -131,6 +131,20 @@ export function listWriteKeys(operation: WriteOperation | Transaction): readonly
   return leaseKeys.length === 0 ? keys : keys.concat(leaseKeys);
 }
 
+/** Lists the keys whose old values a write may compare, compute with or return. */
+export function listValueKeys(operation: Write['operation']): readonly Uint8Array[] {
+  const isTransaction = operation.kind === 'transaction';
+  const compares = isTransaction ? operation.compare : [];
+  const keys = compares.filter(({ kind }) => kind === 'value').map(({ key }) => key);
+  for (const each of isTransaction ? [...operation.then, ...operation.else] : [operation]) {
+    const replaces = each.kind === 'put' || each.kind === 'delete';
+    if (!replaces || each.condition.kind !== 'none' || each.returnPrevious) keys.push(each.key);
+    const lease = findLease(each);
+    if (lease !== undefined) keys.push(lease.key);
+  }
+  return keys;
+}
+
 /** Lists the keys that a write may change, except the key of the lease that a put names. */
 export function listChangedKeys(operation: Write['operation']): readonly Uint8Array[] {
   if (operation.kind !== 'transaction') return [operation.key];

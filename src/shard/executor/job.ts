@@ -10,8 +10,8 @@ export interface Job<T> {
   readonly keys: readonly Uint8Array[];
   /** True if the job may also load other keys of that slot, or scan it. */
   readonly loadsKeys?: boolean;
-  /** True if the job neither reads nor rewrites a value, so that a round need not load any. */
-  readonly ignoresValues?: boolean;
+  /** Lists the declared keys whose values the job reads or rewrites, by default all. A round loads no others. */
+  readonly listValueKeys?: () => readonly Uint8Array[];
   /**
    * Runs the job. It may be retried, and only the last run counts. If it rejects, its writes are
    * discarded.

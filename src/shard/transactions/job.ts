@@ -16,8 +16,11 @@ export interface RoundJob {
   readonly call: JobCall;
   /** True if the job cannot write. The receiving node then tries it once without reservations (T8). */
   readonly isReadOnly: boolean;
-  /** True if the job needs only the *heads* of its keys (records without values), and loads no other key. */
-  readonly ignoresValues?: boolean;
+  /**
+   * The declared keys whose values the job reads, by default all. Of the others it needs only the
+   * *heads*, which are records without their values.
+   */
+  readonly valueKeys?: readonly Uint8Array[] | undefined;
   /** True if the job may read keys beyond `keys`, as a Lua script or SORT BY can. */
   readonly loadsKeys?: boolean;
   /** True for a blocking command, which must not commit once its request has ended (D66). */
@@ -56,7 +59,7 @@ export interface LoadedKey {
   readonly slot: SlotSnapshot;
   /** The encoded value record, even if it has expired. */
   readonly record: Uint8Array | undefined;
-  /** True if a declared key was loaded without its value, because all jobs of the round ignore it. */
+  /** True if a declared key was loaded without its value, because no job of the round reads it. */
   readonly isHead?: boolean;
 }
 

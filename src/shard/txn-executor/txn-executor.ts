@@ -22,7 +22,13 @@ import {
 } from '../apply/sessions.js';
 import { evaluateWrite, omitIfOverBudget, type ReserveBytes } from '../apply/slot-write-applier.js';
 import { decodeSessionRecord, encodeSessionRecord } from '../apply/value-codec.js';
-import { growsData, listChangedKeys, listWriteKeys, refused } from '../apply/write-slot.js';
+import {
+  growsData,
+  listChangedKeys,
+  listValueKeys,
+  listWriteKeys,
+  refused,
+} from '../apply/write-slot.js';
 import { tryReserve } from '../reply-budget.js';
 import { fillSessionDeadlines } from '../session-deadlines.js';
 import { diskFullError } from '../shard-errors.js';
@@ -112,7 +118,8 @@ export function writeInRound(
       };
     };
     const lease = operation.kind === 'revoke' ? operation : undefined;
-    const job: TxnJob = { keys, call, isReadOnly, lease, load, execute, reject };
+    const valueKeys = listValueKeys(operation);
+    const job: TxnJob = { keys, valueKeys, call, isReadOnly, lease, load, execute, reject };
     runner.submit(job, txnExecutor);
   });
 }

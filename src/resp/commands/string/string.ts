@@ -250,6 +250,7 @@ function toSetOperations(argv: Argv): readonly KeyOperation[] | undefined {
 
 const defineSetex = (name: string, form: ExpiryFormat): SlotCommand =>
   define.write(name, 4, createSetexHandler(name, form), {
+    ignoresValues: true,
     permission: 'write',
     toWriteOperations: (argv) => buildExpiringPut(argv[1], argv[3], form, argv[2]),
   });
@@ -275,13 +276,15 @@ export const stringCommands: readonly SlotCommand[] = [
   define.write('set', -3, set, {
     permission: 'write',
     revealingOptionsIndex: 3,
+    ignoresValues: (argv) => !argv.slice(3).some((option) => toUpperCase(option) === 'GET'),
     toWriteOperations: toSetOperations,
   }),
   defineSetex('setex', 'EX'),
   defineSetex('psetex', 'PX'),
-  define.write('setnx', 3, setnx),
-  define.write('msetnx', -3, msetnx, { keys: keyValuePairPositions }),
+  define.write('setnx', 3, setnx, { ignoresValues: true }),
+  define.write('msetnx', -3, msetnx, { keys: keyValuePairPositions, ignoresValues: true }),
   define.write('mset', -3, mset, {
+    ignoresValues: true,
     keys: keyValuePairPositions,
     permission: 'write',
     toWriteOperations: toMsetOperations,

@@ -170,9 +170,8 @@ export class RoundSource implements KeySource, ReadBudget {
   }
 }
 
-/** Decodes a record without its value as an empty string. A lease keeps its type, so it stays protected. */
+/** Decodes a record without its value as an empty string. */
 function decodeHead(record: Uint8Array): StoredValue {
-  const head = decodeValue(record);
-  const { revision, ordinal, expiresAtMs } = head;
-  return head.type === 'lease' ? head : { revision, ordinal, expiresAtMs, bytes: new Uint8Array() };
+  const { revision, ordinal, expiresAtMs } = decodeValue(record);
+  return { revision, ordinal, expiresAtMs, bytes: new Uint8Array() };
 }

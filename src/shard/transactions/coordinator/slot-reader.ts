@@ -10,6 +10,7 @@ import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Part, RoundId } from '../../apply/transactions/part.js';
+import { isLeaseRecord } from '../../apply/value-codec.js';
 import { notBootstrappedError } from '../../shard-errors.js';
 import { TimeScale, type ShardTime } from '../../time-scale.js';
 import { toMapKey } from '../../values/packed.js';
@@ -114,10 +115,17 @@ export class SlotReader implements RoundReader {
   /** Loads the declared keys. The execution begins when this resolves. */
   async loadDeclared(jobs: readonly RoundJob[]): Promise<void> {
     const keys = this.listMissing(jobs.flatMap(listDeclaredKeys));
-    if (jobs.every((job) => job.ignoresValues === true))
-      for (const [at, { slot, record }] of (await this.reserve(keys, 'heads')).entries())
-        this.keys.set(toMapKey(getAt(keys, at)), { slot, record, isHead: true });
-    else await this.loadValues(keys);
+    // A job that loads further keys may read any value, even of a key that another job has declared.
+    const needsAll = jobs.some(({ loadsKeys }) => loadsKeys === true);
+    const valueKeys = needsAll
+      ? keys
+      : this.listMissing(jobs.flatMap((job) => job.valueKeys ?? job.keys));
+    if (valueKeys.length === keys.length) await this.loadValues(keys);
+    else
+      await Promise.all([
+        this.loadValues(valueKeys),
+        this.loadDeclaredHeads(omitKeys(keys, valueKeys)),
+      ]);
     this.time = this.options.now();
     const msMax = Math.min(
       executionMsBase + Math.floor(this.keys.size / keysPerMs),
@@ -190,6 +198,16 @@ export class SlotReader implements RoundReader {
   private async loadValues(keys: readonly Uint8Array[]): Promise<void> {
     const loaded = await this.reserve(keys, 'values');
     for (const [at, key] of keys.entries()) this.keys.set(toMapKey(key), getAt(loaded, at));
+  }
+
+  /** A lease is loaded whole, because the revision that clients see is in its value. */
+  private async loadDeclaredHeads(keys: readonly Uint8Array[]): Promise<void> {
+    const leaseKeys: Uint8Array[] = [];
+    for (const [at, { slot, record }] of (await this.reserve(keys, 'heads')).entries()) {
+      if (isLeaseRecord(record)) leaseKeys.push(getAt(keys, at));
+      else this.keys.set(toMapKey(getAt(keys, at)), { slot, record, isHead: true });
+    }
+    await this.loadValues(leaseKeys);
   }
 
   /**
@@ -325,6 +343,15 @@ export class SlotReader implements RoundReader {
     const error = jobTooLargeError('bytes', this.bytes, readBytesMax);
     this.options.calls.fail({ kind: 'failed', error });
   }
+}
+
+function omitKeys(
+  keys: readonly Uint8Array[],
+  omitted: readonly Uint8Array[],
+): readonly Uint8Array[] {
+  if (omitted.length === 0) return keys;
+  const names = new Set(omitted.map(toMapKey));
+  return keys.filter((key) => !names.has(toMapKey(key)));
 }
 
 function rejectAll(pending: readonly PendingQuery[], error: unknown): void {
