@@ -84,7 +84,7 @@ interface ReplyWithHeader {
 
 /**
  * The time that an attempt of a transaction gets per operation. A large transaction takes seconds,
- * and a retry cannot return its result, which is too large for the session to store.
+ * and a retry would only wait for it, and then read all its keys again.
  */
 const attemptMsPerOperation = 2;
 

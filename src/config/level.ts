@@ -33,6 +33,9 @@ export const scriptHashLevel = 6;
 /** The level from which a participant tells a round that it has lost its reservation. */
 export const woundedVoteLevel = 6;
 
+/** The level from which sessions keep the results of transactions with many operations. */
+export const largeResultLevel = 6;
+
 /** The level that enables the session buffer. */
 export const sessionBufferLevel = 5;
 

@@ -5,7 +5,12 @@
  * arrives during an election is retried every 15 ms, so the client sees a delay, not an error.
  */
 import type { ErrorDetail } from '../../proto/messages.js';
-import { checkClusterLevel, leaseLevel, transactionLevel } from '../config/level.js';
+import {
+  checkClusterLevel,
+  largeResultLevel,
+  leaseLevel,
+  transactionLevel,
+} from '../config/level.js';
 import { KvError, type ErrorCode } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
 import { growsData, listWriteKeys } from '../shard/apply/write-slot.js';
@@ -172,6 +177,11 @@ export class Dispatch {
   /** True if this node knows that the cluster's level allows transactions over several slots. */
   get hasTransactions(): boolean {
     return (this.options.clusterLevel?.() ?? transactionLevel) >= transactionLevel;
+  }
+
+  /** True if this node knows that the cluster's level lets sessions keep large results. */
+  get keepsLargeResults(): boolean {
+    return (this.options.clusterLevel?.() ?? 0) >= largeResultLevel;
   }
 
   write(request: WriteRequest, done: Done<WriteResults>): void {

@@ -34,8 +34,10 @@ export function coordinateWrite(
     {
       ...request,
       isRead: listChangedKeys(write.operation).length === 0,
-      run: async (runner) =>
-        toWriteResults(await writeInRound(runner, write, call), call.replyBudget),
+      run: async (runner) => {
+        const marked = { ...write, keepsLargeResult: dispatch.keepsLargeResults };
+        return toWriteResults(await writeInRound(runner, marked, call), call.replyBudget);
+      },
       buildForwarded: (context) => buildForwardedWrites([write], context),
     },
     done,

@@ -108,6 +108,7 @@ const writes: Readonly<Record<string, Write>> = {
   put: { operation: operations.put, session },
   opensSessionBuffer: { operation: operations.put, session, opensSessionBuffer: true },
   convertedTtl: { operation: operations.put, session, convertedTtlMs: 19 },
+  keepsLargeResult: { operation: transaction, session, keepsLargeResult: true },
   delete: { operation: operations.delete, session: undefined },
   increment: { operation: operations.increment, session: undefined },
   transaction: { operation: transaction, session: undefined },
@@ -158,6 +159,13 @@ const part: Part = {
       },
     },
   ],
+};
+
+const partWithWholeResult: Part = {
+  ...part,
+  changes: part.changes.flatMap(({ sessionResult }) =>
+    sessionResult ? [{ writeSet: [], sessionResult: { ...sessionResult, isKeptWhole: true } }] : [],
+  ),
 };
 
 const commands: Readonly<
@@ -433,6 +441,7 @@ export function codesNow(): Codes {
     ),
     ...named('shard command pin:', pinSteps, (each) => codec.encodePinCommand(each, timeMs)),
     ...named('result', results, encodeResult),
+    'part with a whole result': hex(encodePrepare({ round, parts: [partWithWholeResult] })),
     'result summary': hex(
       encodeResult({
         kind: 'refused',

@@ -81,7 +81,7 @@ const operationKind = {
   leasedPut: 9,
   onePhase: 10,
 } as const;
-const sessionKind = { none: 0, plain: 1, opensBuffer: 2 } as const;
+const sessionKind = { none: 0, plain: 1, opensBuffer: 2, keepsLargeResult: 3 } as const;
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
 /** Takes the place of a session kind, and is followed by a TTL (u64) and an ordinary write. */
@@ -205,7 +205,8 @@ export class WritesEncoder {
     this.count = count;
   }
 
-  private add({ operation, session, opensSessionBuffer = false, convertedTtlMs }: Write): void {
+  private add(write: Write): void {
+    const { operation, session, opensSessionBuffer = false, convertedTtlMs } = write;
     // A converted TTL precedes an ordinary write, so that it is not part of the write's fingerprint.
     if (convertedTtlMs !== undefined) {
       this.writer.u8(convertedTtlPrefix);
@@ -214,7 +215,8 @@ export class WritesEncoder {
     if (session === undefined) this.writer.u8(sessionKind.none);
     else {
       if (isOnePhase(operation)) throw new RangeError('a one-phase commit has no session');
-      this.writer.u8(opensSessionBuffer ? sessionKind.opensBuffer : sessionKind.plain);
+      if (write.keepsLargeResult === true) this.writer.u8(sessionKind.keepsLargeResult);
+      else this.writer.u8(opensSessionBuffer ? sessionKind.opensBuffer : sessionKind.plain);
       encodeSession(this.writer, session);
     }
     encodeOperation(this.writer, operation);
@@ -392,7 +394,7 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
     if (write.operation.kind !== 'put') throw new RangeError('only a put has a converted TTL');
     return { ...write, operation: { ...write.operation, ttlMs } };
   }
-  if (kind > sessionKind.opensBuffer)
+  if (kind > sessionKind.keepsLargeResult)
     throw new UnknownCommand(`session kind ${kind}: use a newer program`);
   const session = kind === sessionKind.none ? undefined : decodeSession(reader);
   const from = reader.position;
@@ -402,6 +404,7 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
     session,
     operation,
     opensSessionBuffer: kind === sessionKind.opensBuffer,
+    keepsLargeResult: kind === sessionKind.keepsLargeResult,
     operationBytes: session === undefined ? noBytes : reader.bytesSince(from),
   };
 }

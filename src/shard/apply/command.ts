@@ -97,6 +97,8 @@ export interface Write {
   readonly opensSessionBuffer?: boolean;
   /** Replaces the TTL of a put with a session; see wall-clock-ttl.ts. Requires cluster level 6. */
   readonly convertedTtlMs?: number;
+  /** Set by the leader for a transaction; see `hasRoomForResult`. Requires cluster level 6. */
+  readonly keepsLargeResult?: boolean;
 }
 
 export interface KeyValue {

@@ -5,7 +5,7 @@
  * retry whose result has been dropped is rejected.
  */
 import { crc32 } from 'node:zlib';
-import type { ByteReader, ByteWriter } from '../../bytes.js';
+import { MiB, type ByteReader, type ByteWriter } from '../../bytes.js';
 import type {
   Operation,
   RejectionReason,
@@ -21,6 +21,11 @@ import type { SessionEntry, SessionRecord } from './value-codec.js';
 const sessionEntriesMax = 1024;
 /** A larger result is stored without its values, so a retry may get `resultForgotten`. */
 export const resultBytesMax = 4096;
+/**
+ * A result that is large only because of its many operations is kept while the client's unacknowledged
+ * results in the slot stay within this size. The result of 10,000 increments has 170 KB.
+ */
+const largeResultsBytesMax = MiB;
 /** The maximum number of acknowledged entries that one write drops. */
 const droppedEntriesPerWriteMax = 256;
 
@@ -80,12 +85,39 @@ export function classifyWrite(
   return { kind: 'new' };
 }
 
+/** Returns whether a session record can keep a result whole, even beyond `resultBytesMax` (D242). */
+export function hasRoomForResult(
+  record: SessionRecord | undefined,
+  session: Session,
+  result: WriteResult,
+): boolean {
+  // Only the leader has larger values, because the other replicas omit them from their results.
+  if (countValueBytes(result) > resultBytesMax) return false;
+  const floor = Math.max(record?.floor ?? 0, session.firstUnacknowledged);
+  const entries = dropAcknowledged(record?.entries ?? [], floor);
+  const storedBytes = entries.reduce((bytes, entry) => bytes + entry.result.length, 0);
+  return storedBytes + encodeResult(result).length <= largeResultsBytesMax;
+}
+
+/** Returns whether a write of one slot may have many results that a retry cannot rebuild. */
+export function mayHaveLargeResult({ operation, session }: Write): boolean {
+  if (operation.kind !== 'transaction' || session === undefined) return false;
+  return !operation.then.every(isPlainPut) || !operation.else.every(isPlainPut);
+}
+
+interface NewResult {
+  readonly result: WriteResult;
+  readonly change: number;
+  /** True if `hasRoomForResult` has allowed the result to exceed `resultBytesMax`. */
+  readonly isKeptWhole?: boolean;
+}
+
 /** Returns the session record with this result added and acknowledged entries dropped. */
 export function rememberResult(
   record: SessionRecord | undefined,
   session: Session,
   fingerprint: Fingerprint,
-  { result, change }: { readonly result: WriteResult; readonly change: number },
+  { result, change, isKeptWhole = false }: NewResult,
 ): SessionRecord {
   const floor = Math.max(record?.floor ?? 0, session.firstUnacknowledged);
   const entries = dropAcknowledged(record?.entries ?? [], floor);
@@ -96,7 +128,10 @@ export function rememberResult(
     hash: fingerprint.hash,
     length: fingerprint.length,
     notAfterMs: session.notAfterMs,
-    result: encoded.length <= resultBytesMax ? encoded : encodeResult(withoutValues(result)),
+    result:
+      isKeptWhole || encoded.length <= resultBytesMax
+        ? encoded
+        : encodeResult(withoutValues(result)),
   });
   const lastNotAfterMs = Math.max(record?.lastNotAfterMs ?? 0, session.notAfterMs);
   return enforceEntryLimit({ change, floor, lastNotAfterMs, entries });

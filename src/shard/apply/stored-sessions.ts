@@ -14,6 +14,7 @@ import {
   answerRetry,
   classifyWrite,
   computeFingerprint,
+  hasRoomForResult,
   mergeSessions,
   rememberResult,
   type Fingerprint,
@@ -60,7 +61,13 @@ export class SessionWrite {
   remember(result: WriteResult, change: number): void {
     if (this.tryToBuffer(result)) return;
     const { state, slot, session, fingerprint, record } = this;
-    const remembered = rememberResult(record, session, fingerprint, { result, change });
+    const isKeptWhole =
+      this.write.keepsLargeResult === true && hasRoomForResult(record, session, result);
+    const remembered = rememberResult(record, session, fingerprint, {
+      result,
+      change,
+      isKeptWhole,
+    });
     storeSessionRecord(state, slot, session.clientId, {
       record: remembered,
       isNew: record === undefined,

@@ -17,6 +17,7 @@ import {
   answerRetry,
   classifyWrite,
   computeFingerprint,
+  hasRoomForResult,
   rememberResult,
   trimRoundResult,
 } from '../apply/sessions.js';
@@ -81,7 +82,7 @@ const txnExecutor: RoundExecutor<TxnJob> = {
  */
 export function writeInRound(
   runner: RoundRunner,
-  { operation, session: given }: Write,
+  { operation, session: given, keepsLargeResult = false }: Write,
   call: ShardCall,
 ): Promise<AppliedWrites> {
   const keys = listWriteKeys(operation);
@@ -102,7 +103,10 @@ export function writeInRound(
       const bytesBefore = budget?.bytes ?? 0;
       const reserveBytes: ReserveBytes = (bytes) => tryReserve(budget, bytes);
       const store = new RoundStore(records);
-      const result = executeWrite({ records, store, reserveBytes }, { operation, session });
+      const result = executeWrite(
+        { records, store, reserveBytes },
+        { operation, session, keepsLargeResult },
+      );
       if (result instanceof KvError)
         return () => {
           reject(result);
@@ -174,11 +178,16 @@ function executeWrite(context: WriteContext, write: Write): WriteResult | KvErro
   if (verdict.kind === 'repeated') return answerRetry(operation, verdict.result);
 
   const result = evaluate(context, operation);
-  const trimmed = trimRoundResult(result, store.changedKeys.length > 0);
-  store.storeSessionResult(key, { session, fingerprint, result: encodeResult(trimmed) });
+  const isKeptWhole = write.keepsLargeResult === true && hasRoomForResult(record, session, result);
+  const kept = isKeptWhole ? result : trimRoundResult(result, store.changedKeys.length > 0);
+  store.storeSessionResult(key, { session, fingerprint, result: encodeResult(kept), isKeptWhole });
   // A retry may be among the later jobs of this round.
   const change = store.getChangeNumber(key);
-  const remembered = rememberResult(record, session, fingerprint, { result: trimmed, change });
+  const remembered = rememberResult(record, session, fingerprint, {
+    result: kept,
+    change,
+    isKeptWhole,
+  });
   records.setRecord(key, KeyKind.session, session.clientId, encodeSessionRecord(remembered));
   return result;
 }

@@ -1,5 +1,5 @@
 /** The leader checks the writes that need no two-phase commit here, and proposes them in batches. */
-import { sessionBufferLevel, transactionLevel } from '../../config/level.js';
+import { largeResultLevel, sessionBufferLevel, transactionLevel } from '../../config/level.js';
 import { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';
 import type { Clock } from '../../observe/clock.js';
@@ -7,6 +7,7 @@ import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
 import { encodeEnableJournalCommand } from '../apply/command-codec.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
+import { mayHaveLargeResult } from '../apply/sessions.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import {
   isOnePhase,
@@ -108,7 +109,8 @@ export class ShardWrites {
     const loneWrite = this.writeBatcher.isIdle && writes.length === 1 ? writes[0] : undefined;
     const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
     const converted = convertTtls(stamped, this.options.now(), this.options.level);
-    this.writeBatcher.add(this.markBusyClient(converted), replyBudget, (outcome) => {
+    const marked = this.markLargeResult(this.markBusyClient(converted));
+    this.writeBatcher.add(marked, replyBudget, (outcome) => {
       this.turns.onWriteAnswered();
       if (outcome.kind === 'applied') {
         done(undefined, this.toAppliedWrites(outcome));
@@ -141,6 +143,13 @@ export class ShardWrites {
     if (first?.session === undefined || writes.length < busyClientWritesMin) return writes;
     if (this.options.level() < sessionBufferLevel) return writes;
     return writes.with(0, { ...first, opensSessionBuffer: true });
+  }
+
+  /** Lets the session keep all results of a transaction, which is always the only write of its request. */
+  private markLargeResult(writes: readonly Write[]): readonly Write[] {
+    const [first] = writes;
+    if (first === undefined || !mayHaveLargeResult(first)) return writes;
+    return writes.with(0, { ...first, keepsLargeResult: this.options.level() >= largeResultLevel });
   }
 
   private toAppliedWrites({ logTimeMs, results }: CommandResult): AppliedWrites {

@@ -11,7 +11,6 @@ import {
 } from '../../../proto/messages.js';
 import { MiB } from '../../../src/bytes.js';
 import { connect, SessionToken, type QuorateClient } from '../../../src/client/index.js';
-import { KvError } from '../../../src/errors.js';
 import { decodeToken } from '../../../src/router/session-token.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { rpc } from '../../../src/wire/rpc.js';
@@ -150,15 +149,25 @@ function testTransactions(): void {
     }
   });
 
+  it('D242: answers the retry of a transaction with many results in full, through every node', async () => {
+    for (const prefixes of [spread('retried'), ['{a}alone']]) {
+      const then = prefixes.flatMap((prefix) =>
+        Array.from({ length: 300 }, (_, n) => add(prefix + n, n)),
+      );
+      const request = { session: { clientId: randomBytes(16), sequence: 1 }, then };
+      for (const endpoint of running.cluster.endpoints) {
+        const { results = [] } = await callTxn(endpoint, request);
+        expect(results.map(({ increment }) => increment?.value)).to.deep.equal(
+          then.map((_, n) => n % 300),
+        );
+      }
+    }
+  });
+
   it('writes 10,000 keys at once', async () => {
     const keys = Array.from({ length: 10_000 }, (_, n) => `many/${n}`);
-    // After an election, the retry learns only that the transaction succeeded, because its result
-    // is too large to store.
-    const { succeeded } = await client.txn({ then: keys.map((key) => add(key)) }).catch((error) => {
-      if (error instanceof KvError && error.code === 'KV_SESSION_FORGOTTEN') return error.fields;
-      throw error;
-    });
-    expect(succeeded).to.equal(true);
+    const { results = [] } = await client.txn({ then: keys.map((key) => add(key)) });
+    expect(results.map(({ increment }) => increment?.value)).to.deep.equal(keys.map(() => 1));
     expect(new Set(await read(keys))).to.deep.equal(new Set(['1']));
   });
 

@@ -16,6 +16,7 @@ import {
 import { numberKeys } from '../support/leases.js';
 import { pinAt, unpinAt } from '../support/pinning.js';
 import { Replica } from '../support/replica.js';
+import { ServedShard } from '../support/served-shard.js';
 import { TwoShards } from '../support/two-shards.js';
 import { ReplicaRounds } from './replica-rounds.js';
 
@@ -148,5 +149,56 @@ describe('retries of transactions over several slots', () => {
     expect(retry).to.deep.include({
       remembered: { succeeded: false, hasWritten: true, revision: 0 },
     });
+  });
+});
+
+describe('retries of transactions with many results', () => {
+  const mix = (prefix: string): Write['operation'] =>
+    transaction(
+      [],
+      numberKeys(prefix, 200).flatMap((key, n) => [increment(key, n), remove(key), put(key, '1')]),
+    );
+
+  it('D242: get all results of a round, in that round and after it', async () => {
+    const rounds = new ReplicaRounds(Replica.fresh());
+    const txn = { ...write(mix('k'), once), keepsLargeResult: true };
+    const [first, retry] = await rounds.write([txn, txn]);
+    expect(first).to.have.property('results').with.length(600);
+    expect([retry, ...(await rounds.write([txn]))]).to.deep.equal([first, first]);
+  });
+
+  it('D242: get all results in one slot, but only from level 6', async () => {
+    for (const [level, kind] of [
+      [5, 'refused'],
+      [6, 'transaction'],
+    ] as const) {
+      const served = Object.assign(ServedShard.leading(), { level });
+      const txn = write(mix('{t}'), { ...once, notAfterMs: 0 });
+      await served.written(txn);
+      const retry = served.write(txn);
+      await served.until('the retry', () => retry.answers.length > 0);
+      expect(retry.result.results[0]).to.include({ kind });
+    }
+  });
+
+  it('get a summary while the client has 1 MiB of unacknowledged results', async () => {
+    const rounds = new ReplicaRounds(Replica.fresh());
+    // The result of a get repeats its key, so each transaction has 400 KB of results.
+    const key = 'k'.repeat(4000);
+    const operation = transaction(
+      [],
+      [put(key, ''), ...Array.from({ length: 100 }, () => get(key))],
+    );
+    const kinds: unknown[] = [];
+    for (const [n, firstUnacknowledged] of [1, 1, 1, 2].entries()) {
+      const txn = {
+        operation,
+        session: { ...once, sequence: n + 1, firstUnacknowledged },
+        keepsLargeResult: true,
+      };
+      await rounds.write([txn]);
+      kinds.push((await rounds.write([txn]))[0]?.kind);
+    }
+    expect(kinds).to.deep.equal(['transaction', 'transaction', 'refused', 'transaction']);
   });
 });

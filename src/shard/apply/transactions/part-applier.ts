@@ -147,7 +147,7 @@ export function* applyPart(
 function* storeSessionResult(
   state: WorkingState,
   slot: Slot,
-  { session, fingerprint, result }: SessionResult,
+  { session, fingerprint, result, isKeptWhole = false }: SessionResult,
 ): ApplySteps<void> {
   const { clientId } = session;
   const old = yield* readSession(state, slot, clientId);
@@ -155,6 +155,7 @@ function* storeSessionResult(
   const record = rememberResult(old, session, fingerprint, {
     result: decodeResult(result),
     change,
+    isKeptWhole,
   });
   storeSessionRecord(state, slot, clientId, { record, isNew: old === undefined });
 }

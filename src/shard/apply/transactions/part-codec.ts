@@ -36,6 +36,8 @@ import type {
   SlotRead,
 } from './part.js';
 
+const sessionResultKind = { none: 0, plain: 1, keptWhole: 2 } as const;
+
 /** A prepare together with its encoding, which a participant stores. */
 export interface DecodedPrepare extends Prepare {
   readonly encoded: Uint8Array;
@@ -173,17 +175,18 @@ function writeChange(writer: ByteWriter, change: PartChange): void {
   }
   writer.u32(receipts.length);
   for (const receipt of receipts) encodeReceipt(writer, receipt);
-  writer.bool(sessionResult !== undefined);
-  if (sessionResult !== undefined) writeSessionResult(writer, sessionResult);
+  if (sessionResult === undefined) writer.u8(sessionResultKind.none);
+  else writeSessionResult(writer, sessionResult);
 }
 
 function readChange(reader: ByteReader): PartChange {
   const writeSet = reader.list(() => readPartMutation(reader));
   const receipts = reader.list(() => readReceipt(reader));
+  const sessionResult = readSessionResult(reader);
   return {
     writeSet,
     ...(receipts.length > 0 && { receipts }),
-    ...(reader.bool() && { sessionResult: readSessionResult(reader) }),
+    ...(sessionResult && { sessionResult }),
   };
 }
 
@@ -206,19 +209,25 @@ function readReceipt(reader: ByteReader): Receipt {
 }
 
 function writeSessionResult(writer: ByteWriter, sessionResult: SessionResult): void {
-  const { session, fingerprint, result } = sessionResult;
+  const { session, fingerprint, result, isKeptWhole = false } = sessionResult;
   // Throwing here fails one round, whereas a malformed log entry would stop every replica.
   decodeResult(result);
+  writer.u8(isKeptWhole ? sessionResultKind.keptWhole : sessionResultKind.plain);
   encodeSession(writer, session);
   writer.u32(fingerprint.hash);
   writer.u32(fingerprint.length);
   writer.lengthPrefixed(result);
 }
 
-function readSessionResult(reader: ByteReader): SessionResult {
+function readSessionResult(reader: ByteReader): SessionResult | undefined {
+  const kind = reader.u8();
+  if (kind === sessionResultKind.none) return undefined;
+  if (kind > sessionResultKind.keptWhole)
+    throw new RangeError(`session result kind ${kind}: use a newer program`);
   return {
     session: decodeSession(reader),
     fingerprint: { hash: reader.u32(), length: reader.u32() },
     result: reader.lengthPrefixed(),
+    ...(kind === sessionResultKind.keptWhole && { isKeptWhole: true }),
   };
 }

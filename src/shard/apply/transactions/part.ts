@@ -36,6 +36,8 @@ export interface SessionResult {
   readonly fingerprint: Fingerprint;
   /** The result as result-codec.ts encodes it. */
   readonly result: Uint8Array;
+  /** True if the result is stored whatever its size. Requires cluster level 6. */
+  readonly isKeptWhole?: boolean;
 }
 
 /** A mutation, with what a gRPC transaction adds to it. */
