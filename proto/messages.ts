@@ -179,6 +179,7 @@ export interface BatchRequest {
   id?: number;
   operations?: OperationMessage[];
   timeoutMs?: number;
+  merged?: boolean;
 }
 
 export interface BatchReply {

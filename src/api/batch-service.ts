@@ -31,6 +31,7 @@ import {
   checkKey,
 } from '../router/convert.js';
 import {
+  isLeftToCaller,
   isRoutingError,
   isTransientError,
   type Dispatch,
@@ -147,7 +148,8 @@ export class BatchService {
       const onReply = (reply: BatchReply): void => {
         let [answered, errors] = [operations.length, 0];
         for (const { error } of reply.results ?? []) {
-          if (error && isRedirect(error.code, error)) answered--;
+          const isRetried = request.merged === true && error?.code === 'KV_MOVING';
+          if (isRetried || (error && isRedirect(error.code, error))) answered--;
           else if (error) errors++;
         }
         record?.(answered, errors);
@@ -169,6 +171,7 @@ export class BatchService {
  */
 class SubBatchCall implements CallContext {
   readonly replyBudget: ReplyBudget;
+  isMerged = false;
   private readonly batchCall: CallContext;
   private readonly onMayHaveAppliedChange: (change: 1 | -1) => void;
   private hasPossibleEffect = false;
@@ -207,6 +210,7 @@ class SubBatchCall implements CallContext {
  * operation has a result.
  */
 class BatchExecution {
+  readonly isMerged: boolean;
   private readonly results: (OperationResultMessage | undefined)[];
   private pendingResultCount: number;
   /** The retryable errors so far, from operations that may succeed later or on another node. */
@@ -243,6 +247,7 @@ class BatchExecution {
     this.dispatch = dispatch;
     this.limits = limits;
     this.request = request;
+    this.isMerged = request.merged === true;
     this.operations = request.operations ?? [];
     const bytesMax = getReplyBytesMax(request.header, limits);
     this.readBudget = { bytesMax, bytes: 0 };
@@ -402,7 +407,7 @@ class BatchExecution {
     error: KvError,
     misrouted: RoutedOperation<T>[],
   ): boolean {
-    if (!isTransientError(error)) return false;
+    if (!isTransientError(error) || isLeftToCaller(error, this)) return false;
     this.reroute(routed, this.addRoutingHint(error, routed).fields);
     misrouted.push(routed);
     return true;
@@ -477,6 +482,7 @@ class BatchExecution {
       this.maybeAppliedSubBatches += change;
       this.call.mayHaveApplied = this.maybeAppliedSubBatches > 0;
     });
+    call.isMerged = this.isMerged;
     const asked = readRequestOptions(header, call);
     const wantPositions =
       asked.wantPositions || subBatch.some(({ index }) => this.wantsToken(index));
@@ -501,7 +507,8 @@ class BatchExecution {
     error: KvError,
     again: (subBatch: readonly RoutedOperation<T>[]) => void,
   ): void {
-    const parts = isRoutingError(error) ? groupBySlot(subBatch) : [];
+    const parts =
+      isRoutingError(error) && !isLeftToCaller(error, this) ? groupBySlot(subBatch) : [];
     if (parts.length > 1) for (const each of parts) again(each);
     else this.failSubBatch(subBatch, error);
   }

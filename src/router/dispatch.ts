@@ -354,12 +354,16 @@ export class Dispatch {
     });
   }
 
-  private buildForwardingContext({ mapVersion, wantPositions }: RequestContext): ForwardingContext {
+  private buildForwardingContext({
+    call,
+    mapVersion,
+    wantPositions,
+  }: RequestContext): ForwardingContext {
     const { clusterId } = this;
     const onMapVersion = (version: number | undefined): void => {
       this.onMapVersion(version);
     };
-    return { clusterId, mapVersion, wantPositions, onMapVersion };
+    return { clusterId, mapVersion, wantPositions, isMerged: call.isMerged === true, onMapVersion };
   }
 
   /** Retries until success, a permanent error or the timeout, rerouting each attempt. */
@@ -494,7 +498,7 @@ function shouldRetry(
   error: KvError,
   { call, redirect, spansSlots = false }: RoutedRequest,
 ): boolean {
-  if (!isTransientError(error) || call.ended) return false;
+  if (!isTransientError(error) || call.ended || isLeftToCaller(error, call)) return false;
   // A migrating slot must not delay the rest of its batch; the client retries its keys separately.
   if (spansSlots && isRoutingError(error)) return false;
   // Only the first node retries a forwarded request (rule D41). A client that asked for redirects
@@ -513,6 +517,14 @@ export function isTransientError({ code, outcome }: Pick<KvError, 'code' | 'outc
 /** Returns true if the error means that the shard does not currently serve the slot. */
 export function isRoutingError({ code }: { readonly code: string }): boolean {
   return code === 'KV_WRONG_SHARD' || code === 'KV_MOVING';
+}
+
+/** Returns true for a blocked slot in a merged batch. Retrying here would delay its other callers (D243). */
+export function isLeftToCaller(
+  { code }: KvError,
+  { isMerged }: { readonly isMerged?: boolean },
+): boolean {
+  return isMerged === true && code === 'KV_MOVING';
 }
 
 /** Returns true if a write was rejected because its slot is migrating or on another shard. */

@@ -52,6 +52,8 @@ export interface ForwardingContext {
   readonly mapVersion: number;
   /** True if the reply must include slot positions for a session token. */
   readonly wantPositions: boolean;
+  /** True for a part of a merged batch. Even one operation then travels as a batch, which has that flag. */
+  readonly isMerged?: boolean;
   /** Receives the slot map version of the replying node. */
   readonly onMapVersion: (version: number | undefined) => void;
 }
@@ -61,7 +63,8 @@ export function buildForwardedWrites(
   context: ForwardingContext,
 ): ForwardedRequest<WriteResults> {
   const [first] = writes;
-  if (writes.length === 1 && first !== undefined) {
+  const { isMerged: merged = false } = context;
+  if (writes.length === 1 && first !== undefined && !merged) {
     const { operation, session } = first;
     if (isKeyOperation(operation)) return buildForwardedWrite(operation, session, context);
     return operation.kind === 'transaction'
@@ -72,7 +75,7 @@ export function buildForwardedWrites(
   return {
     path: rpc.batch.path,
     encodeRequest: () =>
-      rpc.batch.request.encode({ header, operations: writes.map(toWriteMessage) }),
+      rpc.batch.request.encode({ header, merged, operations: writes.map(toWriteMessage) }),
     decodeReply: (bytes) => {
       const { header: replyHeader, results = [] } = rpc.batch.reply.decode(bytes);
       return {
@@ -212,7 +215,8 @@ export function buildForwardedRead(
   const header = { ...buildHeader(context), ...buildTokenField(level, context), wantLogTime };
   const gets = keys.map((key) => ({ key, ...buildLevelFields(level), withoutValue }));
   const [only] = gets;
-  if (only !== undefined && gets.length === 1)
+  const { isMerged: merged = false } = context;
+  if (only !== undefined && gets.length === 1 && !merged)
     return {
       path: rpc.get.path,
       encodeRequest: () => rpc.get.request.encode({ header, ...only }),
@@ -229,7 +233,7 @@ export function buildForwardedRead(
   return {
     path: rpc.batch.path,
     encodeRequest: () =>
-      rpc.batch.request.encode({ header, operations: gets.map((get) => ({ get })) }),
+      rpc.batch.request.encode({ header, merged, operations: gets.map((get) => ({ get })) }),
     decodeReply: (bytes) => {
       const { header: replyHeader, results = [] } = rpc.batch.reply.decode(bytes);
       const refused = new Map<number, KvError>();

@@ -41,6 +41,8 @@ export interface CallContext {
    * Limits the total size of the values in the reply. Undefined for a reply with a single value.
    */
   replyBudget?: ReplyBudget;
+  /** True if independent callers share the reply, so that a blocked slot must not delay it (D243). */
+  isMerged?: boolean;
 }
 
 export type UnaryDone = (error: KvError | undefined, reply: Uint8Array | undefined) => void;

@@ -87,9 +87,9 @@ export class ReadGate {
    * Waits for a locked slot, and resolves with an error if it cannot be read here. A follower does
    * not wait: it applies entries in large batches, and might never see a busy slot unlocked.
    */
-  waitForUnlock(slot: Slot): Promise<KvError | undefined> {
+  waitForUnlock(slot: Slot, isMerged = false): Promise<KvError | undefined> {
     if (!this.group.isLeader) return Promise.resolve(lockedAtFollowerError);
-    return this.lockWaits.waitForSlot(slot);
+    return this.lockWaits.waitForSlot(slot, isMerged);
   }
 
   /**

@@ -60,6 +60,15 @@ export function slotLockedError(coordinator: number): KvError {
   );
 }
 
+/** Builds the error for a slot to which a slow Redis command or script has exclusive access. */
+export function slotInUseError(): KvError {
+  return new KvError('the slot of this key is in use by a Redis command or script: try again', {
+    code: 'KV_MOVING',
+    outcome: 'notApplied',
+    retryAfterMs: movingRetryMs,
+  });
+}
+
 /** A follower's answer to a read of a locked slot. `Dispatch` then passes the read to the leader. */
 export const lockedAtFollowerError = new KvError(
   'a transaction has locked the slot of this key, so only the leader of the shard can read it',

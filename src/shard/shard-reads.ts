@@ -65,6 +65,8 @@ interface PendingRead {
   readonly level: ReadLevel;
   /** Undefined if the read has too few keys to need a size limit. */
   readonly budget: ReplyBudget | undefined;
+  /** True if the keys have independent callers, who must not wait long for each other's locks. */
+  readonly isMerged: boolean;
   readonly done: ReadCallback;
 }
 
@@ -161,13 +163,13 @@ export class ShardReads {
     this.answerReadyReads();
   }
 
-  private whenReadable({ keys, level, budget, done }: PendingRead): void {
+  private whenReadable({ keys, level, budget, isMerged, done }: PendingRead): void {
     this.gate.whenReadable(level, (error, lease) => {
       if (error !== undefined) {
         done(error, undefined);
         return;
       }
-      this.readyReads.push({ keys, budget, done, lease });
+      this.readyReads.push({ keys, budget, isMerged, done, lease });
       if (this.readyReads.length === 1)
         queueMicrotask(() => {
           this.answerReadyReads();
@@ -217,7 +219,7 @@ export class ShardReads {
   private async resumeAfterLocks(read: ActiveRead, loadCount: number): Promise<void> {
     await Promise.all(
       read.lookups.filter(isWaitingForLock).map(async (lookup) => {
-        lookup.lock = await this.gate.waitForUnlock(lookup.slot);
+        lookup.lock = await this.gate.waitForUnlock(lookup.slot, read.isMerged);
       }),
     );
     if (read.lookups.some(({ lock }) => lock === lockedAtFollowerError))
@@ -225,10 +227,11 @@ export class ShardReads {
     else await this.fetchAndAnswer([read], loadCount);
   }
 
-  private startRead({ keys, budget, done, lease }: ReadyRead): ActiveRead {
+  private startRead({ keys, budget, isMerged, done, lease }: ReadyRead): ActiveRead {
     return {
       keys,
       budget,
+      isMerged,
       done,
       lease,
       lookups: keys.map((key) => this.createLookup(key, budget)),
@@ -300,7 +303,7 @@ export class ShardReads {
       (refused ??= new Map()).set(n, error);
       releaseBudget(lookup);
     }
-    const commonError = refused?.size === lookups.length ? refused.get(0) : undefined;
+    const commonError = refused?.size === lookups.length ? findCommonError(refused) : undefined;
     if (commonError !== undefined) {
       done(commonError, undefined);
     } else if (lease?.isLeaseValid() === false) {
@@ -341,6 +344,12 @@ export function checkOwnershipAfterRead(
   // If `lastPin` changed, the key may have moved to a slot of its own (a pin) and back during the
   // lookup.
   return now === slot && state.lastPin === before.lastPin ? undefined : keyMovedError();
+}
+
+/** Returns the first error if all have its code. Otherwise each key must keep its own. */
+function findCommonError(errors: ReadonlyMap<number, KvError>): KvError | undefined {
+  const [first, ...others] = errors.values();
+  return others.every(({ code }) => code === first?.code) ? first : undefined;
 }
 
 /** Fails a read and releases its reply budget, so that a retry can use it. */

@@ -389,10 +389,10 @@ export class Shard {
   read(
     keys: readonly Uint8Array[],
     level: ReadLevel,
-    { replyBudget }: ShardCall,
+    { replyBudget, isMerged = false }: ShardCall,
     done: ReadCallback,
   ): void {
-    this.reads.read({ keys, level, budget: replyBudget, done });
+    this.reads.read({ keys, level, budget: replyBudget, isMerged, done });
   }
 
   beginKeyCheck(key: Uint8Array): KeyCheck | undefined {

@@ -238,6 +238,29 @@ describe('deadlines and abort signals within a batch', () => {
       expect(held).to.have.length(1);
     }));
 
+  it('D243: marks its batches as merged, and keeps operations that may wait apart from the others', () =>
+    withNodes({}, async ({ client, node }) => {
+      await puts(client, 1);
+      node.batches.length = 0;
+      let refusals = 0;
+      node.onBatch = (call) => {
+        if (!shown(call.request).includes('put locked') || ++refusals > 3) call.answer();
+        else call.reply([{ error: refusal('KV_MOVING') }]);
+      };
+      const all: Promise<unknown>[] = [client.put({ key: bytes('locked'), value: bytes('v') })];
+      await until('the first refusal', () => refusals > 0);
+      // A get starts in every tick, so each retry would meet one.
+      const isRetrying = (): boolean => refusals <= 3;
+      while (isRetrying() && all.length < 10_000) {
+        all.push(client.get({ key: bytes('free') }));
+        await new Promise(setImmediate);
+      }
+      await Promise.all(all);
+      const retries = node.batches.map(shown).filter((each) => each.includes('put locked'));
+      expect(retries.map(({ length }) => length)).to.deep.equal([1, 1, 1, 1]);
+      expect(node.batches.every(({ merged }) => merged)).to.equal(true);
+    }));
+
   it('D190: retries a write to a locked slot alone, once its deadline is closer than that of a batch', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 1);

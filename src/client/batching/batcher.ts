@@ -162,7 +162,7 @@ export class Batcher {
   }
 
   private selectQueue(operation: Operation): BatchQueue {
-    const { sendAlone, bytes, attempts, anyReplica } = operation;
+    const { sendAlone, bytes, attempts, anyReplica, mayWait } = operation;
     const { routes, batchSender, unarySender: unary } = this.options;
     const slot = this.findSlot(operation);
     const endpoint = anyReplica
@@ -172,7 +172,7 @@ export class Batcher {
     const single = sendAlone || bytes > batchBytesMax;
     const shard = slot === undefined ? undefined : routes.findShard(slot);
     const { timeoutMs } = attempts;
-    const name = `${endpoint} ${redirect ? 'redirect' : 'forward'} ${single ? 'alone' : (shard ?? '')} ${timeoutMs}`;
+    const name = `${endpoint} ${redirect ? 'redirect' : 'forward'} ${single ? 'alone' : (shard ?? '')} ${timeoutMs} ${mayWait}`;
     let queue = this.queues.get(name);
     if (queue === undefined) {
       const sender = single ? unary : batchSender;
@@ -218,6 +218,8 @@ export class Batcher {
     const request = {
       header: { redirect: queue.redirect, mapVersion: routes.mapVersion },
       operations: batch.map(({ message }) => message),
+      // Even a batch of one must not wait long, because its stream has few batches in flight.
+      merged: queue.lengthMax > 1,
       timeoutMs: Math.max(1, Math.min(queue.timeoutMs, deadline - Date.now())),
     };
     const endBatch = this.linger.beginBatch(batch);
@@ -340,7 +342,8 @@ export class Batcher {
       operation.sendAlone = true;
       return 0;
     }
-    // Retry the write alone. In a batch, it would wait for its slot until the batch's latest deadline (D190).
+    operation.mayWait ||= error.code === 'KV_MOVING';
+    // Retry the write alone. In a batch, it could wait for its slot beyond its own deadline (D190).
     if (
       error.code === 'KV_MOVING' &&
       operation.deadline - Date.now() < operation.attempts.timeoutMs

@@ -61,6 +61,11 @@ export class Operation {
    * a whole, or could outlast its deadline.
    */
   sendAlone = false;
+  /**
+   * True if the operation has found its slot blocked, or may need a transaction for its lease. It then
+   * shares batches only with others of that kind, so that it delays nobody else (D243).
+   */
+  mayWait: boolean;
   /** True once the operation has been resolved or rejected. */
   settled = false;
   /** Set by the batcher, which releases the operation's resources in this callback. */
@@ -81,6 +86,7 @@ export class Operation {
     this.deadline = deadline;
     this.isWrite = body !== undefined && isWrite(body);
     this.attempts = new Attempts(!this.isWrite);
+    this.mayWait = Boolean(message.put?.lease);
     this.anyReplica = isForAnyReplica(message.get?.level);
     this.key = key instanceof Uint8Array ? key : undefined;
     this.hashSlot = this.key && slotOf(this.key);

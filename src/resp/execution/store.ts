@@ -258,6 +258,7 @@ export class Store {
   private readBatch(keys: readonly Uint8Array[]): Promise<readonly (ReadValue | KvError)[]> {
     const { dispatch, clock } = this.options;
     return this.callWithDeadline((call, done, fail) => {
+      call.isMerged = keys.length > 1;
       const level = { kind: 'linearizable' } as const;
       dispatch.read(
         Object.assign(this.buildKeyRouting(call, keys), { keys, level }),
@@ -274,6 +275,7 @@ export class Store {
   ): Promise<readonly (AppliedOutcome<WriteOutcome> | KvError)[]> {
     const { dispatch } = this.options;
     return this.callWithDeadline((call, done, fail) => {
+      call.isMerged = writes.length > 1;
       const keys = writes.map(({ operation }) => operation.key);
       const request = Object.assign(this.buildKeyRouting(call, keys), { writes });
       const onWritten: Done<WriteResults> = (error, result) => {
@@ -426,6 +428,7 @@ class PendingCall implements CallContext, DeadlineWaiter {
   mayHaveApplied = false;
   /** True once the request has finished or its deadline has passed. */
   ended = false;
+  isMerged = false;
   replyBudget?: ReplyBudget;
   readonly deadlineMs: number;
   private readonly reject: (error: KvError) => void;

@@ -181,7 +181,7 @@ export class OptimisticExecutor {
 
   /** Rejects a queued job if a round still holds its slot shortly before the job's deadline. */
   private limitWait(slot: Slot, queue: QueuedJob[], job: QueuedJob): void {
-    this.options.turns.waitForTurn(slot, job.call.deadlineMs ?? Infinity, (error) => {
+    this.options.turns.waitForTurn(slot, job.call, (error) => {
       if (error === undefined || !queue.includes(job)) return;
       queue.splice(queue.indexOf(job), 1);
       job.reject(error);

@@ -263,7 +263,7 @@ export class LeaseTimers {
     if (this.waitingSlots.has(slot)) return true;
     this.waitingSlots.add(slot);
     let isWaiting = true;
-    turns.waitForTurn(slot, Infinity, () => {
+    turns.waitForTurn(slot, {}, () => {
       isWaiting = false;
       this.waitingSlots.delete(slot);
       this.proposeQueuedExpiries();

@@ -15,6 +15,11 @@ import { slotLockedError } from '../shard-errors.js';
 
 /** A lock usually lasts three log commits. After this time its readers stop waiting. */
 export const lockWaitMsMax = 1000;
+/**
+ * The longest wait for a slot within a batch of independent callers (D243). Most rounds end sooner,
+ * so the batch usually stays whole. Otherwise the blocked operations are refused, and retried apart.
+ */
+export const mergedWaitMsMax = 50;
 
 interface RoundWait {
   readonly round: RoundId;
@@ -37,9 +42,17 @@ export class LockWaits {
   }
 
   /** Resolves once the slot's current lock is released, or with KV_MOVING if that takes too long. */
-  waitForSlot(slot: Slot): Promise<KvError | undefined> {
+  waitForSlot(slot: Slot, isMerged = false): Promise<KvError | undefined> {
     const prepared = this.machine.locks.get(slot);
-    return prepared === undefined ? Promise.resolve(undefined) : this.waitForRound(prepared.round);
+    if (prepared === undefined) return Promise.resolve(undefined);
+    const ended = this.waitForRound(prepared.round);
+    if (!isMerged) return ended;
+    return new Promise((resolve) => {
+      const cancel = this.clock.after(mergedWaitMsMax, () => {
+        resolve(slotLockedError(prepared.round.shard));
+      });
+      void ended.then(resolve).finally(cancel);
+    });
   }
 
   /** Waits for the current locks of all slots, or of those that match. Rejects with KV_MOVING. */

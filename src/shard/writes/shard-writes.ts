@@ -178,7 +178,7 @@ export class ShardWrites {
       const slot = blockedSlots[n];
       if (slot === undefined) this.resume(each, undefined);
       else
-        this.turns.waitForTurn(slot, each.call.deadlineMs, (error) => {
+        this.turns.waitForTurn(slot, each.call, (error) => {
           this.resume(each, error);
         });
     }

@@ -14,7 +14,9 @@ import { SlotTable } from '../../slots/slot-table.js';
 import { TransientMap } from '../../transient-map.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
-import { slotLockedError, writeError } from '../shard-errors.js';
+import { slotInUseError, slotLockedError, writeError } from '../shard-errors.js';
+import { mergedWaitMsMax } from '../transactions/lock-waits.js';
+import type { ShardCall } from './write-request.js';
 
 /** The longest wait of a request for its slot. It is the same as during a migration. */
 export const slotWaitMsMax = 5000;
@@ -78,7 +80,11 @@ export class SlotTurns {
   }
 
   /** Calls `done` at the slot's next turn, or with KV_MOVING if a round keeps the slot for too long. */
-  waitForTurn(slot: Slot, deadlineMs: number, done: TurnCallback): void {
+  waitForTurn(
+    slot: Slot,
+    { deadlineMs = Infinity, isMerged = false }: Partial<ShardCall>,
+    done: TurnCallback,
+  ): void {
     const { clock, isLeading } = this.options;
     if (!isLeading() || this.waiterCount >= waitersMax) {
       done(writeError({ kind: 'notApplied', reason: isLeading() ? 'overloaded' : 'notLeader' }));
@@ -87,7 +93,7 @@ export class SlotTurns {
     const waiters = this.waitersBySlot.get(slot) ?? new Set();
     const giveUp = (): void => {
       const coordinator = this.findCoordinator(slot);
-      if (coordinator === undefined) {
+      if (coordinator === undefined && !isMerged) {
         // A batch of jobs has the slot, and its own limits bound the wait.
         waiter.cancelTimer = clock.after(slotWaitMsMax, giveUp);
         return;
@@ -95,11 +101,11 @@ export class SlotTurns {
       waiters.delete(waiter);
       this.waiterCount--;
       if (waiters.size === 0) this.waitersBySlot.delete(slot);
-      done(slotLockedError(coordinator));
+      done(coordinator === undefined ? slotInUseError() : slotLockedError(coordinator));
     };
     const nowMs = clock.monotonicMs();
     const remainingMs = Math.floor(findGiveUpMs(nowMs, deadlineMs) - nowMs);
-    const waitMs = Math.max(0, Math.min(remainingMs, slotWaitMsMax));
+    const waitMs = Math.max(0, Math.min(remainingMs, isMerged ? mergedWaitMsMax : slotWaitMsMax));
     const waiter: Waiter = { done, cancelTimer: clock.after(waitMs, giveUp) };
     this.waitersBySlot.set(slot, waiters.add(waiter));
     this.waiterCount++;
@@ -129,7 +135,7 @@ export class SlotTurns {
   /** Calls `beginWork` at the slot's next turn, or resolves with the error of `waitForTurn`. */
   beginWorkInTurn(slot: Slot): Promise<KvError | undefined> {
     return new Promise((resolve) => {
-      this.waitForTurn(slot, Infinity, (error) => {
+      this.waitForTurn(slot, {}, (error) => {
         if (error === undefined) this.beginWork(slot);
         resolve(error);
       });

@@ -28,6 +28,8 @@ export interface ShardCall {
    * Limits the total size of the values in the reply. Undefined for a reply with a single value.
    */
   readonly replyBudget?: ReplyBudget;
+  /** True if independent callers share the reply, so that a blocked slot must not delay it (D243). */
+  readonly isMerged?: boolean;
 }
 
 export interface WriteRequest {
@@ -79,6 +81,7 @@ export function splitWrites(
 function createGroupCall(call: ShardCall): ShardCall {
   return {
     deadlineMs: call.deadlineMs,
+    isMerged: call.isMerged === true,
     ...(call.replyBudget && { replyBudget: call.replyBudget }),
     get ended(): boolean {
       return call.ended === true;
