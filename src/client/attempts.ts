@@ -42,6 +42,11 @@ export function isTransientError({ code, fields }: KvError): boolean {
   return transientCodes.has(code);
 }
 
+/** Returns the outcome of one attempt. A node reports an expired write as unknown only because of earlier ones. */
+function findOwnOutcome({ code, outcome }: KvError): Outcome {
+  return code === 'KV_SESSION_EXPIRED' ? 'notApplied' : outcome;
+}
+
 /**
  * All requests share this list until they fail. With an array per request, V8 may decide that these
  * arrays live long, and allocate them in the old generation, where they are expensive to collect.
@@ -113,7 +118,7 @@ export class Attempts {
       this.recentFailures.some(
         (each) => each.endpoint === endpoint && each.message === error.message,
       );
-    this.maybeApplied ||= error.outcome === 'unknown' && !this.isRead;
+    this.maybeApplied ||= findOwnOutcome(error) === 'unknown' && !this.isRead;
     const failure = { endpoint, code: error.code, message: error.message };
     this.recentFailures = [...this.recentFailures, failure].slice(-recordedAttemptsMax);
     const waitMs = this.waitMs(error);
@@ -133,7 +138,11 @@ export class Attempts {
     // If `succeeded` is set, the server has recognized a retry and reported the write's result, so
     // the outcome is no longer in doubt.
     if (error.fields.succeeded !== undefined) this.maybeApplied = false;
-    const outcome = this.isRead ? 'notApplied' : this.maybeApplied ? 'unknown' : error.outcome;
+    const outcome = this.isRead
+      ? 'notApplied'
+      : this.maybeApplied
+        ? 'unknown'
+        : findOwnOutcome(error);
     // A later rejection does not undo what an earlier attempt may have done.
     const hint =
       outcome === 'unknown' && error.outcome === 'notApplied'

@@ -31,7 +31,7 @@ import type {
   TxnReply,
   TxnRequest,
 } from '../../proto/messages.js';
-import { invalid, type KvError } from '../errors.js';
+import { invalid, type ErrorCode, type KvError } from '../errors.js';
 import { AdminClient } from './admin-client.js';
 import type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
 import { checkLingerMs, lingerMsDefault } from './batching/write-linger.js';
@@ -425,7 +425,7 @@ export abstract class KvClient extends AdminClient {
     const context = this.createContext(options);
     checkDeadline(context.deadline);
     await this.ensureLogTime(key, context);
-    const reply = await this.sendWithSession(key, (session) => send(session, context));
+    const reply = await this.sendWithSession(key, context, (session) => send(session, context));
     this.recordLogTime(reply.header);
     context.token?.learn(reply.header, 'unknown');
     return reply;
@@ -433,28 +433,35 @@ export abstract class KvClient extends AdminClient {
 
   /**
    * Calls `send` with a new session, which holds the write's sequence number and its deadline
-   * `notAfterMs`. A shard whose clock lags far behind the others rejects that deadline as too far
-   * ahead. The write is then sent once more, with a new sequence number and a deadline based on
-   * that shard's clock.
+   * `notAfterMs`. A shard rejects that deadline as too far ahead if its clock lags behind the others,
+   * and as expired if this client has missed some time. If no attempt can have applied the write (D244),
+   * it is sent again with a new session and a corrected deadline, once for each of these `rejections`.
    */
   private async sendWithSession<R>(
     key: Uint8Array,
+    context: RequestContext,
     send: (session: SessionMessage) => Promise<R>,
-    mayRetry = true,
+    rejections?: readonly ErrorCode[],
   ): Promise<R> {
     const shard = this.routes.findShard(this.routes.findSlot(key)) ?? 0;
     const session = this.sessions.beginWrite(shard);
+    let error: KvError;
     try {
       return await send(session);
     } catch (reason) {
-      const error = asKvError(reason);
-      if (error.code === 'KV_SESSION_EXPIRED') this.sessions.clearShardLag(shard);
-      if (!mayRetry || !isWriteDeadlineTooFarAhead(error)) throw error;
-      this.sessions.markShardLagging(shard, (session.notAfterMs ?? 0) - (error.fields.size ?? 0));
+      error = asKvError(reason);
     } finally {
       this.sessions.endWrite(session);
     }
-    return this.sendWithSession(key, send, false);
+    const isExpired = error.code === 'KV_SESSION_EXPIRED';
+    const wasLagging = isExpired && this.sessions.clearShardLag(shard);
+    if (error.outcome !== 'notApplied' || rejections?.includes(error.code) === true) throw error;
+    if (isWriteDeadlineTooFarAhead(error))
+      this.sessions.markShardLagging(shard, (session.notAfterMs ?? 0) - (error.fields.size ?? 0));
+    else if (!isExpired) throw error;
+    else if (wasLagging || !this.sessions.hasSeenExpiry(session))
+      await this.fetchLogTime(key, context);
+    return this.sendWithSession(key, context, send, [...(rejections ?? []), error.code]);
   }
 
   /** Executes one operation of `batch`, and converts a failure into an `error` result. */
@@ -467,7 +474,7 @@ export abstract class KvClient extends AdminClient {
       const result =
         key === undefined
           ? await this.submitOperation(operation, context)
-          : await this.sendWithSession(key, (session) =>
+          : await this.sendWithSession(key, context, (session) =>
               this.submitOperation(withSession(operation, session), context),
             );
       const { kind, reply } = unwrapResult(result) ?? {};

@@ -11,6 +11,11 @@ import type { SessionMessage } from '../../proto/messages.js';
  * replicated clock).
  */
 const writeLifetimeMs = 50_000;
+/**
+ * The monotonic clock stands still while a machine is suspended. The log time is therefore fetched
+ * again once the wall clock has gained this much on it.
+ */
+const suspendMsMax = 5000;
 
 /** A log time that a server reported, and the local monotonic time at which it arrived. */
 interface LogTimeSample {
@@ -31,6 +36,8 @@ export class SessionTracker {
   private lowestUnfinished = 1;
   /** The highest log time that any shard has reported. */
   private latestLogTime: LogTimeSample = { logTimeMs: 0, atMs: 0 };
+  /** The wall clock minus the monotonic clock, when `latestLogTime` arrived. */
+  private clockOffsetMs = 0;
   /** The log times of the shards that lag far behind `latestLogTime`, by shard id. */
   private readonly laggingShards = new Map<number, LogTimeSample>();
 
@@ -40,17 +47,25 @@ export class SessionTracker {
   }
 
   /**
-   * Whether a reply has reported the log time (the shard's clock), which `beginWrite` needs for a
-   * write's deadline.
+   * Whether a reply has reported the log time (the shard's clock) since the last suspend.
+   * `beginWrite` needs it for a write's deadline.
    */
   get knowsLogTime(): boolean {
-    return this.latestLogTime.logTimeMs > 0;
+    const suspendedMs = Date.now() - this.nowMs() - this.clockOffsetMs;
+    return this.latestLogTime.logTimeMs > 0 && suspendedMs < suspendMsMax;
   }
 
   /** Records the log time from a reply header. */
   recordLogTime(logTimeMs: number | undefined): void {
-    if (logTimeMs === undefined || logTimeMs <= this.latestLogTime.logTimeMs) return;
+    if (logTimeMs === undefined || logTimeMs === 0) return;
+    if (logTimeMs <= this.latestLogTime.logTimeMs && this.knowsLogTime) return;
     this.latestLogTime = { logTimeMs, atMs: this.nowMs() };
+    this.clockOffsetMs = Date.now() - this.latestLogTime.atMs;
+  }
+
+  /** Returns whether a shard has reported a log time beyond a write's deadline. */
+  hasSeenExpiry({ notAfterMs = 0 }: SessionMessage): boolean {
+    return this.latestLogTime.logTimeMs > notAfterMs;
   }
 
   /**
@@ -63,9 +78,10 @@ export class SessionTracker {
 
   /**
    * Records that a shard rejected a write as expired, which means that the shard no longer lags.
+   * Returns whether it did.
    */
-  clearShardLag(shard: number): void {
-    this.laggingShards.delete(shard);
+  clearShardLag(shard: number): boolean {
+    return this.laggingShards.delete(shard);
   }
 
   /**

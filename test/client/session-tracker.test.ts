@@ -44,4 +44,14 @@ describe("the client's request ids, by which servers deduplicate retried writes"
     book.clearShardLag(2);
     expect(lastMoments().map((ms) => Math.floor(ms / 10_000))).to.deep.equal([505, 505]);
   });
+
+  it('need a new log time once the monotonic clock has missed a suspend', () => {
+    let missedMs = 0;
+    const book = new SessionTracker(undefined, () => Date.now() - missedMs);
+    book.recordLogTime(1000);
+    missedMs = 60_000;
+    expect(book.knowsLogTime).to.equal(false);
+    book.recordLogTime(61_000);
+    expect(book.knowsLogTime).to.equal(true);
+  });
 });

@@ -94,14 +94,49 @@ describe('a client that writes to two shards whose replicated clocks are far apa
         expect(store.applied).to.deep.equal([a, c, b, d].map((key) => `put ${key}`));
         expect(refused).to.deep.equal([c]);
 
-        // The lagging shard is now ahead, so it cannot tell whether the write was applied earlier.
+        // The lagging shard is now ahead, so it rejects the write as expired.
         aheadMs = 0;
         slow.logTimeMs = () => Date.now() + 3 * hourMs;
-        expect((await errorOf(put(e))).code).to.equal('KV_SESSION_EXPIRED');
-        await client.get({ key: bytes(e) });
         await put(e);
         await put(a);
         expect(store.applied.slice(4)).to.deep.equal([`put ${e}`, `put ${a}`]);
         expect(refused).to.deep.equal([c, e, a]);
       }));
+});
+
+describe('a client that has missed an hour', () => {
+  const request = { key: bytes('k'), value: bytes('v') };
+
+  for (const batching of [true, false])
+    it(`resends an expired write in ${batching ? 'a batch' : 'a single call'}`, () =>
+      withNodes({ nodes: 2, batching }, async (cluster) => {
+        const { client, nodes, store } = cluster;
+        const refused = makeShards(cluster);
+        await client.put(request);
+        for (const node of nodes) node.logTimeMs = () => Date.now() + hourMs;
+        await client.put(request);
+        expect([store.applied, refused]).to.deep.equal([['put k', 'put k'], ['k']]);
+      }));
+
+  for (const [title, first, outcome] of [
+    [
+      'D244: does not resend an expired write that an earlier attempt may have applied',
+      'KV_UNKNOWN_OUTCOME',
+      'unknown',
+    ],
+    ['resends an expired write only once', 'KV_SESSION_EXPIRED', 'notApplied'],
+  ] as const)
+    it(title, () =>
+      withNodes({ batching: false }, async ({ client, node }) => {
+        const codes = [first, 'KV_SESSION_EXPIRED' as const];
+        node.onUnary = ({ method }) => {
+          const code = method === 'Put' ? codes.shift() : undefined;
+          return code && refusal(code, { outcome: OutcomeCode.UNKNOWN });
+        };
+        expect(await errorOf(client.put(request))).to.include({
+          code: 'KV_SESSION_EXPIRED',
+          outcome,
+        });
+      }),
+    );
 });
