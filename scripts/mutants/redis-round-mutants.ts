@@ -46,8 +46,8 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'round-omits-needed-values',
     breaks: 'A job that shares a round with DEL sees empty values',
     file: 'src/shard/transactions/coordinator/slot-reader.ts',
-    find: 'jobs.every((job) => job.ignoresValues === true)',
-    replace: 'jobs.some((job) => job.ignoresValues === true)',
+    find: 'job.valueKeys ?? job.keys',
+    replace: 'jobs[0]?.valueKeys ?? job.keys',
     checks: [tests('resp/execution/any-keys', 'without reading their values')],
   },
   {
