@@ -126,8 +126,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'later-refusal-hides-an-earlier-attempt',
     breaks: 'A refused retry hides the unknown outcome of the first attempt (R52, D04)',
     file: 'src/client/attempts.ts',
-    find: "const outcome = this.isRead ? 'notApplied' : this.maybeApplied ? 'unknown' : error.outcome;",
-    replace: "const outcome = this.isRead ? 'notApplied' : error.outcome;",
+    find: 'this.maybeApplied ||= findOwnOutcome(error)',
+    replace: 'this.maybeApplied = findOwnOutcome(error)',
     checks: [
       tests([
         'client/malformed-replies',

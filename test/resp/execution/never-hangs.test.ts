@@ -109,8 +109,8 @@ class Run {
   }
 
   /**
-   * Pushes or pops an element in a job that then fails, or whose caller disconnects before the
-   * commit.
+   * Pushes or pops an element in a job that then fails, or in a blocking one whose caller
+   * disconnects before the commit.
    */
   private fail(isGone: boolean): void {
     const work = workOf(
@@ -123,7 +123,10 @@ class Run {
       call.ended = true;
       return [];
     };
-    this.served.shard.execute({ keys: work.keys, execute: act }, call).catch(() => undefined);
+    const blocking = isGone ? workOf(['BLPOP', String(work.keys[0]), '0']).blocking : undefined;
+    this.served.shard
+      .execute({ keys: work.keys, execute: act, blocking }, call)
+      .catch(() => undefined);
   }
 
   private wait(names: readonly string[]): void {
@@ -199,9 +202,10 @@ describe('Redis clients in a blocking pop', () => {
     void shard.execute(workOf(['RPUSH', 'l', 'x']), new Call());
     await served.settle();
     const call = new EndingCall();
-    const { keys: names, execute: act } = workOf(['LPOP', 'l']);
+    const { keys: names, execute: act, blocking } = workOf(['BLPOP', 'l', '0']);
     const leaving: Job<Replies> = {
       keys: names,
+      blocking,
       execute: (keyspace) => {
         call.ended = true;
         return act(keyspace);
