@@ -1,57 +1,12 @@
-/**
- * Loads the .proto files at run time, and provides message codecs and grpc-js service definitions.
- * The module searches its parent directories for the files, so it works from both the source tree
- * and the compiled tree.
- */
-import { existsSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import protobuf from 'protobufjs';
+/** Provides the message codecs and grpc-js service definitions of the .proto files. */
+import { readFileSync } from 'node:fs';
 import type { MethodDefinition, ServiceDefinition } from '@grpc/grpc-js';
+import { protobuf, schema } from './embedded.js';
 import type { Codec, RpcMethod } from './rpc-method.js';
 
 export type { Codec, RpcMethod };
 
-// Decode 64-bit fields as plain numbers: decoding a 64-entry append took 37 us with Long objects
-// and 8 us without. Terms, indexes and times are safe integers (at a million increments a second,
-// 2^53 lasts 285 years). This setting affects only our copy of protobufjs; grpc-js has its own.
-Reflect.set(protobuf.util, 'Long', undefined);
-protobuf.configure();
-
-function findProtoDirectory(directory: string): string {
-  const candidate = join(directory, 'proto');
-  if (existsSync(join(candidate, 'quorate/v1/kv.proto'))) return candidate;
-  const parent = dirname(directory);
-  if (parent === directory)
-    throw new Error(`proto/quorate/v1/kv.proto not found above ${import.meta.dirname}`);
-  return findProtoDirectory(parent);
-}
-
-/** The directory that contains the .proto files. */
-export const protoDirectory = findProtoDirectory(import.meta.dirname);
-
-/** The paths of the .proto files, relative to `protoDirectory`. */
-export const protoFiles = [
-  'quorate/v1/kv.proto',
-  'quorate/v1/admin.proto',
-  'quorate/v1/topology.proto',
-  'quorate/v1/backup.proto',
-  'quorate/v1/peer.proto',
-  'quorate/v1/errors.proto',
-] as const;
-
 const emptyBuffer = Buffer.alloc(0);
-
-function loadProtoFiles(): protobuf.Root {
-  const root = new protobuf.Root();
-  root.resolvePath = (_origin, target) =>
-    target.startsWith('google/protobuf/') || target.startsWith(protoDirectory)
-      ? target
-      : join(protoDirectory, target);
-  root.loadSync([...protoFiles, 'google/rpc/status.proto']);
-  root.resolveAll();
-  setFieldDefaults(root);
-  return root;
-}
 
 /**
  * Sets the values that absent fields decode to: an empty Buffer for bytes, and null for oneof
@@ -72,7 +27,9 @@ function setFieldDefaults(namespace: protobuf.NamespaceBase): void {
   }
 }
 
-const root = loadProtoFiles();
+const root = protobuf.Root.fromJSON(schema);
+root.resolveAll();
+setFieldDefaults(root);
 
 /** Returns the protobufjs reflection object of a message type, given its fully qualified name. */
 export function lookupMessageType(name: string): protobuf.Type {
@@ -162,7 +119,9 @@ export function serviceDefinition(name: 'KV' | 'Admin' | 'Topology' | 'Backup'):
   return createServiceDefinition(root.lookupService(`quorate.v1.${name}`));
 }
 
-/** Loads another .proto file and returns the grpc-js definition of one of its services. */
+/** Loads another .proto file, which must have no imports, and returns the grpc-js definition of one of its services. */
 export function loadServiceDefinition(file: string, name: string): ServiceDefinition {
-  return createServiceDefinition(protobuf.loadSync(file).lookupService(name));
+  const parsed = protobuf.parse(readFileSync(file, 'utf8')).root;
+  parsed.resolveAll();
+  return createServiceDefinition(parsed.lookupService(name));
 }

@@ -64,13 +64,16 @@ function buildIntoDirectory(commit: string, folder: string): string | undefined 
     return `the packages of commit ${commit} cannot be installed: ${String(error)}`;
   }
   // Compile only the product, and skip the type check, which the commit has already passed.
-  const include = ['proto', 'raft', 'storage', 'src', 'scripts/bundle-node.ts'];
-  const compilerOptions = { noCheck: true, declaration: false };
+  const steps = ['scripts/embed-protos', 'scripts/bundle-node', 'scripts/bundle-client'];
+  const include = ['proto', 'raft', 'storage', 'src', ...steps.map((step) => `${step}.ts`)];
+  // The client's bundles include converted declarations.
+  const declaration = existsSync(join(unfinished, 'scripts/bundle-client.ts'));
+  const compilerOptions = { noCheck: true, declaration };
   const config = JSON.stringify({ extends: './tsconfig.json', compilerOptions, include });
   writeFileSync(join(unfinished, 'product.json'), config);
   runCommand(unfinished, process.execPath, tscPath, '-p', 'product.json');
-  const bundler = join(unfinished, 'dist/scripts/bundle-node.js');
-  if (existsSync(bundler)) runCommand(unfinished, process.execPath, bundler);
+  for (const script of steps.map((step) => join(unfinished, `dist/${step}.js`)))
+    if (existsSync(script)) runCommand(unfinished, process.execPath, script);
   // Another test process may have built the same commit meanwhile.
   if (existsSync(folder)) rmSync(unfinished, { recursive: true });
   else renameSync(unfinished, folder);

@@ -5,6 +5,7 @@
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { buildSync } from 'esbuild';
+import { collectLicenses } from './bundling.js';
 import { projectRoot } from './project-root.js';
 
 const sourceDirectory = join(projectRoot, 'src/dashboard/web');
@@ -15,17 +16,6 @@ function writeAsset(name: string, content: string | Uint8Array): void {
   const unfinished = join(assetDirectory, `../${name}.${process.pid}`);
   writeFileSync(unfinished, content);
   renameSync(unfinished, join(assetDirectory, name));
-}
-
-/** Returns the licence texts of the packages to which the bundled files belong. */
-function collectLicences(bundledFiles: readonly string[]): string {
-  const packages = new Set(
-    bundledFiles.flatMap((file) => /^.*node_modules\/(?:@[^/]+\/)?[^/]+/.exec(file) ?? []),
-  );
-  return [...packages]
-    .sort()
-    .map((path) => `${basename(path)}\n\n${readFileSync(join(projectRoot, path, 'LICENSE'))}`)
-    .join('\n\n');
 }
 
 const { outputFiles, metafile } = buildSync({
@@ -48,4 +38,4 @@ mkdirSync(assetDirectory, { recursive: true });
 for (const { path, contents } of outputFiles) writeAsset(basename(path), contents);
 for (const name of ['index.html', 'icon.svg'])
   writeAsset(name, readFileSync(join(sourceDirectory, name)));
-writeAsset('licenses.txt', collectLicences(Object.keys(metafile.inputs)));
+writeAsset('licenses.txt', collectLicenses(Object.keys(metafile.inputs)));

@@ -8,7 +8,7 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
-import { protoFiles, protoDirectory } from '../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../proto/files.js';
 
 /**
  * Returns the text of each copy, keyed by path. Copies omit `go_package`, because their users set

@@ -1,17 +1,23 @@
 /**
  * Packs `quorate-client`, the client without the server and its native code:
  * `npm run pack:client -- [DIRECTORY]`. Prints the path of the tarball.
- *
- * The package keeps the directory layout of `quorate`, because proto/definitions.ts searches its
- * parent directories for the .proto files.
  */
 import { execFileSync } from 'node:child_process';
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  cpSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { isBuiltin } from 'node:module';
 import { tmpdir } from 'node:os';
-import { dirname, join, resolve } from 'node:path';
+import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
 import ts from 'typescript';
+import { listDeclaredModules } from './bundle-declarations.js';
 import { projectRoot } from './project-root.js';
 
 interface PackageManifest {
@@ -19,12 +25,9 @@ interface PackageManifest {
   readonly license: string;
   readonly engines: Readonly<Record<string, string>>;
   readonly dependencies: Readonly<Record<string, string>>;
-}
-
-interface ImportGraph {
-  /** Paths relative to the project root. */
-  readonly files: ReadonlySet<string>;
-  readonly packages: ReadonlySet<string>;
+  readonly main: string;
+  readonly types: string;
+  readonly exports: Readonly<Record<string, unknown>>;
 }
 
 const entryPoint = 'dist/src/client/index';
@@ -49,24 +52,12 @@ The \`quorate\` package contains the server, the CLI, \`quorate/testing\` and th
 
 const readProjectFile = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
 
-/**
- * Finds the files and packages that the client imports, transitively. It traces .js and .d.ts files
- * separately, because a type-only import needs only the .d.ts file.
- */
-function traceImports(): ImportGraph {
-  const files = new Set([`${entryPoint}.js`, `${entryPoint}.d.ts`]);
-  const packages = new Set<string>();
-  // The iterator of a Set also visits the elements that the loop adds.
-  for (const file of files) {
-    const extension = file.endsWith('.d.ts') ? '.d.ts' : '.js';
-    for (const { fileName } of ts.preProcessFile(readProjectFile(file), true, true).importedFiles) {
-      if (fileName.startsWith('.'))
-        files.add(join(dirname(file), fileName).replace(/\.js$/, extension));
-      else if (!isBuiltin(fileName))
-        packages.add(fileName.split('/', fileName.startsWith('@') ? 2 : 1).join('/'));
-    }
-  }
-  return { files, packages };
+function findImportedPackages(files: readonly string[]): ReadonlySet<string> {
+  const names = files
+    .flatMap((file) => ts.preProcessFile(readProjectFile(file), true, true).importedFiles)
+    .map(({ fileName }) => fileName)
+    .filter((name) => !name.startsWith('.') && !isBuiltin(name));
+  return new Set(names.map((name) => name.split('/', name.startsWith('@') ? 2 : 1).join('/')));
 }
 
 function generateManifest(packages: ReadonlySet<string>): string {
@@ -77,7 +68,6 @@ function generateManifest(packages: ReadonlySet<string>): string {
       throw new Error(`the client imports ${name}, which is not a dependency in package.json`);
     return [name, version] as const;
   });
-  const [main, types] = [`./${entryPoint}.js`, `./${entryPoint}.d.ts`];
   const manifest = {
     name: 'quorate-client',
     version: source.version,
@@ -85,10 +75,10 @@ function generateManifest(packages: ReadonlySet<string>): string {
     license: source.license,
     type: 'module',
     engines: source.engines,
-    main,
-    types,
+    main: source.main,
+    types: source.types,
     exports: {
-      '.': { types, default: main },
+      '.': source.exports['.'],
       './proto/*': './proto/*',
       './package.json': './package.json',
     },
@@ -98,17 +88,16 @@ function generateManifest(packages: ReadonlySet<string>): string {
 }
 
 function stagePackage(directory: string): void {
-  const { files, packages } = traceImports();
+  const files = [
+    ...['mjs', 'cjs', 'standalone.mjs'].map((extension) => `${entryPoint}.${extension}`),
+    ...listDeclaredModules(entryPoint).flatMap((module) => [`${module}.d.ts`, `${module}.d.cts`]),
+  ];
   const protos = readdirSync(join(projectRoot, 'proto'), { recursive: true, encoding: 'utf8' })
     .filter((path) => path.endsWith('.proto'))
     .map((path) => join('proto', path));
-  for (const file of [...files, ...protos, 'LICENSE']) {
-    // Source maps are left out, because the package lacks the sources that they refer to.
-    const text = readProjectFile(file).replace(/^\/\/# sourceMappingURL=.*$/m, '');
-    mkdirSync(join(directory, dirname(file)), { recursive: true });
-    writeFileSync(join(directory, file), text);
-  }
-  writeFileSync(join(directory, 'package.json'), generateManifest(packages));
+  for (const file of [...files, ...protos, 'LICENSE'])
+    cpSync(join(projectRoot, file), join(directory, file));
+  writeFileSync(join(directory, 'package.json'), generateManifest(findImportedPackages(files)));
   writeFileSync(join(directory, 'README.md'), readme);
 }
 

@@ -20,6 +20,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'processes/compat/installed',
       'processes/deploy/',
       'processes/compat/client-package',
+      'processes/compat/toolchains',
       'processes/compat/stock-clients',
       'processes/compat/other-language',
       'processes/security/security-page',

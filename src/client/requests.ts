@@ -2,7 +2,7 @@
  * Validates the requests that callers pass to `QuorateClient`, and adds sessions and session tokens
  * to them.
  */
-import protobuf from 'protobufjs';
+import { protobuf } from '../../proto/embedded.js';
 import { lookupMessageType } from '../../proto/definitions.js';
 import {
   ReadLevel,

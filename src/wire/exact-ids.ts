@@ -2,7 +2,7 @@
  * Preserves 64-bit batch ids on a Pipeline stream. A client may choose any uint64, but JavaScript
  * numbers are exact only up to 2^53. A larger id is kept as its encoded bytes and echoed unchanged.
  */
-import protobuf from 'protobufjs';
+import { protobuf } from '../../proto/embedded.js';
 import type { BatchReply, BatchRequest } from '../../proto/messages.js';
 import { rpc } from './rpc.js';
 

@@ -4,7 +4,7 @@
  * therefore turns such fields into own properties before it returns a reply. Absent messages and
  * optional fields stay absent.
  */
-import protobuf from 'protobufjs';
+import { protobuf } from '../../proto/embedded.js';
 
 type DefaultsFiller = (message: object) => void;
 

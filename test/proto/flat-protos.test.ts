@@ -2,7 +2,7 @@ import { loadSync } from '@grpc/proto-loader';
 import { readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { expect } from 'chai';
-import { protoFiles, protoDirectory } from '../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../proto/files.js';
 import { generateFlatProtos } from '../../scripts/flat-protos.js';
 
 describe('the flat copies of the .proto files, directly in proto/', () => {

@@ -1,7 +1,8 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { protoFiles, protoDirectory, lookupMessageType } from '../../proto/definitions.js';
+import { lookupMessageType } from '../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../proto/files.js';
 
 /**
  * The source text of the message interfaces. Types do not exist at run time, so the tests parse the

@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { protoFiles, protoDirectory } from '../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../proto/files.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
 import {
   rpcPermissions,

@@ -1,5 +1,5 @@
 /** The methods of etcd's gRPC API that these benchmarks call, with only the fields that they use. */
-import protobuf from 'protobufjs';
+import { protobuf } from '../../../proto/embedded.js';
 import type { Codec, RpcMethod } from '../../../proto/rpc-method.js';
 
 const { root } = protobuf.parse(`

@@ -31,7 +31,7 @@ export interface ConnectOptions {
   readonly timeoutMs?: number | undefined;
   /** Sends the operations of one event-loop tick as a batch. Default: true. */
   readonly batching?: boolean | undefined;
-  /** The longest wait of a write for a larger batch, from 0 to 1,000 ms. Only a busy client waits. Default: 5. */
+  /** The longest wait of a write for a larger batch, from 0 to 1,000 ms. Only a busy client waits. Default: 20. */
   readonly lingerMs?: number | undefined;
 }
 

@@ -110,8 +110,7 @@ describe('an installed package', function () {
   it('passes publint and arethetypeswrong', async () => {
     const tools = join(projectRoot, 'node_modules/.bin');
     await run(directory, join(tools, 'publint'), '--strict', packed);
-    // The client is an ES module, which a CommonJS program can load with import().
-    await run(directory, join(tools, 'attw'), packed, '--ignore-rules', 'cjs-resolves-to-esm');
+    await run(directory, join(tools, 'attw'), packed);
   });
 
   it('runs its demo and loads the sample records', async () => {
@@ -189,7 +188,9 @@ describe('an installed package', function () {
       // Leave out tests, and the scripts that the build does not run. The package does not contain
       // them, and npm would compile them all.
       const isOurs =
-        /^(test|jepsen|scripts)\/(?!build-dashboard|bundle-node|project-root).*\.ts$/.test(file);
+        /^(test|jepsen|scripts)\/(?!build-dashboard|bundl|embed-protos|project-root).*\.ts$/.test(
+          file,
+        );
       if (!isOurs && existsSync(join(projectRoot, file)))
         cpSync(join(projectRoot, file), join(repository, file));
     }

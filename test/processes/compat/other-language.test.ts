@@ -4,7 +4,7 @@ import { existsSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { protoFiles, protoDirectory } from '../../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../../proto/files.js';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { withCluster } from '../support/fixture.js';
 import { buildGo, hasGo } from '../support/go-program.js';

@@ -5,7 +5,7 @@ import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'n
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { protoFiles, protoDirectory } from '../../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../../proto/files.js';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { buildGo, hasGo } from '../support/go-program.js';
 import { freePortPrefix } from '../support/page-ports.js';

@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process';
 import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { protoDirectory } from '../../../proto/definitions.js';
+import { protoDirectory } from '../../../proto/files.js';
 
 const run = promisify(execFile);
 

@@ -5,7 +5,7 @@
 import type { MethodDefinition, Server, ServerDuplexStream } from '@grpc/grpc-js';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
-import { protoFiles, protoDirectory } from '../../../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../../../proto/files.js';
 import { healthProtoPath } from './health.js';
 import { readRequests } from './read-requests.js';
 

@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { protoDirectory } from '../../../../proto/definitions.js';
+import { protoDirectory } from '../../../../proto/files.js';
 import { projectRoot } from '../../../../scripts/project-root.js';
 
 export type Command = readonly [program: string, ...args: string[]];
