@@ -164,10 +164,14 @@ export interface Engine {
   clear(range: KeyRange): Promise<void>;
   /**
    * Frees the disk space of deleted data without waiting for further writes to trigger a compaction. It takes
-   * seconds, and awaits `pause` between steps of a few milliseconds. With `hasRoom`, it saves time by
-   * using more disk space meanwhile.
+   * seconds, and awaits `pause` between steps of a few milliseconds.
    */
-  reclaimSpace(pause: () => Promise<void>, options?: { readonly hasRoom: boolean }): Promise<void>;
+  reclaimSpace(pause: () => Promise<void>, options: ReclaimOptions): Promise<void>;
+  /**
+   * Returns a low estimate of the uncompressed bytes of all values in the engine's files, including
+   * deleted ones. An engine without files does not have this method.
+   */
+  measureValuesOnDisk?(): number;
   /**
    * Returns how far flushes and compactions lag behind the writes: 0 if they keep up, and 1 or more if
    * `write` would block the calling thread. Never throws.
@@ -187,4 +191,11 @@ export class EngineFailure extends Error {
 /** Thrown when an engine, iterator or engine snapshot is used after `close()`. */
 export class EngineClosed extends Error {
   override readonly name = 'EngineClosed';
+}
+
+export interface ReclaimOptions {
+  /** True if the engine may save time by using more disk space meanwhile. */
+  readonly hasRoom: boolean;
+  /** If `measureValuesOnDisk` stays above this limit, the engine rewrites all its files. */
+  readonly getValueBytesMax?: (() => number) | undefined;
 }

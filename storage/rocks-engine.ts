@@ -19,6 +19,7 @@ import {
   type IterateOptions,
   type JobOptions,
   type KeyRange,
+  type ReclaimOptions,
   type SnapshotPageOptions,
 } from './engine.js';
 import { hashKey } from './key-hash.js';
@@ -30,6 +31,7 @@ import { createOpenError, createOperationError } from './rocks-errors.js';
 import { RocksEngineIterator, RocksSnapshot, type PairParts } from './rocks-iterators.js';
 import { RocksJobs } from './rocks-jobs.js';
 import { toBindingOptions, type RocksEngineOptions } from './rocks-options.js';
+import { readTableTotals, SpaceReclaimer, type ReclaimHost } from './rocks-reclaim.js';
 import { writeBackWal } from './wal-write-back.js';
 import { WriteBuffer } from './write-buffer.js';
 
@@ -37,24 +39,8 @@ const noOptions = {};
 const unsynced = { sync: false };
 /** An unsynced write stays in the write buffer for at most this long. */
 const bufferedMsMax = 250;
-/**
- * RocksDB flushes once this many memtables are full. The value is the binding's
- * `min_write_buffer_number_to_merge`.
- */
-const memtablesPerFlush = 2;
-/**
- * RocksDB compacts level 0 once it has this many files. The value is the binding's
- * `level0_file_num_compaction_trigger`.
- */
-const level0FilesPerCompaction = 2;
 /** The approximate size limit of one page read from an engine snapshot. */
 const snapshotPageBytes = 1024 * 1024;
-/** A key that no replica uses, because all replica keys start with a longer prefix. */
-const unusedKey = Buffer.of(0xff);
-const longUnusedKey = Buffer.alloc(4096, 0xff);
-/** The number of dummy deletes per batch in `forceFlush`. One batch takes about 5 ms. */
-const dummyDeletesPerBatch = 2000;
-const dummyBytesPerBatch = 512 * 1024;
 /** The default number of levels in RocksDB. */
 const lsmLevelCount = 7;
 /**
@@ -85,8 +71,16 @@ export class RocksEngine implements Engine {
   private nativeBatch: RocksBatch | undefined;
   private failure: EngineFailure | undefined;
   private readonly onFailure: RocksEngineOptions['onFailure'];
-  /** True if data was deleted since the last call of `reclaimSpace`. */
-  private hasUnreclaimedDeletes = false;
+  /** True if data was deleted since the last call of `reclaimSpace`, or perhaps before the start. */
+  private hasUnreclaimedDeletes: boolean;
+  private readonly reclaimHost: ReclaimHost = {
+    readProperty: (name) => this.runSync('read', () => this.db.getProperty(`rocksdb.${name}`)),
+    writeUnbuffered: (operations) => {
+      this.runSync('write', () => {
+        this.writeToDatabase(operations, unsynced);
+      });
+    },
+  };
   private syncsEnded: Promise<unknown> = Promise.resolve();
   private closed = false;
 
@@ -104,6 +98,7 @@ export class RocksEngine implements Engine {
       },
     });
     this.directory = directory;
+    this.hasUnreclaimedDeletes = readTableTotals(this.reclaimHost).tombstones > 0;
     this.jobs = new RocksJobs(db, {
       assertUsable: () => {
         this.assertUsable();
@@ -328,40 +323,19 @@ export class RocksEngine implements Engine {
     this.hasUnreclaimedDeletes = true;
   }
 
-  /**
-   * Moves the deletes into an SST file, and makes compaction process that file. A single file stays
-   * in level 0 unless it deletes more than the base level holds, so a second flush follows.
-   */
-  async reclaimSpace(pause: () => Promise<void>, { hasRoom = false } = {}): Promise<void> {
-    if (!this.hasUnreclaimedDeletes) return;
-    this.hasUnreclaimedDeletes = false;
+  async reclaimSpace(pause: () => Promise<void>, options: ReclaimOptions): Promise<void> {
+    const reclaimer = new SpaceReclaimer(this.reclaimHost, pause, options);
     this.flushBuffer();
-    for (let file = 0; file < level0FilesPerCompaction; file++)
-      await this.forceFlush(pause, hasRoom ? longUnusedKey : unusedKey);
+    if (this.hasUnreclaimedDeletes) {
+      this.hasUnreclaimedDeletes = false;
+      await reclaimer.flushDeletes();
+    }
+    if (options.getValueBytesMax !== undefined)
+      await reclaimer.compactDownTo(options.getValueBytesMax);
   }
 
-  /**
-   * Flushes the memtables to a file in level 0. RocksDB does that only when two memtables are full,
-   * and the binding has no flush call. So this method fills the memtables with deletes of an unused
-   * key. Each delete of a short key costs 3 bytes of WAL and about 30 bytes of memory. A long key is
-   * far quicker, but writes as much WAL as the memtables hold.
-   */
-  private async forceFlush(pause: () => Promise<void>, dummyKey: Uint8Array): Promise<void> {
-    for (let before = 0; ; await pause()) {
-      this.assertUsable();
-      const full = Number(this.db.getProperty('rocksdb.num-immutable-mem-table'));
-      // Wait for a flush that is already running, because it may not include the newest deletes.
-      if (full >= memtablesPerFlush) continue;
-      if (full < before) return;
-      before = full;
-      const dummyBatch = new OperationList();
-      while (dummyBatch.length < dummyDeletesPerBatch && dummyBatch.bytes < dummyBytesPerBatch)
-        dummyBatch.delete(dummyKey);
-      // The write buffer would merge these deletes into one.
-      this.runSync('write', () => {
-        this.writeToDatabase(dummyBatch.operations, unsynced);
-      });
-    }
+  measureValuesOnDisk(): number {
+    return readTableTotals(this.reclaimHost).valueBytes;
   }
 
   backlog(): number {

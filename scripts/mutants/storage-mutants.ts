@@ -212,8 +212,8 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'cut-snapshot-taken-for-whole',
     breaks: 'A snapshot counts as installed when its stream breaks (D15)',
     file: 'src/group/snapshots.ts',
-    find: "'snapshot was cut or damaged: another one is needed',\n    );\n    return false;",
-    replace: "'snapshot was cut or damaged: another one is needed',\n    );",
+    find: "return 'interrupted';",
+    replace: "return 'installed';",
     checks: [snapshotInstallTests],
   },
   {

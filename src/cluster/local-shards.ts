@@ -206,6 +206,19 @@ export class LocalShards {
     return voteResult(membership, hasFreeDisk) === 'won';
   }
 
+  /**
+   * Returns a running node that has a voter of the shard and a nearly full disk. A voter must store
+   * every entry, so one such node is enough to refuse migrations and restores (rule D233).
+   */
+  findFullVoter(id: GroupId): NodeId | undefined {
+    const { node: own, isConnected, isDiskFull } = this.options;
+    const membership = this.shards.get(id)?.group.membership.membership;
+    return membership?.members.find(
+      ({ id: replica, node }) =>
+        isVoter(membership, replica) && isDiskFull(node) && (node === own || isConnected(node)),
+    )?.node;
+  }
+
   all(): readonly LocalShard[] {
     return [...this.shards.values()];
   }

@@ -12,6 +12,8 @@ import type { Clock } from '../observe/clock.js';
 const burstMs = 100;
 
 export class BulkRateLimit {
+  /** The bytes of all bulk work so far. */
+  totalBytes = 0;
   private readonly bytesPerMs: number;
   private readonly clock: Pick<Clock, 'monotonicMs' | 'after'>;
   /** The monotonic time at which all bytes so far have passed at the rate. */
@@ -24,6 +26,7 @@ export class BulkRateLimit {
 
   /** Counts `bytes`, and resolves when the caller may continue. */
   async wait(bytes: number): Promise<void> {
+    this.totalBytes += bytes;
     const nowMs = this.clock.monotonicMs();
     this.reservedUntilMs =
       Math.max(this.reservedUntilMs, nowMs - burstMs) + bytes / this.bytesPerMs;

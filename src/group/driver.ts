@@ -334,6 +334,10 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   /** Passes a Raft message to the core, and records that the sending replica is on node `from`. */
   step(from: NodeId, { message, generation }: Omit<GroupMessage, 'group'>): void {
+    // A reply would make the leader read more entries for the learner, or promote it.
+    const isReply = message.type === 'appendReply' || message.type === 'heartbeatReply';
+    const isCurrent = message.term === this.term && generation === this.generation;
+    if (isReply && isCurrent && this.isPausedLearner(message.from, from)) return;
     this.ticker.onMessage();
     this.replicaNodes.recordReplicaNode(message.from, from);
     this.node.step(message, generation);
@@ -425,6 +429,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   private send(message: Message): void {
     const node = this.replicaNodes.findNode(message.to);
     if (node === undefined) return;
+    if (message.type === 'append' && this.isPausedLearner(message.to, node)) return;
     const { generation } = this.node;
     this.dependencies.transport.send(node, { group: this.id, generation, message });
   }
@@ -512,6 +517,18 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   // ---- Helpers
+
+  /**
+   * Returns true for a learner whose node reports a nearly full disk. It gets only heartbeats (rule
+   * D232). The learner cannot drop the entries itself, because only the leader knows whether it has
+   * been promoted, and is needed for a quorum.
+   */
+  private isPausedLearner(replica: ReplicaId, node: NodeId): boolean {
+    return (
+      this.node.membership.membership.learners.includes(replica) &&
+      this.dependencies.refusesBulkData(node, this.id)
+    );
+  }
 
   /**
    * Stops serving reads and logs a warning once a forced recovery has excluded this replica (D07).

@@ -39,6 +39,9 @@ export interface DriverDependencies {
   readonly bulkRate: BulkRateLimit;
   /** Returns true if the disk is too full to retain the log for followers that are catching up. */
   readonly isNearDiskReserve: () => boolean;
+  readonly ownNode: NodeId;
+  /** Returns true if a node, which may be this one, reports a disk too full for a copy of the group. */
+  readonly refusesBulkData: (node: NodeId, group: GroupId) => boolean;
   /**
    * The prefix of ReadIndex contexts. It differs at each start of the node, so no context is ever
    * reused (D08).

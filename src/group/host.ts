@@ -110,6 +110,8 @@ export class Host {
   getKnownGeneration: (group: GroupId) => Generation = () => 0;
   /** Returns true if the disk is nearly full. The node sets this once it monitors its disk. */
   isNearDiskReserve: () => boolean = () => false;
+  /** Returns true if a node's disk is too full for a copy of the group. The node sets this too. */
+  refusesBulkData: DriverDependencies['refusesBulkData'] = () => false;
   /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
   readonly bulkRate: BulkRateLimit;
@@ -358,6 +360,8 @@ export class Host {
       throttle: this.throttle,
       bulkRate: this.bulkRate,
       isNearDiskReserve: () => this.isNearDiskReserve(),
+      ownNode: this.options.node,
+      refusesBulkData: (node, group) => this.refusesBulkData(node, group),
       onFatal: (error) => {
         if (this.failed) return;
         this.failed = true;

@@ -26,6 +26,18 @@ import {
 import type { CatchUpTracker } from './catch-ups.js';
 import type { DriverDependencies, GroupContext } from './group-context.js';
 
+const diskFullReason =
+  "the receiver's disk is nearly full: free space there, or move the replica to another node";
+/** The leader waits this long before it offers another snapshot to a node with a full disk. */
+const diskFullRetryMs = 2000;
+/**
+ * After a snapshot has filled the disk, the replica refuses others for this multiple of the time
+ * that it took, up to a limit. The node's other replicas can use the freed space meanwhile.
+ */
+const [diskFullBackoffFactor, diskFullBackoffMsMax] = [10, 30_000];
+
+type InstallResult = 'installed' | 'interrupted' | 'diskFull';
+
 /** Manages one replica's snapshots. It can send any number at a time, but receives at most one. */
 export class Snapshots<R> {
   readonly counts = { snapshotsSent: 0, snapshotsInstalled: 0 };
@@ -33,6 +45,8 @@ export class Snapshots<R> {
   /** An offered snapshot that the Raft core has not accepted yet. */
   private offeredSnapshot: IncomingSnapshot | undefined;
   private installInFlight: Promise<void> | undefined;
+  /** The monotonic time until which offers are refused, because the last snapshot did not fit. */
+  private refusesUntilMs = Number.NEGATIVE_INFINITY;
 
   constructor(driver: GroupContext<R>) {
     this.driver = driver;
@@ -49,6 +63,11 @@ export class Snapshots<R> {
       this.installInFlight !== undefined
     ) {
       incoming.finish({ ok: false, reason: 'another snapshot is being installed' });
+      return false;
+    }
+    const nowMs = this.driver.dependencies.clock.monotonicMs();
+    if (isOwnDiskFull(this.driver) || nowMs < this.refusesUntilMs) {
+      incoming.finish({ ok: false, reason: diskFullReason });
       return false;
     }
     this.offeredSnapshot = incoming;
@@ -79,11 +98,26 @@ export class Snapshots<R> {
     }
     this.counts.snapshotsSent++;
     this.driver.runInBackground(
-      sendSnapshot(this.driver, { to, node }).then((result) => {
+      sendSnapshot(this.driver, { to, node }).then(async (result) => {
+        const { id, dependencies } = this.driver;
+        if (result.reason === diskFullReason)
+          do
+            await new Promise<void>((resolve) =>
+              dependencies.clock.after(diskFullRetryMs, resolve),
+            );
+          while (this.isAwaitingSnapshot(to) && dependencies.refusesBulkData(node, id));
         // The term may have changed meanwhile; the core ignores a result that it does not expect.
         if (!this.driver.closed) this.driver.node.snapshotSent({ to, ...result });
         this.driver.dependencies.wake();
       }),
+    );
+  }
+
+  private isAwaitingSnapshot(replica: ReplicaId): boolean {
+    const { closed, node } = this.driver;
+    return (
+      !closed &&
+      node.status().progress.some(({ id, state }) => id === replica && state === 'snapshot')
     );
   }
 
@@ -97,15 +131,22 @@ export class Snapshots<R> {
       return;
     }
     this.driver.onInstalling();
+    const { clock } = this.driver.dependencies;
+    const startMs = clock.monotonicMs();
     this.installInFlight = installSnapshot(this.driver, snapshot, offeredSnapshot)
-      .then((ok) => {
+      .then((result) => {
         this.installInFlight = undefined;
         if (this.driver.closed) {
           offeredSnapshot.finish({ ok: false, reason: 'the replica is closed' });
           return;
         }
+        const nowMs = clock.monotonicMs();
+        const backoffMs = Math.min(diskFullBackoffFactor * (nowMs - startMs), diskFullBackoffMsMax);
+        if (result === 'diskFull') this.refusesUntilMs = nowMs + backoffMs;
+        const ok = result === 'installed';
+        const reason = result === 'diskFull' ? diskFullReason : 'the install failed';
         this.onInstalled(snapshot, ok);
-        offeredSnapshot.finish(ok ? { ok } : { ok, reason: 'the install failed' });
+        offeredSnapshot.finish(ok ? { ok } : { ok, reason });
       })
       .catch((error: unknown) => {
         this.driver.reportFatal(error);
@@ -121,6 +162,11 @@ export class Snapshots<R> {
     this.driver.replicaNodes.syncWithMembership();
     this.driver.dependencies.wake();
   }
+}
+
+/** A node below its disk reserve neither accepts nor continues a snapshot (rule D231). */
+function isOwnDiskFull<R>({ id, dependencies }: GroupContext<R>): boolean {
+  return dependencies.refusesBulkData(dependencies.ownNode, id);
 }
 
 /**
@@ -152,7 +198,7 @@ interface OutgoingSnapshot {
 async function sendSnapshot<R>(
   driver: GroupContext<R>,
   { to, node }: { readonly to: ReplicaId; readonly node: NodeId },
-): Promise<{ readonly index: LogIndex; readonly ok: boolean }> {
+): Promise<{ readonly index: LogIndex; readonly ok: boolean; readonly reason?: string }> {
   const { dependencies } = driver;
   const outgoing = await driver.runBetweenBatches(() => openSnapshot(driver, { to, node }));
   if (outgoing === undefined) return { index: 0, ok: false };
@@ -169,7 +215,7 @@ async function sendSnapshot<R>(
       { group: driver.id, to, index, reason },
       ok ? 'snapshot sent' : 'snapshot not taken',
     );
-    return { index, ok };
+    return { index, ok, reason };
   } finally {
     await chunks.discard();
   }
@@ -195,14 +241,13 @@ async function* streamChunksWithPauses(
 }
 
 /**
- * Installs a snapshot. Returns false if the stream was interrupted or damaged; the restoring marker
- * then stays, and another snapshot is requested.
+ * Installs a snapshot. If that fails, the restoring marker stays, and another snapshot is requested.
  */
 async function installSnapshot<R>(
   driver: GroupContext<R>,
   snapshot: SnapshotMeta,
   incoming: IncomingSnapshot,
-): Promise<boolean> {
+): Promise<InstallResult> {
   const { dependencies, machine, prefix, id } = driver;
   const { engine, logLine, throttle } = dependencies;
   // Wait for the apply batch in flight. It belongs to the old state, and must not be written over
@@ -211,10 +256,12 @@ async function installSnapshot<R>(
   const begin = engine.batch();
   putRestoringMarker(begin, prefix, snapshot);
   await engine.write(begin, { sync: true });
+  const diskFull = new SnapshotInterrupted(diskFullReason);
   try {
-    const chunks = streamChunksWithPauses(incoming.chunks, dependencies, (bytes) =>
-      throttle.wait('bulk', bytes),
-    );
+    const chunks = streamChunksWithPauses(incoming.chunks, dependencies, (bytes) => {
+      if (isOwnDiskFull(driver)) throw diskFull;
+      return throttle.wait('bulk', bytes);
+    });
     await importSnapshot(engine, { prefix, range: machine.range }, chunks);
   } catch (error) {
     if (!(error instanceof SnapshotDamaged) && !(error instanceof SnapshotInterrupted)) throw error;
@@ -223,12 +270,15 @@ async function installSnapshot<R>(
       { group: id, index: snapshot.index, reason: error.message },
       'snapshot was cut or damaged: another one is needed',
     );
-    return false;
+    if (error !== diskFull) return 'interrupted';
+    // The partial copy is useless, and the node's other replicas need its space.
+    await engine.clear(machine.range);
+    return 'diskFull';
   }
   const end = engine.batch();
   putInstalledMarker(end, prefix, snapshot);
   await engine.write(end, { sync: true });
   await machine.load();
   logLine('info', { group: id, index: snapshot.index, term: snapshot.term }, 'snapshot installed');
-  return true;
+  return 'installed';
 }

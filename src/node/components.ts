@@ -27,7 +27,7 @@ import {
   type SecuredOptions,
 } from './infrastructure.js';
 import { supportedClusterLevel } from '../config/level.js';
-import { getGroupGeneration, type Topology } from '../meta/topology/topology.js';
+import { getGroupGeneration, metadataGroup, type Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import { DiskSpace } from '../observe/disk-space.js';
 import type { Log } from '../observe/log.js';
@@ -87,6 +87,9 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
   // Use twice the disk reserve as the threshold, so that the Raft host reacts to low disk space
   // before client writes are rejected.
   host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
+  // The metadata group is exempt, because it is small, and every repair needs it.
+  host.refusesBulkData = (node, group) =>
+    group !== metadataGroup && (node === own ? disk.full : transport.isDiskFullAt(node));
   host.getKnownGeneration = (group) => getGroupGeneration(view.topology, group);
   const onTopology = (topology: Topology, local?: Permissions): void => {
     const mismatch = infrastructure.clusterIdentity.adopt(topology);
@@ -118,9 +121,12 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
     view,
     transactionLink,
   });
-  disk.getStoredBytes = () => shards.all().reduce((sum, { machine }) => sum + machine.bytes, 0);
   // Reopen the replicas without waiting for a topology, so that they can vote and serve at once.
   await shards.recover(raftLog.recovered);
+  disk.watchStoredBytes(
+    () => shards.all().reduce((sum, { machine }) => sum + machine.bytes, 0),
+    infrastructure.engine.measureValuesOnDisk?.() ?? 0,
+  );
   // The initial nodes are the first voters of the metadata group. A joining node gets a metadata
   // replica only if the topology assigns one.
   if (initialNodes.length > 0)
@@ -303,7 +309,7 @@ function writeCacheFile(
 
 function openDiskSpace(
   { config, clock, log, onFatal }: InfrastructureOptions,
-  { engine, raftLog, platform, transport }: NodeInfrastructure,
+  { engine, raftLog, host, platform, transport }: NodeInfrastructure,
 ): Promise<DiskSpace> {
   return DiskSpace.open({
     measure: () => platform.freeBytes(config.dataDirectory),
@@ -311,18 +317,21 @@ function openDiskSpace(
     // This is the size of a memtable, so the cost of reclaiming stays in proportion to the gain.
     largeDeleteBytes: (config.engineMemoryMib * MiB) / 12,
     clock,
-    writtenBytes: () => raftLog.statistics().writtenBytes,
+    // An incoming snapshot fills the disk without passing through the Raft log.
+    writtenBytes: () => raftLog.statistics().writtenBytes + host.bulkRate.totalBytes,
     onError: (error) => {
       log('warn', { error: String(error) }, 'cannot measure the free disk space');
     },
-    reclaim: async (freeBytes, pause) => {
+    reclaim: async ({ freeBytes, isFull, getValueBytesMax }, pause) => {
       // Reclaiming space first writes new log and table files of up to this size, so skip it if
       // they would not fit.
       if (freeBytes < (config.engineMemoryMib * MiB) / 4) return;
+      // The quick method must not take a disk below its reserve, but a full disk may use the reserve.
+      const roomMib = isFull
+        ? 0.75 * config.engineMemoryMib
+        : 2 * (config.diskReserveMib + config.engineMemoryMib);
       try {
-        await engine.reclaimSpace(pause, {
-          hasRoom: freeBytes > 2 * (config.diskReserveMib + config.engineMemoryMib) * MiB,
-        });
+        await engine.reclaimSpace(pause, { hasRoom: freeBytes > roomMib * MiB, getValueBytesMax });
       } catch (error) {
         if (!(error instanceof EngineClosed))
           onFatal(error instanceof Error ? error : new Error(String(error)));

@@ -124,7 +124,7 @@ export class ReplicaAdmin {
     await infrastructure.host.throttle.wait('bulk', bytes);
     const local = shards.get(groupId(request.shardId));
     if (local === undefined) throw invalid('only shards take part in migrations');
-    return applyStepsAtTarget(local.shard, request, !shards.hasDiskCapacity(local.id), {
+    return applyStepsAtTarget(local.shard, request, shards.findFullVoter(local.id), {
       nowMs,
       gapMsMax: config.migrationTimeGapMs,
     });

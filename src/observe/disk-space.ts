@@ -33,6 +33,18 @@ const reclaimIntervalMs = 10_000;
 const reclaimPauseMs = 20;
 /** A replica stops counting as stored data shortly before it is deleted, so reclaiming waits. */
 const reclaimDelayMs = 2000;
+/**
+ * A disk with room may hold this multiple of the stored data after a large delete. Less garbage is
+ * not worth a rewrite of all files.
+ */
+const spaceAmplificationMax = 1.5;
+
+export interface ReclaimRequest {
+  readonly freeBytes: number;
+  readonly isFull: boolean;
+  /** After a large delete, returns how many bytes of values may remain on the disk. */
+  readonly getValueBytesMax: (() => number) | undefined;
+}
 
 export interface DiskSpaceOptions {
   /** Returns the free bytes on the file system of the data directory. */
@@ -47,7 +59,7 @@ export interface DiskSpaceOptions {
   /** Called when the disk becomes full, and when it recovers. */
   readonly onChange: (full: boolean, freeBytes: number) => void;
   /** Frees the disk space of deleted data, calling `pause` between steps. Never rejects. */
-  readonly reclaim: (freeBytes: number, pause: () => Promise<void>) => Promise<void>;
+  readonly reclaim: (request: ReclaimRequest, pause: () => Promise<void>) => Promise<void>;
   readonly onError: (error: unknown) => void;
 }
 
@@ -56,7 +68,7 @@ export class DiskSpace {
   /** Whether the free space has fallen below the reserve and not yet recovered. */
   full = false;
   /** Returns the size of the data in this node's replicas. */
-  getStoredBytes: () => number = () => 0;
+  private getStoredBytes: () => number = () => 0;
   private readonly options: DiskSpaceOptions;
   private stopPolling: Cancel = () => undefined;
   private lastWrittenBytes = 0;
@@ -67,6 +79,8 @@ export class DiskSpace {
   private peakStoredBytes = 0;
   /** The time from which the space of a large delete is to be reclaimed, if there was one. */
   private reclaimDueAtMs = Number.POSITIVE_INFINITY;
+  /** True if the last large delete was reclaimed while the disk had room. */
+  private hasToleratedGarbage = false;
 
   private constructor(options: DiskSpaceOptions) {
     this.options = options;
@@ -87,6 +101,15 @@ export class DiskSpace {
 
   get reserveBytes(): number {
     return this.options.reserveBytes;
+  }
+
+  /**
+   * Starts to watch for large deletes; called once the replicas are open. If the disk holds more
+   * than they do, the difference counts as a delete, whose reclaiming a restart has interrupted.
+   */
+  watchStoredBytes(getStoredBytes: () => number, valueBytesOnDisk: number): void {
+    this.getStoredBytes = getStoredBytes;
+    this.peakStoredBytes = valueBytesOnDisk;
   }
 
   close(): void {
@@ -120,9 +143,14 @@ export class DiskSpace {
     const { clock, reclaim } = this.options;
     if (this.isReclaiming || clock.monotonicMs() < this.nextReclaimAtMs) return;
     this.isReclaiming = true;
-    if (clock.monotonicMs() >= this.reclaimDueAtMs) this.reclaimDueAtMs = Number.POSITIVE_INFINITY;
+    const followsLargeDelete = clock.monotonicMs() >= this.reclaimDueAtMs;
+    if (followsLargeDelete) {
+      this.reclaimDueAtMs = Number.POSITIVE_INFINITY;
+      this.hasToleratedGarbage = !this.full;
+    }
+    const getValueBytesMax = followsLargeDelete ? this.createValueLimit() : undefined;
     await reclaim(
-      this.freeBytes,
+      { freeBytes: this.freeBytes, isFull: this.full, getValueBytesMax },
       () =>
         new Promise((resolve) => {
           clock.after(reclaimPauseMs, resolve);
@@ -132,14 +160,25 @@ export class DiskSpace {
     this.nextReclaimAtMs = clock.monotonicMs() + reclaimIntervalMs;
   }
 
+  /** The limit rises with later writes. It does not fall with later deletes, which get their own run. */
+  private createValueLimit(): () => number {
+    const storedAtStart = this.getStoredBytes();
+    return () =>
+      Math.max(storedAtStart, this.getStoredBytes()) * (this.full ? 1 : spaceAmplificationMax) +
+      this.options.largeDeleteBytes;
+  }
+
   private async refreshFreeSpace(): Promise<void> {
     this.freeBytes = await this.options.measure();
     const { reserveBytes, clock } = this.options;
     const full = this.freeBytes < (this.full ? recoveryFactor * reserveBytes : reserveBytes);
     this.detectLargeDelete();
+    if (full !== this.full) {
+      this.full = full;
+      // The garbage that earlier deletes were allowed to leave is now worth reclaiming.
+      if (full && this.hasToleratedGarbage) this.reclaimDueAtMs = clock.monotonicMs();
+      this.options.onChange(full, this.freeBytes);
+    }
     if (full || clock.monotonicMs() >= this.reclaimDueAtMs) void this.reclaim();
-    if (full === this.full) return;
-    this.full = full;
-    this.options.onChange(full, this.freeBytes);
   }
 }

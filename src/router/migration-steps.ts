@@ -2,7 +2,7 @@
  * Both ends of the StepMigration RPC, which carries migration steps from the source shard's leader
  * to the target's.
  */
-import { invalid } from '../errors.js';
+import { invalid, KvError } from '../errors.js';
 import type { StepMigrationReply, StepMigrationRequest } from '../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
 import type { StepAtTarget } from '../cluster/migration/spec.js';
@@ -20,7 +20,6 @@ import { checkPackedChunk } from '../shard/apply/packed-import.js';
 import type { Shard } from '../shard/shard.js';
 import { decodeSlotState, encodeSlotState, type SlotState } from '../shard/migration/slot-state.js';
 import { checkRecord } from '../shard/apply/record-change.js';
-import { diskFullError } from '../shard/shard-errors.js';
 import type { LeaderCalls } from './leader-calls.js';
 
 /**
@@ -54,7 +53,7 @@ export function createStepSender(leaderCalls: LeaderCalls): StepAtTarget {
 export async function applyStepsAtTarget(
   shard: Pick<Shard, 'proposeMigrationStep' | 'slotState' | 'hasExpiring' | 'level'>,
   request: StepMigrationRequest,
-  isDiskFull: boolean,
+  nodeWithFullDisk: number | undefined,
   time: TargetLogTime,
 ): Promise<StepMigrationReply> {
   const { steps, slots } = request;
@@ -66,8 +65,12 @@ export async function applyStepsAtTarget(
     ? checkClusterLevel('a packed chunk', { has: shard.level(), needs: packedChunkLevel })
     : undefined;
   if (tooNew !== undefined) throw tooNew;
-  if (isDiskFull && (isPacked || decoded.some(({ kind }) => kind === 'chunk')))
-    throw diskFullError();
+  if (nodeWithFullDisk !== undefined && (isPacked || decoded.some(({ kind }) => kind === 'chunk')))
+    throw new KvError(
+      `the disk of node ${nodeWithFullDisk} is nearly full, so shard ${request.shardId} accepts no migration or restore: ` +
+        'free space there, or move its replica to another node',
+      { code: 'KV_DISK_FULL', outcome: 'notApplied', retryAfterMs: 1000 },
+    );
   // Check the clocks only for steps before the ownership handover. Later steps must not be
   // rejected, because by then only the target can serve the slots.
   if (decoded.some(({ kind }) => kind === 'importBegin' || kind === 'seal'))

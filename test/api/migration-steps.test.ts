@@ -43,10 +43,15 @@ async function sent(
   if (!(step instanceof Uint8Array)) encodeStep(writer, step);
   const steps = [step instanceof Uint8Array ? step : writer.finish()];
   try {
-    await applyStepsAtTarget(shard, { shardId: 2, steps, slots: [slot], ...source }, isDiskFull, {
-      nowMs: 100_000,
-      gapMsMax: 2000,
-    });
+    await applyStepsAtTarget(
+      shard,
+      { shardId: 2, steps, slots: [slot], ...source },
+      isDiskFull ? 3 : undefined,
+      {
+        nowMs: 100_000,
+        gapMsMax: 2000,
+      },
+    );
     return { problem: undefined, logged };
   } catch (problem) {
     return { problem, logged };

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { shardId, withShardCluster, type ShardCluster } from './shard-cluster.js';
+import { shardId, withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';
 
 /** Leadership transfers are at least three seconds apart, so this duration allows two attempts. */
 const handOverTicks = 700;
@@ -9,6 +9,22 @@ const leadingNode = (cluster: ShardCluster): number | undefined => cluster.leade
 /** Returns whether the shard has disk space, as reported by its leader. */
 function hasRoom(cluster: ShardCluster): boolean | undefined {
   return cluster.leader?.running?.shards.hasDiskCapacity(shardId);
+}
+
+function findFullVoter(cluster: ShardCluster): number | undefined {
+  return cluster.leader?.running?.shards.findFullVoter(shardId);
+}
+
+function countInstalls(node: ShardNode): number | undefined {
+  return node.shard?.group.getStats()['snapshotsInstalled'];
+}
+
+/** Stops a follower, and writes until it needs a snapshot. */
+async function stopFollowerBehindLog(cluster: ShardCluster): Promise<ShardNode> {
+  const follower = cluster.node(cluster.replicas[2]?.node ?? 0);
+  follower.kill();
+  await cluster.write(40);
+  return follower;
 }
 
 describe('a shard with replicas on nearly full disks', () => {
@@ -47,5 +63,70 @@ describe('a shard with replicas on nearly full disks', () => {
       cluster.fullDisks.clear();
       cluster.fullDisks.add(cluster.spare.id);
       expect(hasRoom(cluster)).to.equal(true);
+    }));
+
+  for (const [source, writes] of [
+    ['log', 0],
+    ['snapshot', 30],
+  ] as const)
+    it(`D232: sends a new replica no ${source} until its disk has room`, () =>
+      withShardCluster({ replicas: 1 }, async (cluster) => {
+        await cluster.write(writes);
+        const { spare } = cluster;
+        cluster.fullDisks.add(spare.id);
+        cluster.replace(cluster.node(leadingNode(cluster) ?? 0), spare);
+        await cluster.tick(300);
+        await cluster.write(1);
+        expect(spare.shard?.group.status().lastIndex).to.equal(0);
+        expect(findFullVoter(cluster)).to.equal(undefined);
+        cluster.fullDisks.clear();
+        await cluster.until('the replica has moved', () => cluster.isAsWanted);
+        expect(await cluster.read()).to.deep.equal(cluster.written);
+      }));
+
+  it('D231: refuses a snapshot and keeps its data, and gets no other offer until it has room', () =>
+    withShardCluster({}, async (cluster) => {
+      const follower = await stopFollowerBehindLog(cluster);
+      cluster.fullDisks.add(follower.id);
+      await follower.start();
+      const countOffers = (): number | undefined =>
+        cluster.leader?.shard?.group.getStats()['snapshotsSent'];
+      await cluster.tick(100);
+      const offers = countOffers();
+      await cluster.tick(handOverTicks);
+      expect(countOffers()).to.equal(offers).and.to.be.above(0);
+      expect(countInstalls(follower)).to.equal(0);
+      expect(follower.shard?.group.isRestoring).to.equal(false);
+      cluster.fullDisks.clear();
+      await cluster.until('it is installed', () => countInstalls(follower) === 1);
+    }));
+
+  it('D231: abandons a snapshot that fills the disk, and deletes the partial copy', () =>
+    withShardCluster({}, async (cluster) => {
+      const follower = await stopFollowerBehindLog(cluster);
+      const { engine } = follower;
+      const runJob = engine.runJob.bind(engine);
+      // The disk becomes full when the first chunk is written.
+      engine.runJob = (...args) => {
+        cluster.fullDisks.add(follower.id);
+        engine.runJob = runJob;
+        return runJob(...args);
+      };
+      await follower.start();
+      await cluster.tick(100);
+      expect([countInstalls(follower), follower.fatal]).to.deep.equal([0, undefined]);
+      const pairs = await follower.pairsOf(follower.shard?.group.replica ?? 0);
+      expect(pairs.length, 'only markers remain').to.be.within(1, 3);
+      cluster.fullDisks.clear();
+      await cluster.until('it is installed', () => countInstalls(follower) === 1);
+    }));
+
+  it('D233: refuses migrations and restores for one full voter, unless that is down', () =>
+    withShardCluster({}, async (cluster) => {
+      const follower = cluster.node(cluster.replicas[2]?.node ?? 0);
+      cluster.fullDisks.add(follower.id);
+      expect([hasRoom(cluster), findFullVoter(cluster)]).to.deep.equal([true, follower.id]);
+      follower.kill();
+      await cluster.until('it no longer counts', () => findFullVoter(cluster) === undefined);
     }));
 });

@@ -102,6 +102,7 @@ export class ShardNode {
     };
     const told = { onFatal, onOwner, log: silentLog };
     const isDiskFull = (other: NodeId): boolean => this.cluster.fullDisks.has(other);
+    host.refusesBulkData = isDiskFull;
     const options = { node, host, engine, clock, isConnected, isDiskFull, metadata, ...told };
     const shards = new LocalShards({ ...options, historyRing: new HistoryRing(0) });
     await shards.recover(log.recovered);

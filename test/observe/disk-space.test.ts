@@ -41,6 +41,33 @@ describe('the disk space monitor', () => {
     space.close();
   });
 
+  it('reclaims a delete from before the start, and its tolerated rest once the disk is full', async () => {
+    const clock = new ManualClock();
+    let freeMib = 10_000;
+    const limitsMib: (number | undefined)[] = [];
+    const space = await DiskSpace.open({
+      measure: () => Promise.resolve(freeMib * MiB),
+      reserveBytes: 256 * MiB,
+      largeDeleteBytes: 64 * MiB,
+      clock,
+      writtenBytes: () => 0,
+      onChange: () => undefined,
+      onError: (error) => {
+        throw error;
+      },
+      reclaim: ({ getValueBytesMax }) =>
+        Promise.resolve(void limitsMib.push(getValueBytesMax && getValueBytesMax() / MiB)),
+    });
+    space.watchStoredBytes(() => 100 * MiB, 900 * MiB);
+    for (freeMib of [10_000, 200])
+      for (let n = 0; n < 150; n++) {
+        clock.jump(100);
+        await clock.settle();
+      }
+    expect(limitsMib).to.deep.equal([150 + 64, 100 + 64, undefined]);
+    space.close();
+  });
+
   it('reclaims space once after each large delete, also on a disk with room', async () => {
     const clock = new ManualClock();
     let reclaims = 0;
@@ -57,8 +84,9 @@ describe('the disk space monitor', () => {
       reclaim: () => Promise.resolve(void reclaims++),
     });
     const counts: number[] = [];
-    for (const storedMib of [500, 450, 430, 430, 900, 0]) {
-      space.getStoredBytes = () => storedMib * MiB;
+    let storedMib = 0;
+    space.watchStoredBytes(() => storedMib * MiB, 0);
+    for (storedMib of [500, 450, 430, 430, 900, 0]) {
       for (let n = 0; n < 150; n++) {
         clock.jump(100);
         await clock.settle();
