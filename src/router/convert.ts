@@ -58,6 +58,10 @@ export function overLimitError(what: string, size: number, limit: number): KvErr
 }
 
 /** Throws KvError for an empty or oversized key. */
+export function isValidKey({ length }: Uint8Array, limits: ApiLimits): boolean {
+  return length > 0 && length <= limits.keyBytesMax;
+}
+
 export function checkKey(key: Uint8Array, limits: ApiLimits): void {
   if (key.length === 0) throw invalid('key is empty: a key has at least 1 byte');
   if (key.length > limits.keyBytesMax) {

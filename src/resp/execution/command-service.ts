@@ -6,7 +6,6 @@ import type { CommandRequest } from '../../../proto/command-messages.js';
 import { allPermissions, UserPermissions, type AccessControlOptions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError } from '../../errors.js';
-import { checkKey } from '../../router/convert.js';
 import type { Dispatch } from '../../router/dispatch.js';
 import type { CallContext, UnaryMethod } from '../../router/unary.js';
 import { databaseCount } from '../../slots/databases.js';
@@ -81,7 +80,6 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
           : attachSession(built, ticket, slotJob.version);
       const [key] = jobRequest.job.keys;
       if (key === undefined) throw missingKeyError(slotJob.commands);
-      for (const each of jobRequest.job.keys) checkKey(each, limits);
       const { mapVersion = 0 } = request.header ?? {};
       const destination = dispatch.findDestination(key);
       const routed = { call, redirect: false, mapVersion, wantPositions: false, destination };

@@ -11,6 +11,7 @@
  * The dispatcher uses callbacks, so that the fast paths allocate no promise per command.
  */
 import { KvError } from '../../errors.js';
+import { isValidKey } from '../../router/convert.js';
 import { isCrossSlotError } from '../../shard/shard-errors.js';
 import type { WriteOperation } from '../../shard/apply/command.js';
 import { toStoredKey } from '../../slots/databases.js';
@@ -143,6 +144,11 @@ async function executeOnLeader(argv: Argv, context: CommandContext): Promise<Rep
 
 function executePointRead(argv: Argv, context: CommandContext, done: ResultCallback): void {
   const key = toStoredKey(context.client.database, argv[1] ?? emptyBuffer);
+  if (!isValidKey(key, context.store.limits)) {
+    // The fast path may forward a key over gRPC, which would reject this one.
+    forwardResult(executeOnLeader(argv, context), done);
+    return;
+  }
   context.store.read(key, (entry) => {
     if (entry instanceof KvError) done(entry);
     else if (entry === 'due') forwardResult(executeOnLeader(argv, context), done);

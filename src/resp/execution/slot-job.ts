@@ -13,11 +13,12 @@ import { MiB } from '../../bytes.js';
 import { scriptHashLevel } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
-import { overLimitError } from '../../router/convert.js';
+import { checkKey, isValidKey, overLimitError } from '../../router/convert.js';
 import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
 import type { BlockingOptions } from '../../shard/executor/blocked-jobs.js';
 import { SlotNeededError } from '../../shard/values/key-source.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
+import { rewriteSparseCollections } from '../../shard/values/sparse-collections.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { slotOf } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
@@ -169,10 +170,14 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
     (cause: unknown) => {
       // A script without keys starts on this node, and starts again in the slot of its first key.
       if (!(cause instanceof SlotNeededError)) throw cause;
-      return sendJob({ ...slotJob, startKey: cause.key }, context);
+      const startKey = cause.key.length > 0 ? cause.key : keyInSlotZero;
+      return sendJob({ ...slotJob, startKey }, context);
     },
   );
 }
+
+/** Stands in for the empty key as a start key, because a forwarded job treats an empty one as absent. */
+const keyInSlotZero = Buffer.from('06S');
 
 function describePlainPort(context: CommandContext): PlainPort | undefined {
   if (context.cluster !== undefined) return undefined;
@@ -229,6 +234,7 @@ export function buildJobRequest(
         const endReport =
           slotJob.wantChanges === true ? beginChangeReport(keys, keyspace) : undefined;
         const replies = await runJob(blocking?.findResumedSteps?.() ?? steps, run, slotJob, limits);
+        checkChangedKeys(keys, keyspace, limits);
         const buildReport = replies.length === steps.length ? endReport?.() : undefined;
         appendReport = buildReport && (() => replies.push(buildReport()));
         if (slotJob.wantPosition === true)
@@ -288,7 +294,20 @@ async function runJob(
   }
   keyspace.chargeMemory(job?.outbox.bytes ?? 0);
   checkSize('size of a value in bytes', keyspace.findLongestStringBytes(), limits.valueBytesMax);
-  return replies;
+  return rewriteSparseCollections(keyspace)?.then(() => replies) ?? replies;
+}
+
+/**
+ * Throws KvError if a job has changed an empty or oversized key (rule D234). Any command may name
+ * such a key, and finds it absent.
+ */
+function checkChangedKeys(
+  keys: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+  limits: ApiLimits,
+): void {
+  for (const key of keys)
+    if (!isValidKey(key, limits) && keyspace.getRevision(key) < 0) checkKey(key, limits);
 }
 
 /**

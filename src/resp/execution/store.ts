@@ -333,7 +333,6 @@ export class Store {
         onCommitted?.();
         return replies;
       });
-    for (const key of keys) checkKey(key, limits);
     const destination = dispatch.findDestination(first);
     return this.callWithDeadline<readonly Reply[]>(
       (call, done, fail) => {

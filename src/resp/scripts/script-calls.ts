@@ -68,7 +68,7 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
         checkPermission(job.permissions, command, argv, keyspace.database);
       const lengthMax = job.limits.keyBytesMax - getDatabasePrefix(keyspace.database).length;
       for (const key of keys)
-        if (key.length === 0 || key.length > lengthMax)
+        if ((key.length === 0 || key.length > lengthMax) && !mayNameInvalidKey(command, key, scope))
           checkKey(keyspace.toStoredKey(key), job.limits);
     } catch (cause) {
       rethrowForClient(cause);
@@ -81,6 +81,14 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
     return execute(args, keyspace, job);
   };
   return loadKeys(keys, keyspace, job)?.then(run) ?? run();
+}
+
+/**
+ * Returns whether a call may name an empty or oversized key, which it then finds absent. An oversized
+ * key must be declared, so that the size of the request limits that of the read set.
+ */
+function mayNameInvalidKey({ flags }: Command, key: Buffer, { keys }: CallScope): boolean {
+  return flags.includes('readonly') && (key.length === 0 || keys.some((each) => each.equals(key)));
 }
 
 /** Answers `redis.acl_check_cmd`. Throws CommandError for an unknown command. */

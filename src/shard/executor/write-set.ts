@@ -16,7 +16,7 @@ import {
 
 /**
  * A collection within these limits is stored as one record, which is fast to read and delete. A
- * larger one gets one record per element, and is not converted back when it shrinks.
+ * larger one gets one record per element, and is converted back only by sparse-collections.ts.
  */
 const [packedLengthMax, packedBytesMax] = [128, 2048];
 /** The size limit of a write set. A single large value may exceed it. */

@@ -17,6 +17,8 @@ export interface CollectionValue {
   readonly changes: number;
   /** The sequence number of a list's first element, or 0 for other types. */
   readonly first: number;
+  /** The number of elements that a hash, set or sorted set has lost under its collection id. */
+  readonly removedCount?: number;
   /** Returns the bounds of the score index. Only sorted sets implement this. */
   findScoreBounds?(): ScoreBounds | undefined;
   /** Encodes what a stream adds to the metadata. Only streams implement this. */
@@ -57,6 +59,8 @@ export interface CollectionMetadata {
   readonly byteLength: number;
   /** The sequence number of a list's first element, or 0 for other types. */
   readonly first: number;
+  /** The number of elements that a hash, set or sorted set has lost under its collection id. */
+  readonly removedCount?: number;
   /** The bounds of the score index, if this is a sorted set whose metadata includes them. */
   readonly scoreBounds?: ScoreBounds | undefined;
   /** The encoded head, if this is a stream. */

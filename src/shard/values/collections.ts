@@ -3,11 +3,11 @@
  * collections (one record per element).
  *
  *   metadata     = collection id, element count u64, element bytes u64,
- *                  first sequence number u64 (lists only, else 0), [score bounds or stream head]
+ *                  first sequence number (lists) or removed elements u64, [score bounds or stream head]
  *   score bounds = length of the first id u8, first id, last id (see stored-scores.ts)
  *
  * Score bounds are written from cluster level 5 on. An older sorted set gains them on its next
- * change.
+ * change. The number of removed elements is only a hint, which releases before 0.4.0 ignore and reset.
  */
 import type { ScoreBounds } from './collection-value.js';
 import { collectionIdBytes } from './element-codec.js';
@@ -47,7 +47,7 @@ export function openCollection(
   reader: ElementOpener,
 ): Collection {
   const metadata = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-  const [size, byteLength, first] = [0, 8, 16].map((at) =>
+  const [size, byteLength, firstOrRemoved = 0] = [0, 8, 16].map((at) =>
     Number(metadata.readBigUInt64BE(collectionIdBytes + at)),
   );
   const elements = reader.openElements(metadata.subarray(0, collectionIdBytes));
@@ -55,7 +55,8 @@ export function openCollection(
     elements,
     size: size ?? 0,
     byteLength: byteLength ?? 0,
-    first: first ?? 0,
+    first: type === 'list' ? firstOrRemoved : 0,
+    removedCount: type === 'list' ? 0 : firstOrRemoved,
     scoreBounds:
       type === 'zset' && metadata.length > metadataBytes
         ? decodeScoreBounds(metadata.subarray(metadataBytes))
@@ -126,8 +127,8 @@ export function encodeMetadata(
 ): Buffer {
   const metadata = Buffer.alloc(metadataBytes);
   metadata.set(collectionId);
-  const { size, byteLength, first } = collection;
-  for (const [n, number] of [size, byteLength, first].entries())
+  const { size, byteLength, first, removedCount } = collection;
+  for (const [n, number] of [size, byteLength, removedCount ?? first].entries())
     metadata.writeBigUInt64BE(BigInt(number), collectionIdBytes + 8 * n);
   if (collection.encodeStreamHead) return Buffer.concat([metadata, collection.encodeStreamHead()]);
   const edges = level >= scoreBoundsLevel ? collection.findScoreBounds?.() : undefined;

@@ -302,6 +302,21 @@ export class TransactionKeyspace {
     return { changedKeys, elementChanges };
   }
 
+  /** Returns the values that the current job has changed in place, and that pass the test. */
+  filterChangedValues<T extends Value>(test: (value: Value) => value is T): T[] {
+    const values: T[] = [];
+    for (const { state, changes } of this.touchedByJob) {
+      const value = state.entry?.value;
+      if (value !== undefined && getChangeCount(value) > changes && test(value)) values.push(value);
+    }
+    return values;
+  }
+
+  /** Returns the value of a stored key, without counting that as an access of the current job. */
+  peek(storedKey: Uint8Array): Value | undefined {
+    return this.keyStates.get(toMapKey(storedKey))?.entry?.value;
+  }
+
   /**
    * Returns the value of a key, of any type. An empty collection counts as absent. Throws
    * WrongTypeError for a lease.

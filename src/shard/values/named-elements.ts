@@ -8,6 +8,7 @@
  * is at least 1000.
  */
 import { crc32 } from 'node:zlib';
+import { KiB, MiB } from '../../bytes.js';
 import type { Awaitable } from './awaitable.js';
 import { toMapKey } from './packed.js';
 import { mixHash } from './mix-hash.js';
@@ -39,6 +40,14 @@ const pageLength = 500;
  * Hashes are unevenly spaced, so a random pick chooses among this many neighbours to reduce bias.
  */
 const randomPickCandidates = 16;
+/** One page of a scan ends at either limit, whatever its COUNT. */
+const [scanLengthMax, scanBytesMax] = [5000, MiB];
+/** A larger collection is not rewritten, because the rewrite must fit into one commit. */
+const [rewrittenLengthMax, rewrittenBytesMax] = [1000, 256 * KiB];
+/** A rewrite follows at least this many removals, in all and per element, which amortizes its cost. */
+const [removalsMin, removalsPerElementMin] = [512, 8];
+/** A rewrite sizes its pages so that each skips about this many tombstones. */
+const tombstonesPerPage = 5000;
 
 export abstract class NamedElements {
   /** Always 0, because only lists have a first sequence number. */
@@ -48,7 +57,9 @@ export abstract class NamedElements {
   size = 0;
   byteLength = 0;
   /** The element records in the engine, or undefined if all elements are in memory. */
-  readonly stored: StoredElements | undefined;
+  stored: StoredElements | undefined;
+  /** The number of elements that were ever removed from `stored`. */
+  removedCount: number;
   /** The elements in memory, by name. An undefined value marks a removed element. */
   private readonly inMemoryElements = new Map<string, NamedElement | undefined>();
   /** Caches the last element read from the engine, because an update looks it up again. */
@@ -56,6 +67,7 @@ export abstract class NamedElements {
 
   constructor(metadata?: CollectionMetadata) {
     this.stored = metadata?.elements;
+    this.removedCount = metadata?.removedCount ?? 0;
     this.size = metadata?.size ?? 0;
     this.byteLength = metadata?.byteLength ?? 0;
   }
@@ -123,7 +135,10 @@ export abstract class NamedElements {
 
   protected remove(old: NamedElement): void {
     if (this.stored === undefined) this.inMemoryElements.delete(toMapKey(old.name));
-    else this.inMemoryElements.set(toMapKey(old.name), undefined);
+    else {
+      this.inMemoryElements.set(toMapKey(old.name), undefined);
+      this.removedCount++;
+    }
     this.byteLength -= this.measureElement(old);
     this.size--;
     this.changes++;
@@ -143,6 +158,35 @@ export abstract class NamedElements {
     for await (const page of iteratePages(stored, {}, pageLength))
       for (const element of this.filterUnchanged(page)) elements.push(element);
     return elements;
+  }
+
+  /** Whether the collection is small, and has lost enough elements to be worth a `rewrite`. */
+  get isSparse(): boolean {
+    const { size, byteLength, removedCount } = this;
+    const isSmall = size > 0 && size <= rewrittenLengthMax && byteLength <= rewrittenBytesMax;
+    return isSmall && removedCount >= Math.max(removalsMin, removalsPerElementMin * size);
+  }
+
+  /** Moves all elements into memory, so that the commit stores them as a new collection. */
+  async rewrite(): Promise<void> {
+    const { stored } = this;
+    if (stored === undefined) return;
+    // The elements that this commit removes are still stored.
+    const lengthMax = Math.ceil(
+      (tombstonesPerPage * (this.size + this.inMemoryElements.size)) / this.removedCount,
+    );
+    const unchanged: NamedElement[] = [];
+    // The job did not ask for these elements, so they do not count against its read limit.
+    const uncharged: Pick<StoredElements, 'page'> = { page: (range) => stored.skimPage(range) };
+    for await (const page of iteratePages(uncharged, {}, Math.min(lengthMax, pageLength))) {
+      unchanged.push(...this.filterUnchanged(page));
+      stored.countSkipped(tombstonesPerPage);
+    }
+    for (const element of unchanged) this.replace(element, element);
+    for (const [key, element] of this.inMemoryElements)
+      if (element === undefined) this.inMemoryElements.delete(key);
+    this.stored = undefined;
+    this.removedCount = 0;
   }
 
   /** Picks an element using `random` in [0, 1). Returns undefined if the collection is empty. */
@@ -172,7 +216,7 @@ export abstract class NamedElements {
   scan(cursor: number, count: number): Awaitable<ElementScan> {
     if (this.stored === undefined) return { elements: this.listInMemory(), next: 0 };
     if (cursor >= hashSpaceSize) return { elements: [], next: 0 };
-    return this.scanStored(this.stored, cursor, Math.min(count, pageLength));
+    return this.scanStored(this.stored, cursor, Math.min(count, scanLengthMax));
   }
 
   private async scanStored(
@@ -180,19 +224,8 @@ export abstract class NamedElements {
     cursor: number,
     count: number,
   ): Promise<ElementScan> {
-    const first = await stored.page({ from: encodeHashPrefix(cursor), lengthMax: count });
-    const last = first.at(-1);
-    const end = last === undefined ? hashSpaceSize : last.id.readUInt32BE() + 1;
-    const elements = [...this.filterUnchanged(first)];
-    if (last !== undefined) {
-      // A cursor cannot split a hash value, so include all elements that share the last hash.
-      const rest = {
-        from: successorId(last.id),
-        to: end === hashSpaceSize ? undefined : encodeHashPrefix(end),
-      };
-      for await (const page of iteratePages(stored, rest, count))
-        elements.push(...this.filterUnchanged(page));
-    }
+    const { records, end } = await readScanPage(stored, cursor, count);
+    const elements = [...this.filterUnchanged(records)];
     for (const element of this.listInMemory()) {
       const hash = hashName(element.name);
       if (hash >= cursor && hash < end) elements.push(element);
@@ -212,9 +245,34 @@ export abstract class NamedElements {
   }
 }
 
+/**
+ * Reads about `count` records from the hash `cursor` on, and returns the hash at which they end. It
+ * looks one record ahead, so that a scan ends with its last element instead of an empty page.
+ */
+async function readScanPage(
+  stored: StoredElements,
+  cursor: number,
+  count: number,
+): Promise<{ readonly records: readonly StoredElement[]; readonly end: number }> {
+  const records: StoredElement[] = [];
+  let [bytes, end] = [0, cursor];
+  const range = { from: encodeHashPrefix(cursor) };
+  for await (const page of iteratePages(stored, range, Math.min(count + 1, pageLength)))
+    for (const record of page) {
+      const hash = record.id.readUInt32BE();
+      // A cursor cannot split a hash value, so include all elements that share the last hash.
+      if (hash >= end && (records.length >= count || bytes >= scanBytesMax))
+        return { records, end };
+      records.push(record);
+      bytes += record.id.length + record.content.length;
+      end = hash + 1;
+    }
+  return { records, end: hashSpaceSize };
+}
+
 /** Iterates over a range of stored elements, page by page. */
 async function* iteratePages(
-  stored: StoredElements,
+  stored: Pick<StoredElements, 'page'>,
   { from, to }: Pick<ElementRange, 'from' | 'to'>,
   lengthMax: number,
 ): AsyncGenerator<readonly StoredElement[]> {

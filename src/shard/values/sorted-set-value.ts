@@ -28,7 +28,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   /** The in-memory members, in sorted order. */
   private readonly sortedMembers: ScoredMember[] = [];
   /** The stored score index, or undefined if all members are in memory. */
-  private readonly scoreIndex: StoredScores | undefined;
+  private scoreIndex: StoredScores | undefined;
 
   constructor(metadata?: CollectionMetadata) {
     super(metadata);
@@ -151,6 +151,11 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   async pickRandom(random: number): Promise<ScoredMember | undefined> {
     const element = await this.pickElement(random);
     return element && toScoredMember(element);
+  }
+
+  override async rewrite(): Promise<void> {
+    await super.rewrite();
+    this.scoreIndex = undefined;
   }
 
   protected override measureElement({ name }: NamedElement): number {

@@ -176,6 +176,8 @@ export interface StoredElements {
    * Many entries are only skipped, so the caller reports those it keeps with `chargeRetained`.
    */
   readScorePage(range: ElementRange): readonly StoredElement[];
+  /** Counts records that cost time but no memory, so that a later read yields to the event loop. */
+  countSkipped(records: number): void;
   /** Charges bytes and records that stay in memory. Throws KvError if the budget is exceeded. */
   chargeRetained(bytes: number, records?: number): void;
   /** Throws KvError if reading this many bytes would exceed the budget, before seconds are spent on it. */
@@ -226,6 +228,10 @@ class EngineElements implements StoredElements {
 
   prepareScorePage(range: ElementRange): Promise<void> | undefined {
     return this.reader.preparePage(() => this.locatePage(KeyKind.score, range));
+  }
+
+  countSkipped(records: number): void {
+    this.reader.countSkipped(records);
   }
 
   chargeRetained(bytes: number, records = 0): void {

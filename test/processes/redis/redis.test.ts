@@ -81,7 +81,8 @@ describe('Redis clients of a cluster', function () {
       expect(await first?.ask(`DEL ${keys.join(' ')} none`)).to.equal(keys.length);
       expect(await first?.ask('FLUSHALL')).to.match(/^-ERR .* --redis-flush true$/);
       const long = 'k'.repeat(5000);
-      for (const command of [`SET ${long} v`, `GET ${long}`, `SET ${long} v XX`, `INCR ${long}`])
+      for (const each of clients) expect(await each.ask(`GET ${long}`)).to.equal(null);
+      for (const command of [`SET ${long} v`, `SET ${long} v NX`, `INCR ${long}`])
         expect(await first?.ask(command)).to.equal(
           '-ERR key length in bytes is 5000, the limit is 4096',
         );

@@ -3,6 +3,7 @@ import { KvError } from '../../../src/errors.js';
 import type { CommandContext } from '../../../src/resp/command.js';
 import { commands } from '../../../src/resp/command-table.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
+import { allSlots } from '../../../src/resp/commands/support/key-scan.js';
 import { dispatchCommandAsync } from '../../../src/resp/execution/dispatch.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import type { Store } from '../../../src/resp/execution/store.js';
@@ -26,11 +27,12 @@ class Port {
   cursors = new ScanCursors();
   afterPage: () => void = () => undefined;
   isDown = false;
+  nowMs = 0;
   flushSlots: CommandContext['flushSlots'];
   readonly deleted: string[] = [];
   readonly served = ServedShard.leading();
 
-  private readonly scan: Store['scan'] = async (request) => {
+  scan: Store['scan'] = async (request) => {
     if (this.isDown) throw leaderless;
     const page = await this.served.page(request);
     this.afterPage();
@@ -49,7 +51,7 @@ class Port {
     const command = commands.get(name.toLowerCase());
     if (command === undefined) throw new Error(`there is no ${name}`);
     const context = {
-      store: { scan: this.scan, write: this.write },
+      store: { scan: this.scan, write: this.write, monotonicMs: () => this.nowMs },
       cluster: { listOwnSlots: () => this.slots },
       client: { database: 0 },
       scanCursors: this.cursors,
@@ -97,6 +99,37 @@ describe('Redis commands that iterate over all keys of a node', () => {
     };
     expect(await port.scanAll()).to.include.members(lowerNames);
   });
+
+  it('SCAN fills its page, and returns cursor 0 with the last key', async () => {
+    port.slots = allSlots;
+    expect(await port.ask('SCAN 0 MATCH key39')).to.deep.equal(['0', ['key39']]);
+    const [cursor, first] = (await port.ask('SCAN 0 COUNT 20')) as [string, string[]];
+    const [end, second] = (await port.ask(`SCAN ${cursor} COUNT 20`)) as [string, string[]];
+    expect([first.length, end]).to.deep.equal([20, '0']);
+    expect([...first, ...second]).to.have.members(names);
+  });
+
+  it('SCAN returns the keys that it has when its time is up, or the next shard is down', async () => {
+    port.afterPage = () => void (port.nowMs += 1000);
+    const [cursor, keys] = (await port.ask('SCAN 0 COUNT 99')) as [string, string[]];
+    expect(keys.length).to.be.within(1, lowerNames.length - 1);
+    let pages = 0;
+    port.afterPage = () => void (port.isDown = ++pages === 2);
+    expect(await port.ask('SCAN 0 COUNT 99')).to.deep.equal([cursor, keys]);
+    expect(await port.ask(`SCAN ${cursor}`)).to.match(/^-CLUSTERDOWN/);
+  });
+
+  it('KEYS is limited by the size of its reply, and not by the number of keys', async () => {
+    const page = await port.served.page({ lengthMax: 1 });
+    const askForCopies = (length: number, key: Buffer): Promise<RedisValue> => {
+      const kvs = page.kvs.flatMap((kv) => Array.from({ length }, () => ({ ...kv, key })));
+      let pages = 0;
+      port.scan = () => Promise.resolve({ ...page, kvs, done: ++pages === 11 });
+      return port.ask('KEYS *');
+    };
+    expect(await askForCopies(10_000, Buffer.from('k'))).to.have.length(110_000);
+    expect(await askForCopies(1000, Buffer.alloc(4000, 'k'))).to.match(/41943040 bytes: use SCAN/);
+  }).timeout(60_000);
 
   it('SCAN resumes from its cursor after a node restart', async () => {
     const remembered = await port.scanAll();

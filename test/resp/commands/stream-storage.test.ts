@@ -83,6 +83,12 @@ describe('a stream', function () {
     expect(await ask('XLEN s')).to.equal(3);
   });
 
+  it('keeps less than 4 KiB beyond the length that ~ asks for', async () => {
+    const add = `XADD s MAXLEN ~ 10 * f ${'x'.repeat(200)}`;
+    const replies = await run(range(1, 150).flatMap(() => [add, 'XLEN s']));
+    expect(Math.max(...replies.filter((each) => typeof each === 'number'))).to.be.within(25, 30);
+  });
+
   it('D131: is trimmed by more entries than one commit can delete, and frees them later', async () => {
     await fill(15_000);
     const fullBytes = storedBytes();

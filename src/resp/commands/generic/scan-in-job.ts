@@ -4,22 +4,25 @@
  * shards, so the job runs in a round, and the listing is no snapshot (see round-listing.ts).
  */
 import { LRUCache } from 'lru-cache';
+import { MiB } from '../../../bytes.js';
 import { crossSlotError } from '../../../shard/shard-errors.js';
 import { SlotNeededError, type ScannedKey } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import { entryOverheadBytes } from '../../../shard/values/stored-elements.js';
 import { CommandError, type JobContext, type SlotHandler } from '../../command.js';
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
 import { emptyBuffer } from '../support/command-builder.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 
 const keysPerPage = 1000;
-/** KEYS returns all matches in one reply, so their number is limited. */
-export const keysInReplyMax = 100_000;
+/** KEYS returns all matches in one reply, so their size is limited. */
+const keysReplyBytesMax = 40 * MiB;
 
-export function tooManyKeysError(): CommandError {
-  return new CommandError(
-    `ERR more than ${keysInReplyMax} keys match: use SCAN, which answers in pages`,
-  );
+export function checkKeysReplySize(bytes: number): void {
+  if (bytes > keysReplyBytesMax)
+    throw new CommandError(
+      `ERR the matching keys take more than ${keysReplyBytesMax} bytes: use SCAN, which answers in pages`,
+    );
 }
 
 /**
@@ -61,10 +64,14 @@ export const keysInJob: SlotHandler = async ([pattern = emptyBuffer], keyspace, 
   requireListing('keys', keyspace, job);
   const glob = compileGlob(pattern);
   const found: Uint8Array[] = [];
-  for await (const page of scanPages(keyspace, glob.prefix)) {
-    for (const { key } of page) if (glob.matches(key)) found.push(key);
-    if (found.length > keysInReplyMax) throw tooManyKeysError();
-  }
+  let bytes = 0;
+  for await (const page of scanPages(keyspace, glob.prefix))
+    for (const { key } of page) {
+      if (!glob.matches(key)) continue;
+      found.push(key);
+      bytes += key.length + entryOverheadBytes;
+      checkKeysReplySize(bytes);
+    }
   return array(found.map(bulk));
 };
 

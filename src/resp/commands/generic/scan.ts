@@ -1,27 +1,32 @@
 /** SCAN, KEYS and RANDOMKEY, which iterate over the keyspace slot by slot. */
 import { randomInt } from 'node:crypto';
-import { decodeCursor, encodeCursor } from '../../../shard/scan-cursor.js';
+import { MiB } from '../../../bytes.js';
+import { KvError } from '../../../errors.js';
+import type { KeyValue } from '../../../shard/apply/command.js';
+import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';
 import { toStoredKey } from '../../../slots/databases.js';
 import { keySuccessor } from '../../../slots/pins.js';
-import { slot as toSlot, slotCount } from '../../../slots/slot.js';
+import { slot as toSlot, slotCount, slotOf } from '../../../slots/slot.js';
 import { CommandError, type CommandContext, type NodeCommand } from '../../command.js';
-import { array, bulk, nil, type Reply } from '../../protocol/reply.js';
+import { array, bulk, encodeReply, nil, type Reply } from '../../protocol/reply.js';
 import { findLiteralPrefix } from '../../protocol/glob.js';
-import { allSlots, readKeyPage, scanKeyPages, listSlotsToScan } from '../support/key-scan.js';
-import { createCursorEncoder, decodeCursorSlot, type ScanState } from './scan-cursors.js';
 import {
-  keysInJob,
-  keysInReplyMax,
-  randomkeyInJob,
-  scanInJob,
-  tooManyKeysError,
-} from './scan-in-job.js';
+  allSlots,
+  readKeyPage,
+  scanKeyPages,
+  listSlotsToScan,
+  type KeyScan,
+} from '../support/key-scan.js';
+import { createCursorEncoder, decodeCursorSlot, type ScanState } from './scan-cursors.js';
+import { checkKeysReplySize, keysInJob, randomkeyInJob, scanInJob } from './scan-in-job.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
 
 const keysPerPageMax = 10_000;
+/** SCAN asks for no further page once it has taken this long, or has this many bytes of keys. */
+const [scanMsMax, scanBytesMax] = [500, MiB];
 /** RANDOMKEY reads this many consecutive keys, and picks one of them at random. */
 const randomKeyCandidates = 32;
 const numberedDatabaseCandidates = 1000;
@@ -37,13 +42,49 @@ async function scan(args: readonly Buffer[], context: CommandContext): Promise<R
   const { database } = context.client;
   const { cursor, slots } = await resolveCursor(number, toStoredKey(database, prefix), context);
   const lengthMax = Math.min(count, keysPerPageMax);
-  const page = await readKeyPage(context, { slots, database, prefix, cursor, lengthMax });
-  const nextPosition = page.done ? undefined : decodeCursor(page.cursor);
-  const next = nextPosition === undefined ? 0 : scanCursors.issueCursor(nextPosition, slots);
+  const page = await fillPage(context, { slots, database, prefix, cursor, lengthMax });
+  const next = page.next === undefined ? 0 : scanCursors.issueCursor(page.next, slots);
   const found = page.kvs.filter(
     (kv) => glob.matches(kv.key) && (type === undefined || type === (kv.type || 'string')),
   );
   return array([bulk(String(next)), array(found.map(({ key }) => bulk(key)))]);
+}
+
+/**
+ * Joins the pages of the shards until they have `lengthMax` keys. It looks one key ahead, so that
+ * `next` is undefined as soon as no key remains.
+ */
+async function fillPage(
+  context: CommandContext,
+  request: KeyScan & { readonly database: number },
+): Promise<{ readonly kvs: readonly KeyValue[]; readonly next: ScanPosition | undefined }> {
+  let untilMs: number | undefined;
+  const kvs: KeyValue[] = [];
+  let bytes = 0;
+  for (let { cursor } = request; ;) {
+    const lengthMax = Math.min(request.lengthMax + 1 - kvs.length, keysPerPageMax);
+    try {
+      const page = await readKeyPage(context, { ...request, cursor, lengthMax });
+      kvs.push(...page.kvs);
+      if (page.done) return { kvs, next: undefined };
+      for (const { key } of page.kvs) bytes += key.length;
+      ({ cursor } = page);
+    } catch (cause) {
+      // The client gets the keys that precede an unavailable shard, and the error with its next call.
+      if (!(cause instanceof KvError) || cursor === undefined || kvs.length === 0) throw cause;
+      return { kvs, next: decodeCursor(cursor) };
+    }
+    const last = kvs[request.lengthMax - 1];
+    if (last !== undefined && kvs.length > request.lengthMax) {
+      const key = toStoredKey(request.database, last.key);
+      const next = { slot: slotOf(key), from: keySuccessor(key) };
+      return { kvs: kvs.slice(0, request.lengthMax), next };
+    }
+    // The first page does not count, because it may have waited for a connection or a leader.
+    untilMs ??= context.store.monotonicMs() + scanMsMax;
+    if (bytes >= scanBytesMax || context.store.monotonicMs() >= untilMs)
+      return { kvs, next: decodeCursor(cursor) };
+  }
 }
 
 /**
@@ -77,18 +118,25 @@ async function resolveCursor(
   return { cursor: slotStart, slots: allSlots };
 }
 
+/** Handles KEYS. It encodes page by page, because a million keys at once would stall the node. */
 async function keys([pattern]: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const glob = compileGlob(pattern ?? Buffer.alloc(0));
-  const found: Uint8Array[] = [];
+  const encodedPages: Buffer[] = [];
+  let [count, bytes] = [0, 0];
   for await (const page of scanKeyPages(context, {
     database: context.client.database,
     prefix: glob.prefix,
     lengthMax: keysPerPageMax,
   })) {
-    for (const { key } of page) if (glob.matches(key)) found.push(key);
-    if (found.length > keysInReplyMax) throw tooManyKeysError();
+    const found = page.filter(({ key }) => glob.matches(key));
+    const encoded = encodeReply(array(found.map(({ key }) => bulk(key))), 2);
+    // Only the elements are kept, which are the same in RESP2 and RESP3.
+    encodedPages.push(encoded.subarray(encoded.indexOf('\n') + 1));
+    count += found.length;
+    bytes += encoded.length;
+    checkKeysReplySize(bytes);
   }
-  return array(found.map(bulk));
+  return { kind: 'encoded', bytes: Buffer.concat([Buffer.from(`*${count}\r\n`), ...encodedPages]) };
 }
 
 /**

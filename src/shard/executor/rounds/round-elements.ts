@@ -99,7 +99,8 @@ export class RoundElements implements StoredElements {
     return elements;
   }
 
-  skimPage(range: ElementRange): Promise<readonly StoredElement[]> {
+  async skimPage(range: ElementRange): Promise<readonly StoredElement[]> {
+    await this.budget.yieldIfDue();
     return this.fetchPage(KeyKind.element, range);
   }
 
@@ -110,6 +111,10 @@ export class RoundElements implements StoredElements {
   readScorePage(range: ElementRange): readonly StoredElement[] {
     if (this.scorePage?.range !== range) throw new Error('a page was read before it was fetched');
     return this.scorePage.elements;
+  }
+
+  countSkipped(records: number): void {
+    this.budget.countSkipped(records);
   }
 
   chargeRetained(bytes: number, records = 0): void {

@@ -61,7 +61,9 @@ const rewrittenRecordsMax = 2000;
 /** In a rewrite, an entry counts as one more record for each this many bytes. */
 const rewrittenBytesPerRecord = 512;
 /** Approximate trimming removes blocks of this many entries, or fewer if they exceed this size. */
-const [blockLengthMax, blockBytesMax] = [100, 64 * KiB];
+const [blockLengthMax, blockBytesMax] = [100, 4 * KiB];
+/** A record takes about this much more than an entry in a block of Redis, which compresses ids. */
+const recordOverheadBytes = 16;
 
 const noRange: KeyRange = { from: Buffer.alloc(0), to: Buffer.alloc(0) };
 
@@ -215,7 +217,8 @@ export class StreamValue implements CollectionValue {
   roundToBlocks(count: number): number {
     const { length, entriesAdded } = this.head;
     if (count === 0 || count === length) return count;
-    const fitting = Math.ceil((blockBytesMax * this.size) / this.byteLength);
+    const entryBytes = Math.max(1, this.byteLength / this.size - recordOverheadBytes);
+    const fitting = Math.max(1, Math.floor(blockBytesMax / entryBytes));
     const end = BigInt.asUintN(64, entriesAdded - BigInt(length - count));
     return Math.max(0, count - Number(end % BigInt(Math.min(blockLengthMax, fitting))));
   }

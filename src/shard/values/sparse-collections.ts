@@ -1,0 +1,57 @@
+/**
+ * Rewrites *sparse* collections: hashes, sets and sorted sets that have lost most of their elements.
+ * Each removed element leaves a tombstone, which every listing must skip until a compaction drops it.
+ * For example, SMEMBERS would skip 49,900 tombstones for the 100 members that remain of 50,000. The
+ * rewritten collection is packed or gets a new id, and the garbage collector deletes the old records.
+ *
+ * Invariant: a rewrite never takes a commit over its limits (rule D235).
+ */
+import { MiB } from '../../bytes.js';
+import { changedElementsMax } from './collection-value.js';
+import type { TransactionKeyspace } from './keyspace.js';
+import { NamedElements } from './named-elements.js';
+import type { Value } from './value.js';
+
+/** Rewrites may fill a commit up to half of its limits. */
+const [commitRecordsMax, commitBytesMax] = [changedElementsMax / 2, 2 * MiB];
+
+/** Called at the end of a job. Returns a promise only if the job has changed a sparse collection. */
+export function rewriteSparseCollections(keyspace: TransactionKeyspace): Promise<void> | undefined {
+  const sparse = keyspace.filterChangedValues(isSparse);
+  return sparse.length === 0 ? undefined : rewriteWithinLimits(sparse, keyspace);
+}
+
+function isSparse(value: Value): value is Value & NamedElements {
+  return value instanceof NamedElements && value.isSparse;
+}
+
+async function rewriteWithinLimits(
+  collections: readonly (Value & NamedElements)[],
+  keyspace: TransactionKeyspace,
+): Promise<void> {
+  let [records, bytes] = [0, 0];
+  for (const change of keyspace.changes()) {
+    // A change of an expiry also rewrites its value, unless that is an expanded collection.
+    const size = measureChanges(change.kind === 'remove' ? undefined : keyspace.peek(change.key));
+    records += size.records;
+    bytes += size.bytes;
+  }
+  for (const collection of collections) {
+    const replaced = measureChanges(collection);
+    records += collection.size - replaced.records;
+    bytes += collection.byteLength - replaced.bytes;
+    if (records > commitRecordsMax || bytes > commitBytesMax) return;
+    await collection.rewrite();
+  }
+}
+
+function measureChanges(value: Value | undefined): { records: number; bytes: number } {
+  if (value === undefined || Buffer.isBuffer(value))
+    return { records: 0, bytes: value?.length ?? 0 };
+  const size = { records: 0, bytes: 0 };
+  for (const { id, content } of value.elementChanges()) {
+    size.records++;
+    if (content !== undefined) size.bytes += id.length + content.length;
+  }
+  return size;
+}
