@@ -53,6 +53,22 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('client/watch', 'D163')],
   },
   {
+    name: 'renewal-ignores-mixed-reply',
+    breaks: 'A lease is not renewed at another node if other leases of its request succeed (D200)',
+    file: 'src/client/coordination/renewal.ts',
+    find: 'if (failed.length === 0) return',
+    replace: 'if (failed.length < leases.length) return',
+    checks: [tests('client/renewal', 'D200')],
+  },
+  {
+    name: 'revocation-tried-once',
+    breaks: 'A lock that is released in an outage blocks others for a whole TTL (D201)',
+    file: 'src/client/coordination/lease.ts',
+    find: 'if (maySucceedLater(error))',
+    replace: 'if (!maySucceedLater(error))',
+    checks: [tests('client/lease', 'D201')],
+  },
+  {
     name: 'lease-trusted-from-reply',
     breaks: "A lease's holder counts the TTL from the reply to its renewal (D164)",
     file: 'src/client/coordination/lease.ts',

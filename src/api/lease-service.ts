@@ -4,7 +4,7 @@
  */
 import type { RenewResult } from '../../proto/coordination-messages.js';
 import type { ApiLimits } from '../config/limits.js';
-import { invalid, KvError } from '../errors.js';
+import { invalid, KvError, type ErrorCode } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { missingResultError, overLimitError, parseLeaseId } from '../router/convert.js';
 import type { Dispatch, RequestContext } from '../router/dispatch.js';
@@ -15,7 +15,7 @@ import type { CallContext, UnaryDone, UnaryMethods } from '../router/unary.js';
 import type { LeaseId } from '../shard/apply/command.js';
 import { readLeaseInRound } from '../shard/txn-executor/txn-executor.js';
 import { rpc } from '../wire/rpc.js';
-import { toErrorDetail, toKvError } from '../wire/status.js';
+import { GrpcStatus, toErrorDetail, toGrpcStatus, toKvError } from '../wire/status.js';
 import { catchErrors, decodeRequest } from './kv-service.js';
 import { readRequestOptions } from './request-header.js';
 
@@ -24,6 +24,16 @@ import { readRequestOptions } from './request-header.js';
  * silent shard then cannot hide the results of the others.
  */
 const waitShareMax = 0.9;
+
+/** These errors mean that this node did not get an answer from the lease's leader, which another node might. */
+const routingCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+  'KV_NOT_LEADER',
+  'KV_WRONG_SHARD',
+  'KV_MOVING',
+  'KV_UNAVAILABLE',
+  'KV_UNKNOWN_OUTCOME',
+  'KV_DEADLINE',
+]);
 
 export interface LeaseServiceOptions {
   readonly dispatch: Dispatch;
@@ -93,28 +103,31 @@ export class LeaseService {
     // The forwarding node retries only if the whole RPC fails (rule D41).
     this.renewOne(first, context, (result) => {
       if (result instanceof KvError) done(result, undefined);
-      else done(undefined, this.encodeReply([{ ttlMs: result }]));
+      else done(undefined, this.encodeReply([result]));
     });
   });
 
   private renewAll(leases: readonly LeaseId[], context: RequestContext, done: UnaryDone): void {
     const { clock } = this.options;
     const { call } = context;
-    const results: (RenewResult | undefined)[] = leases.map(() => undefined);
+    const results: (number | KvError | undefined)[] = leases.map(() => undefined);
     let pendingCount = leases.length;
     const reply = (): void => {
       pendingCount = 0;
       cancelTimer();
-      const all = results.map((each) => each ?? { error: toErrorDetail(noAnswerError()) });
-      done(undefined, this.encodeReply(all));
+      const all = results.map((each) => each ?? noAnswerError());
+      const [first] = all;
+      // Clients and proxies try another node only if the whole RPC fails (rule D200).
+      if (isRoutingError(first) && all.every(isRoutingError))
+        done(toUnavailableError(first, all), undefined);
+      else done(undefined, this.encodeReply(all));
     };
     const cancelTimer = clock.after((call.deadlineMs - clock.monotonicMs()) * waitShareMax, reply);
     call.mayHaveApplied = true;
     for (const [n, lease] of leases.entries())
       this.renewOne(lease, { ...context, call: createOwnCall(call) }, (result) => {
         if (pendingCount === 0) return;
-        results[n] =
-          result instanceof KvError ? { error: toErrorDetail(result) } : { ttlMs: result };
+        results[n] = result;
         if (--pendingCount === 0) reply();
       });
   }
@@ -144,7 +157,10 @@ export class LeaseService {
     });
   }
 
-  private encodeReply(results: RenewResult[]): Uint8Array {
+  private encodeReply(outcomes: readonly (number | KvError)[]): Uint8Array {
+    const results = outcomes.map((each): RenewResult =>
+      each instanceof KvError ? { error: toErrorDetail(each) } : { ttlMs: each },
+    );
     const header = { mapVersion: this.options.dispatch.mapVersion(), logTimeMs: 0 };
     return rpc.renew.reply.encode({ header, results });
   }
@@ -161,6 +177,19 @@ function createOwnCall(call: CallContext): CallContext {
       return call.ended;
     },
   };
+}
+
+function isRoutingError(result: number | KvError | undefined): result is KvError {
+  return result instanceof KvError && routingCodes.has(result.code);
+}
+
+/** A renewal is safe to repeat, so even one with an unknown outcome gets UNAVAILABLE, which gRPC libraries retry. */
+function toUnavailableError(first: KvError, all: readonly KvError[]): KvError {
+  return new KvError(first.message, {
+    ...first.fields,
+    code: toGrpcStatus(first.code) === GrpcStatus.UNAVAILABLE ? first.code : 'KV_UNAVAILABLE',
+    outcome: all.some(({ outcome }) => outcome === 'unknown') ? 'unknown' : 'notApplied',
+  });
 }
 
 function noAnswerError(): KvError {

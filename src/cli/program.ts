@@ -56,7 +56,7 @@ const commands: readonly LazyCommand[] = [
   },
   {
     name: 'lease',
-    summary: 'grant, show, renew and revoke leases, whose keys are deleted when they end',
+    summary: 'grant, list, renew and revoke leases, whose keys are deleted when they end',
     load: async () => (await import('./coordination/lease-commands.js')).leaseCommand(),
   },
   {

@@ -104,8 +104,13 @@ export class Connections {
   }
 }
 
-export function startTimer(ms: number, fire: () => void): () => void {
+export function startTimer(
+  ms: number,
+  fire: () => void,
+  options?: { keepsProcessAlive: boolean },
+): () => void {
   const timer = setTimeout(fire, ms);
+  if (options?.keepsProcessAlive === false) timer.unref();
   return () => {
     clearTimeout(timer);
   };

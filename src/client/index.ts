@@ -24,6 +24,7 @@ export type { RedisArgument, RedisReply } from './store/redis.js';
 export type { CommitResult, KvTransaction } from './store/transaction.js';
 export type { KeyWatch, KeyWatchEvent, Watch } from './coordination/watch.js';
 export type { Lease } from './coordination/lease.js';
+export { formatLeaseId, parseLeaseId, type LeaseRef } from './coordination/lease-id.js';
 export type { Lock, LockOptions } from './coordination/lock.js';
 export type { Leader } from './coordination/election.js';
 export { QuorateClient } from './quorate-client.js';

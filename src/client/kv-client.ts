@@ -6,12 +6,9 @@ import type {
   GrantReply,
   GrantRequest,
   RenewReply,
-  RenewRequest,
   RevokeReply,
-  RevokeRequest,
   RangeReply,
   ShowLeaseReply,
-  ShowLeaseRequest,
 } from '../../proto/coordination-messages.js';
 import type {
   DeleteReply,
@@ -37,7 +34,14 @@ import type { ClientOptions, CommandOptions, OperationOptions } from './client-o
 import { checkLingerMs, lingerMsDefault } from './batching/write-linger.js';
 import { Batcher } from './batching/batcher.js';
 import { closedError } from './connections.js';
-import { defaultLeaseTtlMs, LeaseKeeper, type Lease } from './coordination/lease.js';
+import { parseLeaseId, type LeaseRef } from './coordination/lease-id.js';
+import {
+  createLeaseKey,
+  defaultLeaseTtlMs,
+  LeaseKeeper,
+  type Lease,
+} from './coordination/lease.js';
+import { renewLeases } from './coordination/renewal.js';
 import { Watch, WatchCursor, type KeyWatch, type KeyWatchEvent } from './coordination/watch.js';
 import { LogTimeFetcher, type RequestContext } from './log-time.js';
 import { Operation } from './batching/operation.js';
@@ -47,7 +51,6 @@ import {
   checkCommands,
   checkDeadline,
   checkInteger,
-  checkLeaseId,
   checkOperationFields,
   checkRequest,
   checkTxn,
@@ -74,7 +77,7 @@ type Put = Omit<PutRequest, 'header' | 'session'>;
 type Delete = Omit<DeleteRequest, 'header' | 'session'>;
 type Increment = Omit<IncrementRequest, 'header' | 'session' | 'delta'> & { delta?: number };
 type Grant = Omit<GrantRequest, 'header' | 'session'>;
-type Revoke = Omit<RevokeRequest, 'header' | 'session'>;
+type WithLease = { lease?: LeaseRef | null | undefined };
 type Txn = Omit<TxnRequest, 'header' | 'session'>;
 /** A scan request whose prefix may also be a string, which is encoded as UTF-8. */
 type Scan = Omit<ScanRequest, 'prefix'> & { prefix?: Uint8Array | string };
@@ -270,14 +273,12 @@ export abstract class KvClient extends AdminClient {
 
   /**
    * Grants a lease, by default for 10 s, and renews it until it is revoked or the client closes. Until then it keeps
-   * the process alive. Rejects with KV_INVALID if the key exists.
+   * the process alive. The key defaults to a random one below `lease/`. Rejects with KV_EXISTS if the key exists.
    */
-  async lease(
-    request: Pick<Grant, 'key'> & Partial<Grant>,
-    options: OperationOptions = {},
-  ): Promise<Lease> {
+  async lease(request: Partial<Grant> = {}, options: OperationOptions = {}): Promise<Lease> {
     checkRequest('lease', request);
-    return this.leases.grant(request.key, request.ttlMs ?? defaultLeaseTtlMs, options);
+    const { key = Buffer.from(createLeaseKey()) } = request;
+    return this.leases.grant(key, request.ttlMs ?? defaultLeaseTtlMs, options);
   }
 
   /** Grants a lease that the caller must renew. */
@@ -291,44 +292,35 @@ export abstract class KvClient extends AdminClient {
     );
   }
 
-  /** Restarts the TTL of leases. Each has its own result, and is not retried if that is an error. */
+  /** Restarts the TTL of leases. Each has its own retries and result. Rejects if no lease's shard answers in time. */
   async renew(
-    request: Omit<RenewRequest, 'header'>,
+    request: { leases?: readonly LeaseRef[] },
     options: OperationOptions = {},
   ): Promise<RenewReply> {
     checkRequest('renew', request);
     const { leases } = request;
     if (!Array.isArray(leases)) throw invalid('leases must be an array of lease ids');
-    for (const lease of leases) checkLeaseId('each lease', lease);
+    const ids = leases.map(parseLeaseId);
     this.topologyCache.open();
-    return this.calls.call(
-      rpc.renew,
-      { leases },
-      { ...this.createContext(options), key: leases[0]?.key },
-    );
+    return renewLeases(this.calls, ids, this.createContext(options));
   }
 
   /**
    * Returns the granted TTL of a lease, and those of its keys that the user may read. Rejects with
    * KV_LEASE_GONE if it has ended.
    */
-  async showLease(
-    request: Omit<ShowLeaseRequest, 'header'>,
-    options: OperationOptions = {},
-  ): Promise<ShowLeaseReply> {
+  async showLease(request: WithLease, options: OperationOptions = {}): Promise<ShowLeaseReply> {
     checkRequest('showLease', request);
-    const { lease } = request;
-    checkLeaseId('lease', lease);
+    const lease = parseLeaseId(request.lease);
     this.topologyCache.open();
     const context = { ...this.createContext(options), key: lease.key, isRead: true };
     return this.calls.call(rpc.showLease, { lease }, context);
   }
 
   /** Ends a lease and deletes its keys. Rejects with KV_LEASE_GONE if it has already ended. */
-  async revoke(request: Revoke, options: OperationOptions = {}): Promise<RevokeReply> {
+  async revoke(request: WithLease, options: OperationOptions = {}): Promise<RevokeReply> {
     checkRequest('revoke', request);
-    const { lease } = request;
-    checkLeaseId('lease', lease);
+    const lease = parseLeaseId(request.lease);
     return this.write(lease.key, options, (session, context) =>
       this.writeUnary(rpc.revoke, { lease, session }, lease.key, context),
     );
@@ -342,6 +334,12 @@ export abstract class KvClient extends AdminClient {
     this.topologyCache.close();
     this.batcher.close();
     this.connections.close();
+  }
+
+  /** Revokes the client's leases, which releases its locks, and then closes it. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.leases.revokeAll();
+    this.close();
   }
 
   private async read(request: GetRequest, options: OperationOptions): Promise<GetReply> {

@@ -180,10 +180,10 @@ export function isLeaseId(value: unknown): value is LeaseId {
   return key instanceof Uint8Array && Number.isSafeInteger(revision) && Number(revision) > 0;
 }
 
-export function checkLeaseId(field: string, value: unknown): asserts value is LeaseId {
+function checkLeaseId(field: string, value: unknown): asserts value is LeaseId {
   if (!isLeaseId(value))
     throw invalid(
-      `${field} must be the id of a lease, with its key and revision, got ${describeValue(value)}`,
+      `${field} must be the id of a lease, with its key and revision, got ${describeValue(value)}: parseLeaseId() converts text and JSON`,
     );
 }
 

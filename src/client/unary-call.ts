@@ -14,6 +14,8 @@ import { checkDeadline } from './requests.js';
  * timeout.
  */
 export const unreachableGraceMs = 1000;
+/** A node also counts as unreachable if a call times out after at least this long without a connection. */
+const connectMsMax = 500;
 
 /**
  * The slowest upload rate that an attempt's timeout allows for. The connection's liveness check
@@ -158,7 +160,9 @@ export function callUnary<Request extends object, Reply extends object>(
       abandon(closedError('unknown'));
     };
     const timer = setTimeout(() => {
-      abandon(noReplyError(endpoint));
+      // An address that drops packets must be avoided even if no call waits for the liveness check.
+      const unreachable = !connection.wasConnected && remainingMs >= connectMsMax;
+      abandon(noReplyError(endpoint, unreachable ? { unreachable } : {}));
     }, remainingMs);
     const silenceMsMax = timeoutMs + unreachableGraceMs;
     const cancelSilenceTimeout = connection.startInactivityTimer(silenceMsMax, () => {

@@ -118,11 +118,17 @@ function checkPinKeepsDatabase(command: CommandOf<'pinKeys'>): void {
 
 /** Rejects a pin that would divide a lock's queue, whose order relies on one slot's revisions (D159). */
 function checkPinKeepsLockQueue(command: CommandOf<'pinKeys'>): void {
-  const name = /^lock\/\{([^}]+)\}\/./s.exec(Buffer.from(decodePinKey(command)).toString())?.[1];
-  if (name === undefined) return;
+  const key = Buffer.from(decodePinKey(command)).toString();
+  // Any namespace may precede `lock/`. If that ends a longer word, as in `block/{7}/header`, the
+  // key is a contender's only if it has a hexadecimal id, like those of the client library.
+  const [lock] =
+    /^.*(?<![A-Za-z])lock\/\{[^}]+\}(?=\/.)/s.exec(key) ??
+    /^.*lock\/\{[^}]+\}(?=\/[\da-f]+$)/s.exec(key) ??
+    [];
+  if (lock === undefined) return;
   throw invalid(
     `${describePin(command)} is a part of the queue of a lock, whose keys must share a slot: ` +
-      `pin the prefix lock/{${name}} instead`,
+      `pin the prefix ${lock} instead`,
   );
 }
 

@@ -187,4 +187,16 @@ describe('lease requests', () => {
       1000,
     ]);
   });
+
+  it('D200: fail as a whole with UNAVAILABLE if no lease reaches its leader, but not if all have ended', async () => {
+    const node = new ScriptedNode();
+    const silent = errorOf(
+      node.call(rpc.renew, { leases: [{ key: bytes('silent'), revision: 1 }] }),
+    );
+    node.clock.jump(900);
+    expect(await silent).to.include({ code: 'KV_UNAVAILABLE', outcome: 'unknown' });
+    node.result = { kind: 'refused', refusal: 'leaseGone' };
+    const { results } = await node.call(rpc.renew, { leases: [lease] });
+    expect(results?.[0]?.error).to.include({ code: 'KV_LEASE_GONE' });
+  });
 });

@@ -1,8 +1,9 @@
 import { expect } from 'chai';
 import type { RenewResult } from '../../proto/coordination-messages.js';
 import { LeaseKeeper, type Lease, type LeaseCalls } from '../../src/client/coordination/lease.js';
+import { detailToError } from '../../src/wire/status.js';
 import { ManualClock } from '../support/manual-clock.js';
-import { bytes } from './support/fake-cluster.js';
+import { bytes, errorOf } from './support/fake-cluster.js';
 import { refusal, text } from './support/fake-node.js';
 
 const ttlMs = 3000;
@@ -12,6 +13,8 @@ class Keeper implements LeaseCalls {
   readonly clock = new ManualClock();
   readonly closing = new AbortController();
   readonly renewals: { readonly keys: string; readonly atMs: number }[] = [];
+  readonly revoked: string[] = [];
+  revocationError: string | undefined;
   grantDelayMs = 0;
   renewalDelayMs = 0;
   answer: (key: string) => RenewResult = () => ({ ttlMs });
@@ -35,7 +38,14 @@ class Keeper implements LeaseCalls {
     return { results };
   };
 
-  readonly revoke: LeaseCalls['revoke'] = () => Promise.resolve();
+  readonly revoke: LeaseCalls['revoke'] = ({ lease }) => {
+    if (this.revocationError) return Promise.reject(detailToError(refusal(this.revocationError)));
+    return Promise.resolve(this.revoked.push(text(lease.key)));
+  };
+
+  revokeAll(): Promise<void> {
+    return this.keeper.revokeAll();
+  }
 
   lease(key: string): Promise<Lease> {
     return this.keeper.grant(bytes(key), ttlMs, {});
@@ -128,5 +138,37 @@ describe("the client's leases", () => {
     await advance(100);
     for (const { signal } of leases) expect(signal.reason).to.have.property('code', 'KV_CANCELLED');
     expect(clock.timersSet).to.equal(0);
+  });
+
+  it('D201: repeats a failed revocation until the cluster answers, even long after the TTL', async () => {
+    const leases = [await keeper.lease('a'), await keeper.lease('b')];
+    keeper.revocationError = 'KV_UNAVAILABLE';
+    for (const lease of leases) await errorOf(lease.revoke());
+    await advance(3 * ttlMs);
+    keeper.revocationError = undefined;
+    await advance(1000);
+    expect(keeper.revoked).to.deep.equal(['a', 'b']);
+    expect(clock.timersSet).to.equal(0);
+  });
+
+  it('stops revoking after a permanent error, and when the client closes', async () => {
+    keeper.revocationError = 'KV_FORBIDDEN';
+    await errorOf((await keeper.lease('a')).revoke());
+    expect(clock.timersSet).to.equal(0);
+    keeper.revocationError = 'KV_CANCELLED';
+    await errorOf((await keeper.lease('b')).revoke());
+    keeper.closing.abort();
+    await advance(1000);
+    expect(clock.timersSet).to.equal(0);
+  });
+
+  it('revokes all but the abandoned leases on disposal, and grants no more', async () => {
+    await (await keeper.lease('disposed'))[Symbol.asyncDispose]();
+    (await keeper.lease('abandoned')).abandon();
+    const held = await keeper.lease('held');
+    await keeper.revokeAll();
+    expect(held.signal.aborted).to.equal(true);
+    expect(keeper.revoked).to.deep.equal(['disposed', 'held']);
+    expect(await errorOf(keeper.lease('late'))).to.include({ code: 'KV_CANCELLED' });
   });
 });

@@ -149,3 +149,27 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
     expect(proposed(init, cluster, {}).command, 'a repetition').to.deep.equal(init);
   });
 });
+
+describe('D159: a pin', () => {
+  const topology = { ...clusterOf(3), level: 5 };
+  const pin = (key: string): MetaCommand => ({
+    kind: 'pinKeys',
+    key: btoa(key),
+    isPrefix: true,
+    shard: 1,
+    nowMs: 1,
+  });
+
+  it('must not divide the queue of a lock in any namespace', () => {
+    for (const namespace of ['', 'user:', '{app}/', 'app', 'a\n'])
+      expect(refusal(pin(`${namespace}lock/{7}/a`), topology, {}).message).to.contain(
+        `pin the prefix ${namespace}lock/{7} instead`,
+      );
+    expect(refusal(pin('user:lock/{7}/host'), topology, {}).code).to.equal('KV_INVALID');
+  });
+
+  it('may hold a whole queue, or keys that only resemble one', () => {
+    for (const key of ['user:lock/{7}', 'user:lock/{7}/', 'lock/{7}.lease/a', 'block/{7}/header'])
+      expect(proposed(pin(key), topology, {}).command).to.deep.equal(pin(key));
+  });
+});

@@ -5,6 +5,7 @@ Generate the client first, with the packages grpcio and grpcio-tools:
     python3 -m grpc_tools.protoc -I node_modules/quorate/proto --python_out=. --grpc_python_out=. \\
         quorate/v1/kv.proto quorate/v1/errors.proto
 """
+import math
 import os
 import sys
 import threading
@@ -21,6 +22,7 @@ ENDPOINTS = os.environ.get("QUORATE_ENDPOINTS", "127.0.0.1:7400").split(",")
 NODES = [kv_pb2_grpc.KVStub(grpc.insecure_channel(address, OPTIONS)) for address in ENDPOINTS]
 TEMPORARY = (
     grpc.StatusCode.UNAVAILABLE,
+    grpc.StatusCode.ABORTED,  # The node lost its leader during a write.
     grpc.StatusCode.DEADLINE_EXCEEDED,
     grpc.StatusCode.RESOURCE_EXHAUSTED,
 )
@@ -32,17 +34,22 @@ def fail_over(node, error):
     global preferred
     if error.code() not in TEMPORARY:
         raise error
-    preferred = (node + 1) % len(NODES)
+    # Another thread may have found a working node in the meantime.
+    if preferred == node:
+        preferred = (node + 1) % len(NODES)
     time.sleep(0.1)
 
 
-def call(send):
+def call(send, within_s=math.inf):
     """Returns send(stub) of the first node that answers. The request must be safe to repeat."""
+    deadline = time.monotonic() + within_s
     while True:
         node = preferred
         try:
             return send(NODES[node])
         except grpc.RpcError as error:
+            if time.monotonic() > deadline:
+                raise
             fail_over(node, error)
 
 
@@ -82,6 +89,8 @@ class Lease:
 
     def __init__(self, prefix, ttl_s):
         self.ttl_s = ttl_s
+        # A renewal has time for several attempts before the lease is lost.
+        self.timeout_s = min(max(ttl_s / 6, 1), 5)
         self.is_revoked = False
         self.id = call(lambda kv: self._grant(kv, prefix))
         for work in (self._renew, self._guard):
@@ -90,7 +99,7 @@ class Lease:
     def put(self, key, value, if_absent=False):
         """Writes a key that lasts as long as the lease, and returns its revision."""
         request = pb.PutRequest(key=key, value=value, lease=self.id, if_absent=if_absent)
-        return call(lambda kv: kv.Put(request, timeout=self.ttl_s / 3)).revision
+        return call(lambda kv: kv.Put(request, timeout=self.timeout_s)).revision
 
     def __enter__(self):
         return self
@@ -98,24 +107,29 @@ class Lease:
     def __exit__(self, *_):
         """Revokes the lease, which deletes its keys at once."""
         self.is_revoked = True
+        request = pb.RevokeRequest(lease=self.id)
         try:
-            NODES[preferred].Revoke(pb.RevokeRequest(lease=self.id), timeout=self.ttl_s)
+            call(lambda kv: kv.Revoke(request, timeout=self.timeout_s), within_s=10)
         except grpc.RpcError as error:
-            print(f"the lease is left to expire: {error.details()}", file=sys.stderr)
+            if error.code() != grpc.StatusCode.NOT_FOUND:
+                print(f"the lease is left to expire: {error.details()}", file=sys.stderr)
 
     def _grant(self, kv, prefix):
         # Each attempt has its own key. If its reply is lost, that lease expires unused.
         key = prefix + uuid.uuid4().hex.encode()
         self.confirmed_at = time.monotonic()
         request = pb.GrantRequest(key=key, ttl_ms=int(self.ttl_s * 1000))
-        return kv.Grant(request, timeout=self.ttl_s / 3).lease
+        return kv.Grant(request, timeout=self.timeout_s).lease
 
     def _renew(self):
-        request = pb.RenewRequest(leases=[self.id])
-        while not self.is_revoked:
+        def send(kv):
             # The TTL counts from when a renewal is sent, not from when its reply arrives.
             sent_at = time.monotonic()
-            [result] = call(lambda kv: kv.Renew(request, timeout=self.ttl_s / 3)).results
+            reply = kv.Renew(pb.RenewRequest(leases=[self.id]), timeout=self.timeout_s)
+            return sent_at, reply.results[0]
+
+        while not self.is_revoked:
+            sent_at, result = call(send)
             if result.error.code == "KV_LEASE_GONE":
                 self._lose()
             elif result.error.code:

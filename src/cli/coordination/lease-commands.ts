@@ -1,9 +1,10 @@
-/** Defines `quorate lease`, which grants, shows, renews and revokes leases. */
+/** Defines `quorate lease`, which grants, lists, shows, renews and revokes leases. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import type { LeaseId } from '../../../proto/messages.js';
 import { isTransientError } from '../../client/attempts.js';
-import type { QuorateClient } from '../../client/index.js';
+import { createLeaseKey } from '../../client/coordination/lease.js';
+import { formatLeaseId, type QuorateClient } from '../../client/index.js';
 import { KvError, messageOf } from '../../errors.js';
 import { detailToError } from '../../wire/status.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
@@ -14,6 +15,7 @@ import {
   withLeaseTtlFlag,
   type LeaseTtlFlags,
 } from './lease-flags.js';
+import { listLeases } from './list-leases.js';
 
 const keepAliveRetryMs = 100;
 
@@ -28,8 +30,11 @@ export function leaseCommand(): Command {
   const add = (usage: string, description: string): Command =>
     withClientFlags(lease.command(usage).description(description));
   withLeaseTtlFlag(
-    add('grant <key>', 'create a lease under a key that does not exist, and print its id'),
+    add('grant [key]', 'create a lease under a new key (default: a random one), and print its id'),
   ).action(runGrant);
+  add('list', 'scan for leases, and print the id, granted TTL and number of keys of each')
+    .option('--prefix <text>', 'only leases whose own key has this prefix', '')
+    .action(runList);
   add('show <id>', 'print the granted TTL of a lease, and its keys that you may read').action(
     runShow,
   );
@@ -49,27 +54,54 @@ export function leaseCommand(): Command {
   return lease;
 }
 
-function runGrant(key: string, flags: ClientFlags & LeaseTtlFlags): Promise<void> {
+function runGrant(
+  chosenKey: string | undefined,
+  flags: ClientFlags & LeaseTtlFlags,
+): Promise<void> {
+  const key = chosenKey ?? createLeaseKey();
   const ttlMs = parseLeaseTtlMs(flags);
   return withClient(flags, async (client) => {
     const { applied, lease } = await client.grant({ key: Buffer.from(key), ttlMs });
     if (!applied || !lease)
       throw new Error(`the key '${key}' exists: choose another for the lease`);
-    const id = `${key}@${lease.revision}`;
+    const id = formatLeaseId(lease);
     if (flags.output === 'json') printJson({ id, key, revision: lease.revision, ttl_ms: ttlMs });
-    else console.log(id);
+    else {
+      // Standard output has only the id, because scripts capture it.
+      console.log(id);
+      console.error(`granted for ${ttlMs} ms`);
+    }
+    const [, count, unit = 's'] = /^(\d+)(ms|s|m|h)?$/.exec(key) ?? [];
+    if (count !== undefined)
+      console.error(
+        `warning: '${key}' is the key of this lease, not its TTL: for a TTL, run \`quorate lease grant --ttl ${count}${unit}\``,
+      );
   });
+}
+
+function runList(flags: ClientFlags & { readonly prefix: string }): Promise<void> {
+  return withClient(flags, async (client) => {
+    for await (const { id, ttlMs, keys } of listLeases(client, Buffer.from(flags.prefix))) {
+      if (flags.output === 'json')
+        printJson({ id: formatLeaseId(id), ttl_ms: ttlMs, key_count: keys.length });
+      else console.log(`${formatLeaseId(id)}  ${describeLease(ttlMs, keys.length)}`);
+    }
+  });
+}
+
+function describeLease(ttlMs: number, keyCount: number): string {
+  return `granted for ${ttlMs} ms, ${keyCount} ${keyCount === 1 ? 'key' : 'keys'}`;
 }
 
 function runShow(id: string, flags: ClientFlags): Promise<void> {
   const lease = parseLeaseId(id);
   return withClient(flags, async (client) => {
-    const { ttlMs, keys = [] } = await client.showLease({ lease });
+    const { ttlMs = 0, keys = [] } = await client.showLease({ lease });
     if (flags.output === 'json') {
       printJson({ id, ttl_ms: ttlMs, keys: keys.map((key) => encodeBytesField('key', key)) });
       return;
     }
-    console.log(`granted for ${ttlMs} ms, ${keys.length} ${keys.length === 1 ? 'key' : 'keys'}`);
+    console.log(describeLease(ttlMs, keys.length));
     for (const key of keys) console.log(formatTextOrBase64(key));
   });
 }

@@ -1,6 +1,7 @@
 /** Parses the ids and TTLs of leases on the command line. */
 import type { Command } from 'commander';
 import type { LeaseId } from '../../../proto/messages.js';
+import { decodeLeaseId } from '../../client/coordination/lease-id.js';
 import { dayMs, parseDurationMs } from '../duration.js';
 import { UsageError } from '../output.js';
 
@@ -21,10 +22,8 @@ export function parseLeaseTtlMs({ ttl }: LeaseTtlFlags): number {
 }
 
 export function parseLeaseId(text: string): LeaseId {
-  const [, key, digits] = /^(.+)@([1-9]\d*)$/s.exec(text) ?? [];
-  const revision = Number(digits);
-  if (key !== undefined && Number.isSafeInteger(revision))
-    return { key: Buffer.from(key), revision };
+  const id = decodeLeaseId(text);
+  if (id !== undefined) return id;
   throw new UsageError(
     `a lease id must be KEY@REVISION, as \`quorate lease grant\` prints it, got '${text}'`,
   );

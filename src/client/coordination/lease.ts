@@ -3,12 +3,13 @@
  * the client sent it. The client counts from the sending and stops at 0.9 TTL, so the holder gives up before the
  * cluster does, even if their clocks run at slightly different rates (D164).
  */
+import { randomBytes } from 'node:crypto';
 import type { GrantReply, RenewReply } from '../../../proto/coordination-messages.js';
 import type { LeaseId } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
 import { detailToError } from '../../wire/status.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
-import { isTransientError } from '../attempts.js';
+import { firstAttemptMs, isTransientError } from '../attempts.js';
 import type { OperationOptions } from '../client-options.js';
 import { closedError, startTimer } from '../connections.js';
 import { asKvError } from '../unary-call.js';
@@ -18,6 +19,12 @@ const trustedShareOfTtl = 0.9;
 const renewalsPerTtl = 3;
 const renewalRetryMs = 50;
 const leasesPerRenewalMax = 1000;
+const revocationRetryMs = 250;
+
+/** Returns a key for a lease whose owner has not chosen one. */
+export function createLeaseKey(): string {
+  return `lease/${randomBytes(12).toString('hex')}`;
+}
 
 export interface Lease {
   /** Pass it as `lease` to a put, to attach the key. */
@@ -29,10 +36,15 @@ export interface Lease {
    * KvError: KV_LEASE_GONE if the lease was lost, and KV_CANCELLED after `revoke` or the client's `close`.
    */
   readonly signal: AbortSignal;
-  /** Aborts `signal`, then ends the lease and deletes its keys. It succeeds if the lease has already ended. */
+  /**
+   * Aborts `signal`, then ends the lease and deletes its keys. It succeeds if the lease has already ended. If it fails
+   * in an outage, the client keeps trying in the background until it is closed.
+   */
   revoke(options?: OperationOptions): Promise<void>;
   /** Aborts `signal`, and leaves the lease to expire. */
   abandon(reason?: KvError): void;
+  /** Revokes the lease at the end of an `await using` block. */
+  [Symbol.asyncDispose](): Promise<void>;
 }
 
 /** The calls of `QuorateClient` that leases need. */
@@ -49,7 +61,7 @@ export interface LeaseClock {
   monotonicMs(): number;
   wallMs(): number;
   /** Calls `fire` after the delay, and returns a function that cancels the timer. */
-  after(delayMs: number, fire: () => void): () => void;
+  after(delayMs: number, fire: () => void, options?: { keepsProcessAlive: boolean }): () => void;
 }
 
 const systemClock: LeaseClock = {
@@ -75,14 +87,23 @@ export interface LeaseKeeperOptions {
   readonly clock?: LeaseClock;
 }
 
-/** Renews the leases of one client. Those of one shard that are due at about the same time share a request. */
+/**
+ * Renews the leases of one client, and revokes those that it gives up. Renewals of one shard that are due at about the
+ * same time share a request.
+ */
 export class LeaseKeeper {
-  readonly calls: LeaseCalls;
+  /** The leases whose signals have not aborted. */
+  readonly held = new Set<KeptLease>();
   /** The leases that wait for their next renewal. */
   readonly waiting = new Set<KeptLease>();
   readonly closed: AbortSignal;
   readonly clock: LeaseClock;
   private readonly findShard: LeaseKeeperOptions['findShard'];
+  private readonly calls: LeaseCalls;
+  /** The leases that were given up, and whose revocation the cluster has not answered yet. */
+  private readonly unrevoked = new Set<LeaseId>();
+  private isRetryingRevocations = false;
+  private isClosing = false;
 
   constructor({ calls, closed, findShard, clock = systemClock }: LeaseKeeperOptions) {
     this.calls = calls;
@@ -96,17 +117,66 @@ export class LeaseKeeper {
     const { applied, lease: id } = await this.calls.grant({ key, ttlMs }, options);
     if (!applied || !id)
       throw new KvError(
-        `cannot grant a lease under '${Buffer.from(key).toString()}', because that key exists: choose another`,
-        { code: 'KV_INVALID', outcome: 'notApplied' },
+        `cannot grant a lease under '${Buffer.from(key).toString()}', because that key exists: wait until it is gone, choose another, or omit the key`,
+        { code: 'KV_EXISTS', outcome: 'notApplied' },
       );
-    // A grant that had to wait, as for an election, would otherwise start with little or no trusted time.
-    if (readAgeMs() > ttlMs / renewalsPerTtl) {
-      const readRenewalAgeMs = startStopwatch(this.clock);
-      const { results } = await this.calls.renew({ leases: [id] }, options);
-      if (results?.[0] && !results[0].error) readAgeMs = readRenewalAgeMs;
+    try {
+      // A grant that had to wait, as for an election, would otherwise start with little or no trusted time.
+      if (readAgeMs() > ttlMs / renewalsPerTtl) {
+        const readRenewalAgeMs = startStopwatch(this.clock);
+        const { results } = await this.calls.renew({ leases: [id] }, options);
+        if (results?.[0] && !results[0].error) readAgeMs = readRenewalAgeMs;
+      }
+      if (this.closed.aborted || this.isClosing) throw closedError('unknown');
+    } catch (error) {
+      this.unrevoked.add(id);
+      this.retryRevocationsLater();
+      throw error;
     }
-    if (this.closed.aborted) throw closedError('unknown');
     return new KeptLease(this, { id, ttlMs }, readAgeMs);
+  }
+
+  /** Revokes a lease. If that fails for now, it rejects, and is repeated in the background (D201). */
+  async revoke(id: LeaseId, options: OperationOptions): Promise<void> {
+    this.unrevoked.add(id);
+    try {
+      await this.calls.revoke({ lease: id }, options);
+      this.unrevoked.delete(id);
+    } catch (reason) {
+      const error = asKvError(reason);
+      if (maySucceedLater(error)) this.retryRevocationsLater();
+      else this.unrevoked.delete(id);
+      if (error.code !== 'KV_LEASE_GONE') throw error;
+    }
+  }
+
+  /** Called before the client closes. A lease that cannot be revoked within the client's timeout is left to expire. */
+  async revokeAll(): Promise<void> {
+    this.isClosing = true;
+    for (const lease of this.held) {
+      this.unrevoked.add(lease.id);
+      lease.abandon(closedError('notApplied'));
+    }
+    await this.revokeGivenUp({});
+  }
+
+  private revokeGivenUp(options: OperationOptions): Promise<unknown> {
+    return Promise.allSettled([...this.unrevoked].map((id) => this.revoke(id, options)));
+  }
+
+  /**
+   * The retries have no time limit, because a lease outlasts any outage. All leases share one timer, so that a process
+   * with nothing else to do exits between two rounds.
+   */
+  private retryRevocationsLater(): void {
+    if (this.isRetryingRevocations || this.unrevoked.size === 0 || this.closed.aborted) return;
+    this.isRetryingRevocations = true;
+    const retry = async (): Promise<void> => {
+      await this.revokeGivenUp({ timeoutMs: 2 * firstAttemptMs });
+      this.isRetryingRevocations = false;
+      this.retryRevocationsLater();
+    };
+    this.clock.after(revocationRetryMs, () => void retry(), { keepsProcessAlive: false });
   }
 
   /** Renews every lease that is at least halfway to its renewal, so that their schedules converge. */
@@ -134,7 +204,6 @@ export class LeaseKeeper {
         { leases: leases.map(({ id }) => id) },
         { timeoutMs },
       );
-      if (results.length !== leases.length) throw new Error('a renewal lacks some results');
       for (const [index, { error }] of results.entries()) {
         if (error) leases[index]?.onRenewalFailed(detailToError(error));
         else leases[index]?.onRenewed(readAgeMs);
@@ -143,6 +212,13 @@ export class LeaseKeeper {
       for (const lease of leases) lease.onRenewalFailed(asKvError(error));
     }
   }
+}
+
+/** Returns whether a revocation that failed with this error is worth repeating. */
+function maySucceedLater(error: KvError): boolean {
+  return (
+    isTransientError(error) || error.code === 'KV_CANCELLED' || error.code === 'KV_SESSION_EXPIRED'
+  );
 }
 
 class KeptLease implements Lease {
@@ -170,17 +246,18 @@ class KeptLease implements Lease {
     this.signal = checkBeforeReads(this.controller.signal, () => {
       this.endIfOverdue();
     });
+    keeper.held.add(this);
     watchAbort(keeper.closed, this.onClientClosed);
     this.onRenewed(readAgeMs);
   }
 
-  async revoke(options: OperationOptions = {}): Promise<void> {
+  revoke(options: OperationOptions = {}): Promise<void> {
     this.abandon();
-    try {
-      await this.keeper.calls.revoke({ lease: this.id }, options);
-    } catch (error) {
-      if (asKvError(error).code !== 'KV_LEASE_GONE') throw error;
-    }
+    return this.keeper.revoke(this.id, options);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.revoke();
   }
 
   abandon(reason?: KvError): void {
@@ -188,6 +265,7 @@ class KeptLease implements Lease {
     this.hasEnded = true;
     this.cancelRenewal?.();
     this.cancelExpiry?.();
+    this.keeper.held.delete(this);
     this.keeper.waiting.delete(this);
     unwatchAbort(this.keeper.closed, this.onClientClosed);
     this.controller.abort(

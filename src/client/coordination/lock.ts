@@ -2,13 +2,13 @@
  * Fair locks with fencing tokens. Each contender writes a key `lock/{NAME}/ID` under a lease, and the key with the
  * lowest revision holds the lock. A waiter watches only the key before its own, so a release wakes one client.
  *
- * The lease is stored as `lock/{NAME}.lease/ID`, outside the queue's prefix. A pin that divided the queue would
- * therefore separate a key from its lease, which the cluster rejects.
+ * The lease is stored as `lock/{NAME}.lease/ID`, outside the queue's prefix. Revisions count per slot, so the
+ * cluster rejects a pin that would divide a queue (D159).
  */
 import assert from 'node:assert';
 import { randomBytes } from 'node:crypto';
 import type { CompareMessage, KeyValueMessage } from '../../../proto/messages.js';
-import { KvError } from '../../errors.js';
+import { invalid, KvError } from '../../errors.js';
 import { slotOf } from '../../slots/slot.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { isTransientError } from '../attempts.js';
@@ -39,7 +39,7 @@ export interface LockOptions extends LeaseOptions {
 const waitMsMax = 2 ** 31 - 1;
 /** A holder watches its own key only after this time, which saves short critical sections a call. */
 const ownKeyWatchDelayMs = 200;
-/** A contender that gives up tries this long to leave the queue. Otherwise its lease expires. */
+/** A contender that gives up waits this long to leave the queue. After that, it leaves in the background. */
 const leaveTimeoutMs = 2000;
 
 const lockRules: OptionRules<LockOptions> = {
@@ -104,7 +104,7 @@ export class Lock<V = string> {
     return new KvTransaction(this.scope, [this.guard]);
   }
 
-  /** Aborts `signal` and passes the lock on. It succeeds if the lock was already lost or released. */
+  /** Aborts `signal` and passes the lock on. It succeeds if the lock was already lost or released; see `Lease.revoke`. */
   async release(options: RequestOptions = {}): Promise<void> {
     checkOptions(options, requestRules, 'release({ timeoutMs: 1000 })');
     if (this.isReleased) return;
@@ -156,6 +156,10 @@ export async function tryAcquireLock<V>(
 /** Returns the prefix of the contenders' keys. Throws KV_INVALID for a malformed name. */
 export function encodeQueuePrefix(scope: Scope<unknown>, name: string): Buffer {
   checkArgument('the name', name, lockNameRule, "lock('jobs')");
+  if (/^[^{]*\{\}/.test(scope.prefix))
+    throw invalid(
+      `the empty tag {} of the namespace '${scope.prefix}' would spread a lock's queue over all slots: use another namespace`,
+    );
   return encodeKey(scope, `lock/{${name}}/`, '');
 }
 
@@ -281,7 +285,7 @@ async function leaveQueue(id: string, lease: Lease): Promise<void> {
     await lease.revoke({ timeoutMs: leaveTimeoutMs });
     recycleId(id);
   } catch {
-    // The lease expires instead, and the caller learns why the contender gave up.
+    // The revocation continues in the background, and the caller learns why the contender gave up.
   }
 }
 

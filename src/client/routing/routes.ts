@@ -301,7 +301,9 @@ export class Routes {
     const shard = this.findShard(slot);
     const leader = this.leaders.get(shard ?? slot);
     if (leader !== undefined || shard === undefined) return leader;
-    return this.replicas.get(shard)?.find((address) => !this.isAvoided(address));
+    // A replica that was unreachable is not guessed again until it has answered. Otherwise a client
+    // that reaches only a published port would try the advertised addresses in turn forever.
+    return this.replicas.get(shard)?.find((address) => !this.avoidedEndpoints.has(address));
   }
 
   /**

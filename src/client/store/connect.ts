@@ -101,9 +101,9 @@ export class KvConnection extends KvStore<string> {
     this.close();
   }
 
+  /** Works like `close`, but first revokes the connection's leases, which releases its locks. */
   [Symbol.asyncDispose](): Promise<void> {
-    this.close();
-    return Promise.resolve();
+    return this.client[Symbol.asyncDispose]();
   }
 }
 

@@ -4,7 +4,8 @@ import type { GetReply, KeyValueMessage } from '../../../proto/messages.js';
 import { invalid, KvError } from '../../errors.js';
 import { detailToError } from '../../wire/status.js';
 import { observeLeader, readLeader, type Leader } from '../coordination/election.js';
-import { defaultLeaseTtlMs, type Lease } from '../coordination/lease.js';
+import { decodeLeaseId } from '../coordination/lease-id.js';
+import { createLeaseKey, defaultLeaseTtlMs, type Lease } from '../coordination/lease.js';
 import { acquireLock, tryAcquireLock, type Lock, type LockOptions } from '../coordination/lock.js';
 import {
   watchStartRules,
@@ -180,7 +181,7 @@ export class KvStore<V> {
       ttlMs,
       ifAbsent,
       ifRevision,
-      lease: options.lease,
+      lease: decodeLeaseId(options.lease),
     };
     try {
       const reply = await scope.client.put(request, toOperationOptions(scope, options));
@@ -296,8 +297,15 @@ export class KvStore<V> {
   /**
    * Grants a lease under a key that does not exist yet, and renews it until it is revoked or the client closes. Keys
    * that are put with `{ lease: lease.id }` are deleted when it ends. Those with the lease's `{tag}` are faster.
+   * The key defaults to a random one below `lease/`. Rejects with KV_EXISTS if the key exists.
    */
-  async lease(key: string, options: LeaseOptions = {}): Promise<Lease> {
+  lease(options?: LeaseOptions): Promise<Lease>;
+  lease(key: string | undefined, options?: LeaseOptions): Promise<Lease>;
+  async lease(
+    key: string | LeaseOptions = createLeaseKey(),
+    options: LeaseOptions = {},
+  ): Promise<Lease> {
+    if (typeof key === 'object') return this.lease(undefined, key);
     const usage = "lease('{web}.lease/1', { ttlMs: 10_000 })";
     const { scope } = this;
     checkOptions(options, leaseRules, usage);

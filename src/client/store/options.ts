@@ -2,10 +2,11 @@
  * Defines and validates the options of `connect()` and its operations. TypeScript does not protect plain JavaScript
  * callers, and an ignored option can do harm: `{ ttl: 5 }` would store a key that never expires.
  */
-import { ReadLevel, type LeaseId } from '../../../proto/messages.js';
+import { ReadLevel } from '../../../proto/messages.js';
 import { invalid } from '../../errors.js';
 import { timeoutMsMax } from '../client-options.js';
-import { describeValue, isLeaseId } from '../requests.js';
+import { decodeLeaseId, leaseRefForms, type LeaseRef } from '../coordination/lease-id.js';
+import { describeValue } from '../requests.js';
 import { SessionToken } from '../session-token.js';
 
 export const readLevels = {
@@ -62,8 +63,8 @@ export interface DeleteOptions extends RequestOptions {
 }
 
 export interface LifetimeOptions extends ExpiryOptions {
-  /** The `id` of a lease. The key is deleted when the lease ends. Excludes `ttlMs`. */
-  readonly lease?: LeaseId | undefined;
+  /** The `id` of a lease, or its text `KEY@REVISION`. The key is deleted when the lease ends. Excludes `ttlMs`. */
+  readonly lease?: LeaseRef | undefined;
 }
 
 export interface LeaseOptions extends RequestOptions {
@@ -147,7 +148,7 @@ export const listRules: OptionRules<ListOptions> = {
 export const expiryRules: OptionRules<ExpiryOptions> = { ttlMs: positiveIntegerRule };
 export const lifetimeRules: OptionRules<LifetimeOptions> = {
   ...expiryRules,
-  lease: { expected: 'the id of a lease', accepts: isLeaseId },
+  lease: { expected: leaseRefForms, accepts: (value) => decodeLeaseId(value) !== undefined },
 };
 export const leaseRules: OptionRules<LeaseOptions> = { ...expiryRules, ...requestRules };
 export const deleteRules: OptionRules<DeleteOptions> = {

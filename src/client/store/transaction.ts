@@ -5,6 +5,7 @@
  *     await kv.txn().check('x', revision).put('y', '2').commit();
  */
 import type { CompareMessage, OperationMessage, TxnReply } from '../../../proto/messages.js';
+import { decodeLeaseId } from '../coordination/lease-id.js';
 import {
   checkArgument,
   checkNoArguments,
@@ -63,7 +64,7 @@ export class KvTransaction<V> {
       key: encodeKey(this.scope, key, usage),
       value: codec.encode(value, prefix + key),
       ttlMs: options.ttlMs ?? 0,
-      lease: options.lease,
+      lease: decodeLeaseId(options.lease),
     };
     return this.addWrite(key, { put });
   }

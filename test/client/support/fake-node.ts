@@ -11,7 +11,12 @@ import {
   type UntypedServiceImplementation,
 } from '@grpc/grpc-js';
 import { createCodec, serviceDefinition } from '../../../proto/definitions.js';
-import type { KeyWatchReply, KeyWatchRequest } from '../../../proto/coordination-messages.js';
+import type {
+  KeyWatchReply,
+  KeyWatchRequest,
+  RenewRequest,
+  RenewResult,
+} from '../../../proto/coordination-messages.js';
 import type {
   BatchReply,
   BatchRequest,
@@ -168,6 +173,8 @@ export class FakeNode {
    * normally.
    */
   onUnary: (call: Unary) => ErrorDetail | 'silence' | undefined = () => undefined;
+  /** Supplies the result for one lease of a renewal. */
+  onRenew: (key: string) => RenewResult = () => ({ ttlMs: 1000 });
   /** Selects the slots that the node owns. Scan pages contain only those slots. */
   owns: (slot: Slot) => boolean = () => true;
   pageLengthMax = 1000;
@@ -243,7 +250,16 @@ export class FakeNode {
         this.onKeyWatch(watcher);
       },
     };
-    for (const name of ['Get', 'Put', 'Increment', 'Batch', 'Txn', 'ScanPage', 'Command']) {
+    for (const name of [
+      'Get',
+      'Put',
+      'Increment',
+      'Batch',
+      'Txn',
+      'ScanPage',
+      'Command',
+      'Renew',
+    ]) {
       kv[name] = (call: ServerUnaryCall<object, object>, done: sendUnaryData<object>) => {
         this.unaryTimeoutsMs.push(Number(call.getDeadline()) - Date.now());
         this.answerUnary(name, call.request, done);
@@ -329,6 +345,11 @@ export class FakeNode {
     }
     if (page) {
       done(null, { header, ...page });
+      return;
+    }
+    if (method === 'Renew') {
+      const { leases = [] }: RenewRequest = request;
+      done(null, { header, results: leases.map(({ key }) => this.onRenew(text(key))) });
       return;
     }
     if (method === 'Batch') {

@@ -118,7 +118,7 @@ describe('quorate kv watch, lease, lock and elect, as a user with prefix permiss
       await quorate.expect(
         argv`lease grant {app}@lease --ttl 1m ${user}`,
         0,
-        /^\{app\}@lease@\d+\n$/,
+        /^\{app\}@lease@\d+\ngranted for 60000 ms\n$/,
       )
     ).out.trim();
     const txn = JSON.stringify({ then: [{ put: { key: '{app}2', value: 'b', lease: id } }] });
@@ -132,6 +132,11 @@ describe('quorate kv watch, lease, lock and elect, as a user with prefix permiss
         argv`lease show ${id} ${user}`,
         0,
         /^granted for 60000 ms, 2 keys\n\{app\}1\n\{app\}2\n$/,
+      ),
+      quorate.expect(
+        argv`lease list --prefix {app} ${user}`,
+        0,
+        /^\{app\}@lease@\d+ {2}granted for 60000 ms, 2 keys\n$/,
       ),
       quorate.expect(argv`lease show ${id} --output json ${user}`, 0, /"key": ?"\{app\}2"/),
     ]);

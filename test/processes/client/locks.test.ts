@@ -166,12 +166,13 @@ describe('locks, elections and leases of the client', function () {
 
   it('rejects bad names and TTLs', async () => {
     const lease = await kv.lease('{good}.lease');
+    expect(await errorOf(kv.lease('{good}.lease'))).to.include({ code: 'KV_EXISTS' });
     const calls = [
       ...['', 'a}b', '{a', 7 as unknown as string].map((name) => () => kv.lock(name)),
       ...[0, 999, 1000.5, 86_400_001].map((ttlMs) => () => kv.lock('ttl', { ttlMs })),
       () => kv.lock('wait', { waitMs: 2 ** 31 }),
       () => kv.leader(''),
-      () => kv.lease('{good}.lease'),
+      () => kv.namespace('a{}').lock('spread'),
       () => kv.put('{good}x', '1', { lease: lease.id, ttlMs: 5000 }),
       () => kv.put('{good}x', '1', { lease: lease as never }),
     ];

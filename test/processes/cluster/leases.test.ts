@@ -203,6 +203,14 @@ describe('leases in a cluster', function () {
     expect(await countKeys(client, 'c')).to.equal(0);
   });
 
+  it('grants under a random key by default, and warns of a key that looks like a TTL', async () => {
+    const grants = await Promise.all([
+      quorate.expect('lease grant --ttl 1h', 0, /^lease\/\w+@\d+\ngranted for 3600000 ms\n$/),
+      quorate.expect('lease grant 60 --ttl 1h', 0, /'60' is the key.*--ttl 60s/),
+    ]);
+    for (const { out } of grants) await client.revoke({ lease: out.trim() });
+  });
+
   it('omits the attached keys when it prints a backup', async () => {
     // The lease is outside the prefix that is printed.
     const lease = await grantWithKeys('e', hourMs, 0);

@@ -5,6 +5,8 @@ import { once } from 'node:events';
 import { cpSync, existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
+import { LoopbackNetwork } from '../../../src/testing/network/loopback.js';
+import { allLinks } from '../../../src/testing/network/network.js';
 import { bytes, startCluster, type RunningCluster } from '../support/fixture.js';
 
 const waitMsMax = 30_000;
@@ -41,6 +43,7 @@ export function testCoordinationExamples(
   compile: (project: string, ...files: string[]) => Promise<void>,
 ): void {
   let running: RunningCluster;
+  const network = new LoopbackNetwork();
   const programs: Program[] = [];
 
   function start(language: Language, example: Example, ...args: (string | number)[]): Program {
@@ -81,7 +84,7 @@ export function testCoordinationExamples(
     if (!existsSync(pythonPlugin)) return this.skip();
     await Promise.all([
       prepare(app).then(() => compile(app, ...examples.map((name) => `${name}.mts`))),
-      startCluster({ shards: 2 }).then((started) => (running = started)),
+      startCluster({ shards: 2, network }).then((started) => (running = started)),
     ]);
   });
   afterEach(async () => {
@@ -139,6 +142,36 @@ export function testCoordinationExamples(
       else await interrupt(program);
     }
     expect(await client.leader('scheduler')).to.equal(undefined);
+  });
+
+  it('keeps a Python service registered, and a Python leader working, while their node is isolated', async () => {
+    const { client, cluster } = running;
+    const readLastRun = async (): Promise<number> =>
+      (await client.get({ key: bytes('{scheduler}/last-run') })).kv?.revision ?? 0;
+    const service = start('py', 'service-discovery', 'e', 'e:80', 12);
+    const leader = start('py', 'leader-election', 'eve', longTtlSeconds);
+    await waitForLastLine('web: e:80', service);
+    await waitFor('a leader', () => leader.output.includes('leads'));
+    await network.cut(allLinks(cluster.ids).filter(({ from, to }) => from === 1 || to === 1));
+    try {
+      // The service outlives a later lease with the same TTL only if it has renewed at another node.
+      const { lease } = await client.grant({
+        key: bytes('{services}/leases/unused'),
+        ttlMs: 12_000,
+      });
+      const key = bytes('{services}/unused');
+      await client.put({ key, value: key, lease });
+      await waitFor('expiry', async () => !(await client.get({ key })).found);
+      expect((await client.get({ key: bytes('{services}/web/e') })).found, service.output).to.equal(
+        true,
+      );
+      const lastRun = await readLastRun();
+      await waitFor('further job', async () => (await readLastRun()) > lastRun);
+      await Promise.all([interrupt(service), interrupt(leader)]);
+    } finally {
+      await network.cut([]);
+    }
+    await cluster.waitUntilReady(waitMsMax);
   });
 
   it('reloads the configuration, and misses no change while its node dies', async () => {

@@ -3,6 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import type { Network } from '../../../src/testing/network/network.js';
 import { QuorateClient } from '../../../src/client/index.js';
 
 export const shard = 1;
@@ -33,6 +34,8 @@ export interface ClusterOptions {
   readonly program?: string;
   /** The time limit for the start, if the cluster is unusually large. */
   readonly startMsMax?: number;
+  /** The network between the nodes, if the test cuts links. */
+  readonly network?: Network;
 }
 
 export interface RunningCluster extends Fixture {
