@@ -60,6 +60,7 @@ export interface KeyValueMessage {
   revision: number;
   expiresAtMs: number;
   type?: string;
+  lease?: Optional<LeaseId>;
 }
 
 export interface GetRequest {

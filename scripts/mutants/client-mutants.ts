@@ -61,6 +61,14 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('client/renewal', 'D200')],
   },
   {
+    name: 'detached-value-names-lease',
+    breaks: 'A key that EXPIRE has detached still names its lease, so dumps omit it (D202)',
+    file: 'src/shard/apply/apply-mutation.ts',
+    find: ', lease: undefined }',
+    replace: ' }',
+    checks: [tests('shard/leases/leased-values', 'D202')],
+  },
+  {
     name: 'revocation-tried-once',
     breaks: 'A lock that is released in an outage blocks others for a whole TTL (D201)',
     file: 'src/client/coordination/lease.ts',

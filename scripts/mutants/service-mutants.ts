@@ -118,8 +118,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks:
       'A key keeps its revision when only its expiry changes, so a migration may restore the old expiry (D20)',
     file: 'src/shard/apply/apply-mutation.ts',
-    find: 'values.storeValue(slot, key, { ...old, ...change, expiresAtMs }, cause);',
-    replace: 'values.storeValue(slot, key, { ...old, expiresAtMs }, cause);',
+    find: '{ ...old, ...change, expiresAtMs,',
+    replace: '{ ...old, expiresAtMs,',
     checks: [tests('shard/machine.property')],
   },
   {

@@ -23,10 +23,11 @@ export function getReplyBytesMax(
   return (header?.mapVersion ?? 0) > 0 ? largeReplyBytesMax : replyBytesMax;
 }
 
-/** Returns the size of the value in an operation's result, or 0 if it has none. */
+/** Returns the size of the value and its lease in an operation's result, or 0 if it has none. */
 export function countValueBytes(result: OperationResultMessage): number {
   const body = unwrapResult(result);
-  return (body && getResultRecord(body))?.value.length ?? 0;
+  const record = body && getResultRecord(body);
+  return record ? record.value.length + (record.lease?.key.length ?? 0) : 0;
 }
 
 /**

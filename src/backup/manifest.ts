@@ -13,7 +13,8 @@ import { z } from 'zod';
 import { slotOf } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 
-const [plainFormat, incrementalFormat] = [1, 2];
+/** Format 3 has the layout of format 2. It keeps earlier versions from reading values that name their lease. */
+const [plainFormat, incrementalFormat, leasedValueFormat] = [1, 2, 3];
 
 const nonNegativeInt = z.number().int().nonnegative();
 const packSchema = z.object({ sha256: z.string().regex(/^[0-9a-f]{64}$/), bytes: nonNegativeInt });
@@ -60,6 +61,8 @@ const backupSchema = z.object({
   base: z.string().exactOptional(),
   /** True if the backup or a base has records of streams or leases, which need cluster level 5 (D122). */
   hasStreams: z.boolean().exactOptional(),
+  /** True if the backup or a base has values that name their lease, which need cluster level 6. */
+  hasLeasedValues: z.boolean().exactOptional(),
   packs: z.array(packSchema),
   slots: z.array(slotSchema),
 });
@@ -102,11 +105,15 @@ export function mapExtents(slot: ManifestSlot, convert: (extent: Extent) => Exte
   return increments === undefined ? { ...slot, places } : { ...slot, places, increments };
 }
 
+function chooseFormat({ base, hasStreams, hasLeasedValues }: Manifest): number {
+  if (hasLeasedValues === true) return leasedValueFormat;
+  return base === undefined && hasStreams !== true ? plainFormat : incrementalFormat;
+}
+
 export function encodeManifest(manifest: Manifest): string {
-  const [format, backup] =
-    manifest.base === undefined && manifest.hasStreams !== true
-      ? [plainFormat, manifest]
-      : [incrementalFormat, { ...manifest, slots: compressSlots(manifest.slots) }];
+  const format = chooseFormat(manifest);
+  const backup =
+    format === plainFormat ? manifest : { ...manifest, slots: compressSlots(manifest.slots) };
   return JSON.stringify({ format, sha256: hashJson(backup), backup });
 }
 
@@ -154,9 +161,9 @@ export function decodeManifest(text: string, name: string): Manifest {
   } catch {
     throw createDamagedManifestError(name);
   }
-  if (file.format > incrementalFormat)
+  if (file.format > leasedValueFormat)
     throw new UsageError(
-      `backup ${name} has format ${file.format}, and this version reads formats up to ${incrementalFormat}: ` +
+      `backup ${name} has format ${file.format}, and this version reads formats up to ${leasedValueFormat}: ` +
         'use the version that wrote it, or a newer one',
     );
   if (hashJson(file.backup) !== file.sha256) throw createDamagedManifestError(name);

@@ -45,3 +45,9 @@ export function needsLevel5(chunk: Uint8Array): boolean {
     if (record.needsLevel5) return true;
   return false;
 }
+
+export function hasLeasedValues(chunk: Uint8Array): boolean {
+  for (const record = new RecordCursor(chunk); record.advance();)
+    if (record.isLeasedValue) return true;
+  return false;
+}

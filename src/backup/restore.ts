@@ -6,7 +6,7 @@
  */
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';
 import { KvError, type QuorateClient } from '../client/index.js';
-import { decodeClusterLevel } from '../config/level.js';
+import { decodeClusterLevel, leasedValueLevel } from '../config/level.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
@@ -42,9 +42,15 @@ export async function restoreBackup(
 ): Promise<TopologyReply> {
   const topology = await createCluster(client, manifest, options);
   const level = decodeClusterLevel(topology.level);
-  if (manifest.hasStreams === true && level < streamsLevel)
+  const needs =
+    manifest.hasLeasedValues === true
+      ? leasedValueLevel
+      : manifest.hasStreams === true
+        ? streamsLevel
+        : 0;
+  if (level < needs)
     throw new UsageError(
-      `backup ${manifest.id} has streams or leases, which need cluster level ${streamsLevel}, and the new cluster has level ${level}: ` +
+      `backup ${manifest.id} has streams or leases, which need cluster level ${needs}, and the new cluster has level ${level}: ` +
         'start nodes of this version with empty data directories',
     );
   const homes = groupByHashSlot(manifest);

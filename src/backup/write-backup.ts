@@ -24,7 +24,7 @@ import {
 import { isSameCluster } from './origin.js';
 import { runWorkers } from './parallel.js';
 import { packDirectory, PackWriter, UnreadablePack, type PackSizes } from './packs.js';
-import { addTotals, computeTotals, needsLevel5, emptyTotals } from './records.js';
+import { addTotals, computeTotals, hasLeasedValues, needsLevel5, emptyTotals } from './records.js';
 import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';
 import { SlotReader } from './slot-reader.js';
 import { verifyWrittenRuns, type WrittenRun } from './verify.js';
@@ -148,6 +148,7 @@ class BackupWriter {
   private readonly startedMs = performance.now();
   private bytesRead = 0;
   private hasWrittenLevel5 = false;
+  private hasWrittenLeasedValues = false;
 
   constructor(
     repository: BackupRepository,
@@ -187,6 +188,9 @@ class BackupWriter {
       // Below cluster level 5 the manifest names no base, which keeps it in format 1.
       ...(base !== undefined && requestChanges !== undefined && { base: base.id }),
       ...((this.hasWrittenLevel5 || base?.hasStreams === true) && { hasStreams: true }),
+      ...((this.hasWrittenLeasedValues || base?.hasLeasedValues === true) && {
+        hasLeasedValues: true,
+      }),
       packs,
       slots: slots.toSorted((a, b) => a.slot - b.slot),
     };
@@ -373,6 +377,7 @@ class BackupWriter {
     let crc = 0;
     const places = await writer.write(chunks, (chunk) => {
       this.hasWrittenLevel5 ||= needsLevel5(chunk);
+      this.hasWrittenLeasedValues ||= hasLeasedValues(chunk);
       if (chunk.byteLength > 0) crc = crc32(chunk, crc);
     });
     this.writtenRuns.push({ slot, places, crc });

@@ -21,6 +21,9 @@ export const supportedClusterLevel = 6;
 /** The level that enables leases and `quorate recover advance`. */
 export const leaseLevel = 5;
 
+/** The level from which a key that is attached to a lease also names that lease. */
+export const leasedValueLevel = 6;
+
 /** The level that enables transactions over keys of several slots. */
 export const transactionLevel = 5;
 

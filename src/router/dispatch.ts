@@ -8,6 +8,7 @@ import type { ErrorDetail } from '../../proto/messages.js';
 import {
   checkClusterLevel,
   largeResultLevel,
+  leasedValueLevel,
   leaseLevel,
   transactionLevel,
 } from '../config/level.js';
@@ -172,6 +173,11 @@ export class Dispatch {
     if (has === 0) throw notLeaderError(undefined, undefined);
     const refusal = checkClusterLevel('a lease', { has, needs: leaseLevel });
     if (refusal !== undefined) throw refusal;
+  }
+
+  /** True if this node knows that the cluster's level allows values that name their lease. */
+  get hasLeasedValues(): boolean {
+    return (this.options.clusterLevel?.() ?? 0) >= leasedValueLevel;
   }
 
   /** True if this node knows that the cluster's level allows transactions over several slots. */

@@ -35,7 +35,11 @@ export function coordinateWrite(
       ...request,
       isRead: listChangedKeys(write.operation).length === 0,
       run: async (runner) => {
-        const marked = { ...write, keepsLargeResult: dispatch.keepsLargeResults };
+        const marked = {
+          ...write,
+          keepsLargeResult: dispatch.keepsLargeResults,
+          namesLeases: dispatch.hasLeasedValues,
+        };
         return toWriteResults(await writeInRound(runner, marked, call), call.replyBudget);
       },
       buildForwarded: (context) => buildForwardedWrites([write], context),

@@ -12,6 +12,7 @@
 import { KeyKind } from '../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, readU64 } from '../bytes.js';
 import { addChecksum, computeRecordChecksum } from './apply/content-checksum.js';
+import { leasedValueVersion } from './apply/value-codec.js';
 import { encodeType } from './values/collection-type.js';
 
 /** This bit of an entry's first byte marks a tombstone, or in a change list a fingerprint. */
@@ -83,6 +84,12 @@ export class RecordCursor {
   get needsLevel5(): boolean {
     const hasType = !this.isTombstone && this.kind !== KeyKind.garbage;
     return hasType && level5TypeCodes.includes(this.block[this.keyEnd + lengthBytes + 1] ?? 0);
+  }
+
+  /** True if the record is a value that names its lease, which needs cluster level 6. */
+  get isLeasedValue(): boolean {
+    const isValue = !this.isTombstone && this.kind === KeyKind.value;
+    return isValue && this.block[this.keyEnd + lengthBytes] === leasedValueVersion;
   }
 
   get change(): number {

@@ -194,7 +194,7 @@ export function decodeVisibleValue(
 ): VisibleValue {
   if (stored === undefined) return { kv: undefined, expiredAtMs: 0 };
   const value = decodeValue(stored);
-  return isExpired(value, logTimeMs)
-    ? { kv: undefined, expiredAtMs: value.expiresAtMs }
-    : { kv: toKeyValue(key, value), expiredAtMs: 0 };
+  if (isExpired(value, logTimeMs)) return { kv: undefined, expiredAtMs: value.expiresAtMs };
+  const kv = toKeyValue(key, value);
+  return { kv: value.lease === undefined ? kv : { ...kv, lease: value.lease }, expiredAtMs: 0 };
 }

@@ -22,7 +22,12 @@ export function toKeyEvent(change: KeyChange, keysOnly: boolean): KeyEvent {
 }
 
 export function measureEvent({ kv }: KeyEvent): number {
-  return eventOverheadBytes + (kv?.key.length ?? 0) + (kv?.value.length ?? 0);
+  return (
+    eventOverheadBytes +
+    (kv?.key.length ?? 0) +
+    (kv?.value.length ?? 0) +
+    (kv?.lease?.key.length ?? 0)
+  );
 }
 
 interface EncodedEvents {

@@ -201,8 +201,8 @@ describe('a backup repository', () => {
     );
     writeFileSync(path, json.replace('"keys":1', '"keys":2'));
     expect(await failure(repository.read())).to.match(/manifest of backup \S+ is damaged/);
-    writeFileSync(path, json.replace('"format":1', '"format":3'));
-    expect(await failure(repository.read())).to.match(/format 3, .* a newer one/);
+    writeFileSync(path, json.replace('"format":1', '"format":4'));
+    expect(await failure(repository.read())).to.match(/format 4, .* a newer one/);
   });
 
   it('rejects a backup of another cluster, and a directory with unrelated files', async () => {

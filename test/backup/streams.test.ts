@@ -8,6 +8,7 @@ import { restoreBackup } from '../../src/backup/restore.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import type { QuorateClient } from '../../src/client/index.js';
+import { decodeValue, encodeValue } from '../../src/shard/apply/value-codec.js';
 import { encodeElement } from '../../src/shard/values/element-codec.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 
@@ -42,5 +43,27 @@ describe('a backup with the records of a stream', () => {
     expect(await restore.catch(String)).to.include(
       'has streams or leases, which need cluster level 5',
     );
+  });
+
+  it('has format 3, and needs level 6, if a value names its lease', async () => {
+    const string = createStringRecord('a', 'b');
+    const lease = { key: Buffer.from('lease'), revision: 1 };
+    const stored = Buffer.from(
+      encodeValue({ ...decodeValue(string.stored ?? Buffer.of()), lease }),
+    );
+    const { manifest } = await writeBackup(
+      repository,
+      createFakeCut([{ slot: 1, chunks: [[{ ...string, stored }]] }]),
+    );
+    expect(readFileSync(join(directory, 'backups', `${manifest.id}.json`), 'utf8')).to.contain(
+      '"format":3',
+    );
+    const client = {
+      status: () => Promise.resolve({ clusterId: 'new' }),
+      initCluster: () => Promise.resolve({ level: 5 }),
+    } as unknown as QuorateClient;
+    const options = { endpoints: ['node'], shards: 1, replicas: 1 };
+    const restore = restoreBackup(client, repository, await repository.read(manifest.id), options);
+    expect(await restore.catch(String)).to.include('need cluster level 6');
   });
 });

@@ -125,6 +125,11 @@ const writes: Readonly<Record<string, Write>> = {
     },
     session: undefined,
   },
+  namesLeases: {
+    operation: { ...operations.put, lease: { key, revision: 5 } },
+    session,
+    namesLeases: true,
+  },
   leasedPut: { operation: { ...operations.put, lease: { key, revision: 5 } }, session: undefined },
 };
 
@@ -469,6 +474,30 @@ export function codesNow(): Codes {
         ordinal: 1,
         expiresAtMs: 9,
         bytes: birth,
+      }),
+    ),
+    'stored leased value': hex(
+      encodeValue({
+        revision: 7,
+        ordinal: 1,
+        expiresAtMs: 0,
+        bytes: value,
+        lease: { key, revision: 5 },
+      }),
+    ),
+    'mutation leasedStore': hex(
+      encodeCommit({
+        readSet: [],
+        writeSet: [
+          {
+            kind: 'store',
+            key,
+            type: undefined,
+            value,
+            expiresAtMs: 0,
+            lease: { key, revision: 5 },
+          },
+        ],
       }),
     ),
     'stored lease': hex(encodeValue(encodeLease(lease, 7))),

@@ -30,6 +30,7 @@ import {
 } from './collection-parts.js';
 import { DumpFile } from './dump-file.js';
 import { JsonFields, parseJson, decodeUtf8 } from './json-input.js';
+import { createLeasedKeyTest } from './leased-keys.js';
 import { formatCount, encodeBytesField, UsageError } from '../output.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { onInterrupt, startProgressBar, escapeControls } from '../terminal.js';
@@ -299,6 +300,8 @@ export interface DumpOptions {
   readonly prefix: Uint8Array;
   readonly afterKey?: Uint8Array | undefined;
   readonly onProgress?: (records: number) => void;
+  /** Called at the end, if keys were omitted because they are attached to leases. */
+  readonly onLeasedKeys?: (count: number) => void;
 }
 
 /**
@@ -313,9 +316,13 @@ export async function writeDump(
   let records = 0;
   const afterKey = options.afterKey === undefined ? {} : { afterKey: options.afterKey };
   const request = { prefix: options.prefix, collections: true, ...afterKey };
-  for await (const page of client.scan(request)) {
+  const isLeased = await createLeasedKeyTest(client, options.prefix);
+  let leasedCount = 0;
+  for await (const { kvs = [] } of client.scan(request)) {
+    const dumped = kvs.filter((kv) => !isLeased(kv));
+    leasedCount += kvs.length - dumped.length;
     let lines = '';
-    for (const items of await Promise.all((page.kvs ?? []).map((kv) => readItems(client, kv))))
+    for (const items of await Promise.all(dumped.map((kv) => readItems(client, kv))))
       for await (const item of items) {
         lines += `${formatDumpLine(item)}
 `;
@@ -327,6 +334,7 @@ export async function writeDump(
     if (lines !== '') await write(lines);
     options.onProgress?.(records);
   }
+  if (leasedCount > 0) options.onLeasedKeys?.(leasedCount);
   return records;
 }
 
@@ -340,7 +348,7 @@ async function readItems(
 ): Promise<readonly DumpItem[] | AsyncGenerator<DumpItem>> {
   const { key, value, type, expiresAtMs } = kv;
   if (!type) return [{ key, value, expiresAtMs }];
-  // A lease's id means nothing in another cluster, so a dump has only its keys.
+  // A lease's id means nothing in another cluster.
   if (type === 'lease') return [];
   if (isCollectionType(type) && (await isLargeCollection(client, key)))
     return readCollectionParts(client, kv, type);
@@ -377,7 +385,7 @@ export function addLoadAndDumpCommands(kv: Command): void {
   )
     .addHelpText(
       'after',
-      '\nLeases are omitted, but not their keys, which kv load makes permanent. backup cat omits both.',
+      '\nLeases and their keys, including locks, are omitted, because kv load would make them permanent.',
     )
     .option('--prefix <text>', 'only keys with this prefix', '')
     .option('--after <key>', 'start after this key')
@@ -502,13 +510,18 @@ async function runDump(
 ): Promise<void> {
   const prefix = Buffer.from(flags.prefix, 'utf8');
   const after = flags.after === undefined ? undefined : parseAfterKey(flags.after);
+  const onLeasedKeys = (count: number): void => {
+    console.error(
+      `${process.stderr.isTTY ? '\r' : ''}keys omitted because they are attached to leases: ${count}`,
+    );
+  };
   if (file === undefined) {
     if (flags.resume === true)
       throw new UsageError('--resume needs the file of the interrupted dump');
     const write: WriteText = async (text) => {
       if (!process.stdout.write(text)) await once(process.stdout, 'drain');
     };
-    await writeDump(client, write, { prefix, afterKey: after });
+    await writeDump(client, write, { prefix, afterKey: after, onLeasedKeys });
     return;
   }
   const target = new DumpFile(file);
@@ -526,6 +539,7 @@ async function runDump(
     const records = await writeDump(client, (text) => output.appendFile(text), {
       prefix,
       afterKey,
+      onLeasedKeys,
       onProgress: (count) => {
         if (showsProgress) process.stderr.write(`\r${count} records`);
       },

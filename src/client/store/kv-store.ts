@@ -1,6 +1,6 @@
 /** The key-value operations of `connect()`: string keys and typed values on top of `QuorateClient`. */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { GetReply, KeyValueMessage } from '../../../proto/messages.js';
+import type { GetReply, KeyValueMessage, LeaseId } from '../../../proto/messages.js';
 import { invalid, KvError } from '../../errors.js';
 import { detailToError } from '../../wire/status.js';
 import { observeLeader, readLeader, type Leader } from '../coordination/election.js';
@@ -57,6 +57,8 @@ export interface Entry<V> {
   readonly revision: number;
   /** The expiry in milliseconds since 1970, by the shard's log time. Undefined if the key does not expire. */
   readonly expiresAtMs: number | undefined;
+  /** The lease to which the key is attached. `entry` and `list` report it from cluster level 6. */
+  readonly lease?: LeaseId;
 }
 
 export interface ListEntry<V> extends Entry<V> {
@@ -218,8 +220,8 @@ export class KvStore<V> {
 
   /**
    * Replaces the value atomically with a compare-and-swap loop, and returns the new value. `compute` runs again after
-   * each conflict, so it should have no side effects; it can throw to abort the update. Unless `ttlMs` is given, the
-   * key keeps its remaining TTL, extended by the latency of the write.
+   * each conflict, so it should have no side effects; it can throw to abort the update. Unless `ttlMs` or `lease` is given,
+   * the key keeps its lease (from cluster level 6) or its remaining TTL, extended by the latency of the write.
    */
   async update(
     key: string,
@@ -229,15 +231,17 @@ export class KvStore<V> {
     const usage = "update('key', (old) => newValue, { attemptsMax: 10 })";
     checkArgument('the second argument', compute, functionRule, usage);
     checkOptions(options, updateRules, usage);
-    const { attemptsMax = defaultUpdateAttempts, ttlMs: newTtlMs, ...requestOptions } = options;
+    const { attemptsMax = defaultUpdateAttempts, ttlMs, lease, ...requestOptions } = options;
+    const keepsLifetime = ttlMs === undefined && lease === undefined;
     for (let attempt = 1; attempt <= attemptsMax; attempt++) {
       // Exponential backoff with full jitter keeps competing clients from colliding again.
       if (attempt > 1) await sleep(Math.random() * Math.min(2 ** attempt, updateBackoffMsMax));
       const { kv } = await this.read(key, { ...requestOptions, level: 'linearizable' }, usage);
       const value = await compute(kv ? this.decodeEntry(key, kv).value : undefined);
-      const ttlMs = newTtlMs ?? (await this.readRemainingTtlMs(kv, requestOptions));
       const ifRevision = kv?.revision ?? 0;
-      const { applied } = await this.put(key, value, { ...requestOptions, ttlMs, ifRevision });
+      const { applied } = await (kv && keepsLifetime
+        ? this.replaceValue(key, kv, value, requestOptions)
+        : this.put(key, value, { ...requestOptions, ttlMs, lease, ifRevision }));
       if (applied) return value;
     }
     throw new KvError(
@@ -371,22 +375,48 @@ export class KvStore<V> {
     return scope.client.get(request, toOperationOptions(scope, options));
   }
 
+  /** Replaces the value of `old` if it has not changed, and keeps its lease or TTL. */
+  private async replaceValue(
+    key: string,
+    old: KeyValueMessage,
+    value: V,
+    options: RequestOptions,
+  ): Promise<PutResult> {
+    const swap = { ...options, ifRevision: old.revision };
+    if (!old.lease)
+      return this.put(key, value, { ...swap, ttlMs: await this.readRemainingTtlMs(old, options) });
+    try {
+      return await this.put(key, value, { ...swap, lease: old.lease });
+    } catch (error) {
+      if (!(error instanceof KvError) || error.code !== 'KV_LEASE_GONE') throw error;
+      // The key can have outlived its lease, as after a flush of only the lease's database.
+      const result = await this.put(key, value, swap);
+      // If it was deleted with the lease, another attempt would bring it back as a permanent key.
+      if (result.revision === 0) throw error;
+      return result;
+    }
+  }
+
   /** Measures the TTL against the shard's log time, because the client's clock may differ from the cluster's. */
   private async readRemainingTtlMs(
-    kv: KeyValueMessage | null | undefined,
+    kv: KeyValueMessage,
     options: RequestOptions,
   ): Promise<number | undefined> {
-    if (!kv || kv.expiresAtMs === 0) return undefined;
+    if (kv.expiresAtMs === 0) return undefined;
     const { scope } = this;
     const logTimeMs = await scope.client.readLogTime(kv.key, toOperationOptions(scope, options));
     return Math.max(1, kv.expiresAtMs - logTimeMs);
   }
 
-  private decodeEntry(key: string, { value, revision, expiresAtMs }: KeyValueMessage): Entry<V> {
+  private decodeEntry(
+    key: string,
+    { value, revision, expiresAtMs, lease }: KeyValueMessage,
+  ): Entry<V> {
     return {
       value: this.scope.codec.decode(value, this.scope.prefix + key),
       revision,
       expiresAtMs: expiresAtMs === 0 ? undefined : expiresAtMs,
+      ...(lease && { lease }),
     };
   }
 }

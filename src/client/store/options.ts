@@ -79,7 +79,7 @@ export interface PutOptions extends DeleteOptions, LifetimeOptions {
 
 export interface IncrementOptions extends RequestOptions, ExpiryOptions {}
 
-export interface UpdateOptions extends RequestOptions, ExpiryOptions {
+export interface UpdateOptions extends RequestOptions, LifetimeOptions {
   /** The number of compare-and-swap attempts before `update` fails with KV_OVERLOADED. Defaults to 64. */
   readonly attemptsMax?: number | undefined;
 }
@@ -163,7 +163,8 @@ export const putRules: OptionRules<PutOptions> = {
 export const incrementRules: OptionRules<IncrementOptions> = { ...expiryRules, ...requestRules };
 export const updateRules: OptionRules<UpdateOptions> = {
   attemptsMax: positiveIntegerRule,
-  ...incrementRules,
+  ...lifetimeRules,
+  ...requestRules,
 };
 
 /** Throws KV_INVALID if the value breaks the rule. The message ends with `usage`, an example of a correct call. */

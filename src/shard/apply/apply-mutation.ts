@@ -44,11 +44,13 @@ export function applyKeyMutation(
   const { expiresAtMs } = mutation;
   const change = { revision, ordinal: Math.min(ordinal, ordinalMax) };
   if (mutation.kind === 'store') {
-    const { type, isExpanded, value: bytes } = mutation;
-    const value = { type, isExpanded, bytes, expiresAtMs, ...change };
+    const { type, isExpanded, value: bytes, lease } = mutation;
+    const value = { type, isExpanded, bytes, expiresAtMs, lease, ...change };
     values.storeValue(slot, key, value, cause, liveCollections);
     return;
   }
   const old = values.read(slot, key);
-  if (old !== undefined) values.storeValue(slot, key, { ...old, ...change, expiresAtMs }, cause);
+  // The new revision detaches the key from its lease.
+  if (old !== undefined)
+    values.storeValue(slot, key, { ...old, ...change, expiresAtMs, lease: undefined }, cause);
 }

@@ -168,7 +168,7 @@ export class CommandApplier {
     // Reject only after the session check: this may be the retry of a write that was applied before
     // its keys were split across slots.
     if (routingRejection !== undefined) return routingRejection;
-    const store = new SlotStore(this.state, this.values, slot);
+    const store = new SlotStore(this.state, this.values, slot, write.namesLeases);
     const result = yield* evaluateWrite(store, operation, reserveBytes);
     // The lease has keys in other slots. Store no result, because a round retries with this session.
     if (spansSlots(result)) return result;

@@ -3,7 +3,8 @@
  * payload of the Raft entry on the wire and on every disk. Integers are big-endian.
  *
  *   command     = version u8, kind u8, log time u64, body
- *   writes (1)    count u32, then each: session u8 (0 none, 1 plain, 2 opens the session buffer),
+ *   writes (1)    count u32, then each: session u8 (0 none, 1 plain, 2 opens the session buffer;
+ *                 +128 if its values name their leases),
  *                 [client id 16, sequence u64, first unacknowledged u64, not after u64], operation
  *   expire (2)    count u32, then each: slot u16, due u64, kind u8 (1 key, 2 session, 3 garbage,
  *                 5 element), revision u64, key
@@ -40,7 +41,6 @@ import { decodePinStep, encodePinStep, type PinStep } from '../migration/pin-ste
 import type {
   Compare,
   Condition,
-  LeaseId,
   Operation,
   Transaction,
   Write,
@@ -49,6 +49,7 @@ import type {
 import { decodeCommits, type OptimisticCommit } from './optimistic-commit.js';
 import { decodeSession, encodeSession } from './sessions.js';
 import { decodeRoundCommand, type RoundCommand } from './transactions/part-codec.js';
+import { decodeLeaseId, encodeLeaseId } from './value-codec.js';
 import { isOnePhase } from './write-slot.js';
 
 const formatVersion = 1;
@@ -82,6 +83,7 @@ const operationKind = {
   onePhase: 10,
 } as const;
 const sessionKind = { none: 0, plain: 1, opensBuffer: 2, keepsLargeResult: 3 } as const;
+const namesLeasesFlag = 128;
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
 /** Takes the place of a session kind, and is followed by a TTL (u64) and an ordinary write. */
@@ -207,16 +209,18 @@ export class WritesEncoder {
 
   private add(write: Write): void {
     const { operation, session, opensSessionBuffer = false, convertedTtlMs } = write;
+    const flags = write.namesLeases === true ? namesLeasesFlag : 0;
     // A converted TTL precedes an ordinary write, so that it is not part of the write's fingerprint.
     if (convertedTtlMs !== undefined) {
       this.writer.u8(convertedTtlPrefix);
       this.writer.u64(convertedTtlMs);
     }
-    if (session === undefined) this.writer.u8(sessionKind.none);
+    if (session === undefined) this.writer.u8(flags | sessionKind.none);
     else {
       if (isOnePhase(operation)) throw new RangeError('a one-phase commit has no session');
-      if (write.keepsLargeResult === true) this.writer.u8(sessionKind.keepsLargeResult);
-      else this.writer.u8(opensSessionBuffer ? sessionKind.opensBuffer : sessionKind.plain);
+      if (write.keepsLargeResult === true) this.writer.u8(flags | sessionKind.keepsLargeResult);
+      else
+        this.writer.u8(flags | (opensSessionBuffer ? sessionKind.opensBuffer : sessionKind.plain));
       encodeSession(this.writer, session);
     }
     encodeOperation(this.writer, operation);
@@ -387,8 +391,9 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
 }
 
 function decodeWrite(reader: ByteReader): DecodedWrite {
-  const kind = reader.u8();
-  if (kind === convertedTtlPrefix) {
+  const code = reader.u8();
+  const kind = code & ~namesLeasesFlag;
+  if (code === convertedTtlPrefix) {
     const ttlMs = reader.u64();
     const write = decodeWrite(reader);
     if (write.operation.kind !== 'put') throw new RangeError('only a put has a converted TTL');
@@ -405,6 +410,7 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
     operation,
     opensSessionBuffer: kind === sessionKind.opensBuffer,
     keepsLargeResult: kind === sessionKind.keepsLargeResult,
+    namesLeases: code >= namesLeasesFlag,
     operationBytes: session === undefined ? noBytes : reader.bytesSince(from),
   };
 }
@@ -467,15 +473,6 @@ export function encodeOperation(
       writer.u64(operation.ifRenewal);
       break;
   }
-}
-
-function encodeLeaseId(writer: ByteWriter, { key, revision }: LeaseId): void {
-  writer.lengthPrefixed(key);
-  writer.u64(revision);
-}
-
-function decodeLeaseId(reader: ByteReader): LeaseId {
-  return { key: reader.lengthPrefixed(), revision: reader.u64() };
 }
 
 function encodeTransaction(writer: ByteWriter, transaction: Transaction): void {

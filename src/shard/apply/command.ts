@@ -99,6 +99,11 @@ export interface Write {
   readonly convertedTtlMs?: number;
   /** Set by the leader for a transaction; see `hasRoomForResult`. Requires cluster level 6. */
   readonly keepsLargeResult?: boolean;
+  /**
+   * Set by the leader from cluster level 6, to make each put store the id of its lease with the value.
+   * It is not a part of the operation, whose bytes must be the same for a retry after the upgrade.
+   */
+  readonly namesLeases?: boolean;
 }
 
 export interface KeyValue {
@@ -109,6 +114,8 @@ export interface KeyValue {
   readonly expiresAtMs: number;
   /** The collection type or 'lease', in which case `value` is empty. Empty or undefined for a string. */
   readonly type?: string;
+  /** The lease to which the key is attached. Reads report it, but the results of writes do not. */
+  readonly lease?: LeaseId | null | undefined;
 }
 
 export type OperationResult =

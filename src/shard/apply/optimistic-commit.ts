@@ -8,6 +8,7 @@
  *              write set (count u32, mutations)
  *   mutation = kind u8, then for a user key:
  *                store (1) key, type u8 (see value-codec.ts; +128 if expanded), expires u64, value
+ *                leased store (7) the fields of a store, lease id (see value-codec.ts); from level 6
  *                expiry (2) key, expires u64
  *                remove (3) key
  *              or for the key of an element record:
@@ -18,6 +19,8 @@
  */
 import { ByteWriter, type ByteReader } from '../../bytes.js';
 import { decodeStoredType, encodeType, type StoredType } from '../values/collection-type.js';
+import type { LeaseId } from './command.js';
+import { decodeLeaseId, encodeLeaseId } from './value-codec.js';
 
 export type Mutation =
   | {
@@ -29,6 +32,8 @@ export type Mutation =
       readonly value: Uint8Array;
       /** The expiry in log time (Unix ms), or 0 if the key never expires. */
       readonly expiresAtMs: number;
+      /** The lease that the string names. Requires cluster level 6. */
+      readonly lease?: LeaseId | undefined;
     }
   | { readonly kind: 'expiry'; readonly key: Uint8Array; readonly expiresAtMs: number }
   | { readonly kind: 'remove'; readonly key: Uint8Array }
@@ -69,7 +74,15 @@ export interface OptimisticCommit {
   readonly receipts?: readonly Receipt[];
 }
 
-const mutationCodes = { store: 1, expiry: 2, remove: 3, put: 4, take: 5, receipt: 6 } as const;
+const mutationCodes = {
+  store: 1,
+  expiry: 2,
+  remove: 3,
+  put: 4,
+  take: 5,
+  receipt: 6,
+  leasedStore: 7,
+} as const;
 const expandedFlag = 128;
 
 /** Encodes a commit. Throws RangeError for data that no replica could decode from the log. */
@@ -94,13 +107,15 @@ export function encodeReceipt(writer: ByteWriter, { sessionId, sequence, result 
 }
 
 export function encodeMutation(writer: ByteWriter, mutation: Mutation): void {
-  writer.u8(mutationCodes[mutation.kind]);
+  const lease = mutation.kind === 'store' ? mutation.lease : undefined;
+  writer.u8(mutationCodes[lease === undefined ? mutation.kind : 'leasedStore']);
   writer.lengthPrefixed(mutation.key);
   switch (mutation.kind) {
     case 'store':
       writer.u8(encodeType(mutation.type) + (mutation.isExpanded === true ? expandedFlag : 0));
       writer.u64(checkExpiry(mutation.expiresAtMs));
       writer.lengthPrefixed(mutation.value);
+      if (lease !== undefined) encodeLeaseId(writer, lease);
       break;
     case 'expiry':
       writer.u64(checkExpiry(mutation.expiresAtMs));
@@ -133,11 +148,12 @@ export function decodeMutation(reader: ByteReader): Mutation | Receipt {
   const kind = reader.u8();
   const key = reader.lengthPrefixed();
   switch (kind) {
-    case mutationCodes.store: {
+    case mutationCodes.store:
+    case mutationCodes.leasedStore: {
       const code = reader.u8();
       const isExpanded = code >= expandedFlag;
       const type = decodeStoredType(isExpanded ? code - expandedFlag : code);
-      return {
+      const store: Mutation = {
         kind: 'store',
         key,
         type,
@@ -145,6 +161,7 @@ export function decodeMutation(reader: ByteReader): Mutation | Receipt {
         expiresAtMs: reader.u64(),
         value: reader.lengthPrefixed(),
       };
+      return kind === mutationCodes.store ? store : { ...store, lease: decodeLeaseId(reader) };
     }
     case mutationCodes.expiry:
       return { kind: 'expiry', key, expiresAtMs: reader.u64() };

@@ -207,7 +207,8 @@ function put(
   const revision = store.ensureChangeNumber(key);
   const ordinal = store.takeOrdinal();
   const expiresAtMs = store.computeExpiry(key, ttlMs);
-  store.storeValue(key, { revision, ordinal, bytes, expiresAtMs }, 'set');
+  const lease = store.namesLeases ? operation.lease : undefined;
+  store.storeValue(key, { revision, ordinal, bytes, expiresAtMs, lease }, 'set');
   return {
     kind: 'put',
     applied: true,

@@ -3,7 +3,9 @@
  *
  *   value      = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream,
  *                7 lease), u32 (0), revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
- *                0 never), then the string's bytes or a collection
+ *                0 never), then the string's bytes or a collection. In version 2, which needs cluster level 6,
+ *                a lease id precedes the string's bytes
+ *   lease id   = key (length u32, bytes), grant revision u64
  *   collection = form u8, then for form 1 (packed): the elements, see values/packed.ts;
  *                for form 2 (expanded, one record per element): metadata, see values/collections.ts
  *   session    = version u8, change number u64, floor u64, last not_after u64, count u16, then each:
@@ -14,8 +16,10 @@ import { allocateScratch } from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../bytes.js';
 import { encodeType, decodeStoredType, type StoredType } from '../values/collection-type.js';
 import { collectionIdBytes } from '../values/element-codec.js';
+import type { LeaseId } from './command.js';
 
 const valueFormatVersion = 1;
+export const leasedValueVersion = 2;
 /** Session records of version 2 include their change number. */
 const sessionVersion = 2;
 const [packedForm, expandedForm] = [1, 2];
@@ -34,6 +38,8 @@ export interface StoredValue {
   readonly ordinal: number;
   readonly expiresAtMs: number;
   readonly bytes: Uint8Array;
+  /** The lease to which this write has attached a string. A later write must not inherit it (D202). */
+  readonly lease?: LeaseId | undefined;
 }
 
 function checkVersion(found: number, known: number, recordName: string): void {
@@ -41,7 +47,26 @@ function checkVersion(found: number, known: number, recordName: string): void {
     throw new RangeError(`${recordName} of version ${found}, this program knows ${known}`);
 }
 
+export function encodeLeaseId(writer: ByteWriter, { key, revision }: LeaseId): void {
+  writer.lengthPrefixed(key);
+  writer.u64(revision);
+}
+
+export function decodeLeaseId(reader: ByteReader): LeaseId {
+  return { key: reader.lengthPrefixed(), revision: reader.u64() };
+}
+
+function encodeLeasedValue(value: StoredValue, lease: LeaseId): Uint8Array {
+  const writer = new ByteWriter();
+  encodeLeaseId(writer, lease);
+  writer.raw(value.bytes);
+  const stored = encodeValue({ ...value, lease: undefined, bytes: writer.finish() });
+  stored[0] = leasedValueVersion;
+  return stored;
+}
+
 export function encodeValue(value: StoredValue): Uint8Array {
+  if (value.lease !== undefined) return encodeLeasedValue(value, value.lease);
   const headerBytes = valueHeaderBytes + (value.type === undefined ? 0 : 1);
   const bytes = allocateScratch(headerBytes + value.bytes.length);
   bytes[0] = valueFormatVersion;
@@ -61,7 +86,8 @@ export function encodeValue(value: StoredValue): Uint8Array {
 /** Decodes a value record. The `bytes` of the result alias `stored`. */
 export function decodeValue(stored: Uint8Array): StoredValue {
   const bytes = asBuffer(stored);
-  checkVersion(bytes[0] ?? 0, valueFormatVersion, 'value');
+  const hasLease = bytes[0] === leasedValueVersion;
+  if (!hasLease) checkVersion(bytes[0] ?? 0, valueFormatVersion, 'value');
   if (bytes.length < valueHeaderBytes)
     throw new RangeError(`value of ${bytes.length} bytes, its head has ${valueHeaderBytes}`);
   const value = {
@@ -70,6 +96,11 @@ export function decodeValue(stored: Uint8Array): StoredValue {
     expiresAtMs: readU64(bytes, expiryOffset),
     bytes: bytes.subarray(valueHeaderBytes),
   };
+  if (hasLease) {
+    const reader = new ByteReader(value.bytes);
+    const lease = decodeLeaseId(reader);
+    return { ...value, lease, bytes: value.bytes.subarray(reader.position) };
+  }
   const type = decodeStoredType(bytes[1] ?? 0);
   if (type === undefined) return value;
   const form = value.bytes[0] ?? 0;
@@ -77,6 +108,13 @@ export function decodeValue(stored: Uint8Array): StoredValue {
   const isExpanded = form === expandedForm;
   const { revision, ordinal, expiresAtMs } = value;
   return { revision, ordinal, expiresAtMs, type, isExpanded, bytes: value.bytes.subarray(1) };
+}
+
+/** Returns a short record with the same revision, expiry, type and form, but without content or lease. */
+export function copyValueHead(stored: Uint8Array): Uint8Array {
+  const head = Buffer.from(stored.subarray(0, valueHeaderBytes + 1));
+  if (head[0] === leasedValueVersion) head[0] = valueFormatVersion;
+  return head;
 }
 
 /** Checks the header for a string without expiry, which has no dependent records to clean up. */

@@ -16,6 +16,8 @@ export type StoreCause = 'set' | 'incrby';
 
 /** Each method works on the slot of its key. The caller must first yield that key, so that it is loaded. */
 export interface WriteStore {
+  /** True if a put stores the id of its lease with the value; see `Write.namesLeases`. */
+  readonly namesLeases: boolean;
   /** Returns false for a key whose slot this store does not hold. */
   canReach(key: Uint8Array): boolean;
   findSlot(key: Uint8Array): Slot;
@@ -43,13 +45,15 @@ export interface WriteStore {
 
 /** The `WriteStore` with which `apply` evaluates one write on one slot. */
 export class SlotStore implements WriteStore {
+  readonly namesLeases: boolean;
   private revision = 0;
   private nextOrdinal = 0;
   protected readonly state: WorkingState;
   protected readonly values: StoredValues;
   private readonly slot: Slot;
 
-  constructor(state: WorkingState, values: StoredValues, slot: Slot) {
+  constructor(state: WorkingState, values: StoredValues, slot: Slot, namesLeases = false) {
+    this.namesLeases = namesLeases;
     this.state = state;
     this.values = values;
     this.slot = slot;

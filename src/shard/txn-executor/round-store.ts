@@ -13,13 +13,15 @@ import { toMapKey } from '../values/packed.js';
 import type { RoundRecords, SlotChange } from './round-records.js';
 
 export class RoundStore implements WriteStore {
+  readonly namesLeases: boolean;
   private readonly records: RoundRecords;
   private readonly changes = new Map<Slot, { readonly key: Uint8Array; change: SlotChange }>();
   /** The index of each lease record and bucket in its write set. */
   private readonly leaseIndexes = new Map<string, number>();
   private nextOrdinal = 0;
 
-  constructor(records: RoundRecords) {
+  constructor(records: RoundRecords, namesLeases = false) {
+    this.namesLeases = namesLeases;
     this.records = records;
   }
 
@@ -120,6 +122,6 @@ export class RoundStore implements WriteStore {
 }
 
 function toStoreMutation(key: Uint8Array, value: StoredValue, cause: StoreCause): PartMutation {
-  const { type, isExpanded, bytes, expiresAtMs, ordinal } = value;
-  return { kind: 'store', key, type, isExpanded, value: bytes, expiresAtMs, ordinal, cause };
+  const { type, isExpanded, bytes, expiresAtMs, ordinal, lease } = value;
+  return { kind: 'store', key, type, isExpanded, value: bytes, expiresAtMs, ordinal, cause, lease };
 }

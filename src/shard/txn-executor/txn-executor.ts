@@ -82,7 +82,7 @@ const txnExecutor: RoundExecutor<TxnJob> = {
  */
 export function writeInRound(
   runner: RoundRunner,
-  { operation, session: given, keepsLargeResult = false }: Write,
+  { operation, session: given, keepsLargeResult = false, namesLeases }: Write,
   call: ShardCall,
 ): Promise<AppliedWrites> {
   const keys = listWriteKeys(operation);
@@ -102,7 +102,7 @@ export function writeInRound(
       const budget = call.replyBudget && { ...call.replyBudget };
       const bytesBefore = budget?.bytes ?? 0;
       const reserveBytes: ReserveBytes = (bytes) => tryReserve(budget, bytes);
-      const store = new RoundStore(records);
+      const store = new RoundStore(records, namesLeases);
       const result = executeWrite(
         { records, store, reserveBytes },
         { operation, session, keepsLargeResult },

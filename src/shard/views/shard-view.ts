@@ -68,8 +68,8 @@ export interface ShardView {
   close(): void;
 }
 
-export function countPageBytes({ key, value }: KeyValue): number {
-  return key.length + value.length + keyOverheadBytes;
+export function countPageBytes({ key, value, lease }: KeyValue): number {
+  return key.length + value.length + (lease?.key.length ?? 0) + keyOverheadBytes;
 }
 
 export interface ShardViewsOptions {

@@ -1,5 +1,10 @@
 /** The leader checks the writes that need no two-phase commit here, and proposes them in batches. */
-import { largeResultLevel, sessionBufferLevel, transactionLevel } from '../../config/level.js';
+import {
+  largeResultLevel,
+  leasedValueLevel,
+  sessionBufferLevel,
+  transactionLevel,
+} from '../../config/level.js';
 import { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';
 import type { Clock } from '../../observe/clock.js';
@@ -16,6 +21,7 @@ import {
   resolveOnePhaseSlots,
   resolveWriteSlot,
   spansSlots,
+  readsLeaseMembers,
 } from '../apply/write-slot.js';
 import type { ReadGate } from '../read-gate.js';
 import { fillSessionDeadlines } from '../session-deadlines.js';
@@ -109,7 +115,7 @@ export class ShardWrites {
     const loneWrite = this.writeBatcher.isIdle && writes.length === 1 ? writes[0] : undefined;
     const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
     const converted = convertTtls(stamped, this.options.now(), this.options.level);
-    const marked = this.markLargeResult(this.markBusyClient(converted));
+    const marked = this.markLargeResult(this.markBusyClient(this.markLeasedPuts(converted)));
     this.writeBatcher.add(marked, replyBudget, (outcome) => {
       this.turns.onWriteAnswered();
       if (outcome.kind === 'applied') {
@@ -135,6 +141,12 @@ export class ShardWrites {
       // A failure needs no handling here, because applying the put repeats the read and reports it.
       machine.engine.getManyWithinBytes([key], 1).catch(() => undefined);
     });
+  }
+
+  /** Makes the values that are attached to a lease name it, once every node can read such records. */
+  private markLeasedPuts(writes: readonly Write[]): readonly Write[] {
+    if (!writes.some(usesLease) || this.options.level() < leasedValueLevel) return writes;
+    return writes.map((write) => (usesLease(write) ? { ...write, namesLeases: true } : write));
   }
 
   /** Lets the first write of a large request open the session buffer for its client. */
@@ -265,4 +277,8 @@ export class ShardWrites {
     this.slotLoad.count(slot);
     this.turns.noteWrite(slot);
   }
+}
+
+function usesLease({ operation }: Write): boolean {
+  return readsLeaseMembers(operation);
 }

@@ -2,7 +2,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from 'chai';
 import type { LeaseId } from '../../../proto/messages.js';
-import { QuorateClient } from '../../../src/client/index.js';
+import { connect, formatLeaseId, QuorateClient } from '../../../src/client/index.js';
 import { transactionPaths } from '../../../src/router/peer-forwarder.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
@@ -192,15 +192,36 @@ describe('leases in a cluster', function () {
     expect(events).to.deep.equal(['put {w}0', 'synced', 'delete {w}0', 'put {w}end']);
   });
 
-  it('dumps only the keys of a lease, and revokes it with its prefix', async () => {
+  it('omits a lease and its keys from a dump, and revokes it with its prefix', async () => {
     await grantWithKeys('c', hourMs, 2);
     await quorate.expect(
       argv`kv dump ${join(running.directory, 'dump')} --prefix {c}`,
       0,
-      /2 records/,
+      /attached to leases: 2\n0 records/,
     );
     await quorate.expect('kv del --prefix {c}l', 0, /\b1\b/);
     expect(await countKeys(client, 'c')).to.equal(0);
+  });
+
+  it('keeps the lease of an updated key in any slot, and does not bring back a key whose lease ends', async () => {
+    const kv = connect({ endpoints: running.cluster.endpoints, timeoutMs: 20_000 });
+    try {
+      const lease = await grantWithKeys('u', hourMs, 3);
+      await kv.update('{v}far', () => 'v', { lease: formatLeaseId(lease) });
+      const keys = ['{u}0', '{u}1', '{u}2', '{v}far'];
+      for (const key of keys) expect(await kv.update(key, (old) => `${old}w`)).to.equal('vw');
+      expect(await kv.redis('GET', '{v}far')).to.equal('vw');
+      for (const sorted of [false, true]) {
+        const { value: entry } = await kv.list({ prefix: '{v}far', sorted, limit: 1 }).next();
+        expect(entry && entry.lease && formatLeaseId(entry.lease)).to.equal(formatLeaseId(lease));
+      }
+      await kv.update('{u}2', () => 'detached', { ttlMs: hourMs });
+      const late = kv.update('{u}0', () => client.revoke({ lease }).then(() => 'late'));
+      expect(await errorOf(late)).to.include({ code: 'KV_LEASE_GONE' });
+      expect(await kv.getMany(keys)).to.deep.equal([undefined, undefined, 'detached', undefined]);
+    } finally {
+      kv.close();
+    }
   });
 
   it('grants under a random key by default, and warns of a key that looks like a TTL', async () => {

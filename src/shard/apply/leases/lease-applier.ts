@@ -2,9 +2,10 @@
  * Evaluates the operations on leases. `apply` runs no timers: the leader times each lease, and
  * proposes its expiry as a conditional revoke (leases/lease-timers.ts).
  *
- * A lease lists its keys, but a key does not name its lease. A key is attached while it has the
- * revision that the lease lists, so any other write detaches it at no cost. For example, after
- * `put k` with a lease at revision 5 and a plain `put k` at 6, revoking the lease leaves `k`.
+ * A lease lists its keys. From cluster level 6 a value also names its lease, but only to inform
+ * readers. A key is attached while it has the revision that the lease lists, so any other write
+ * detaches it at no cost. For example, after `put k` with a lease at revision 5 and a plain `put k`
+ * at 6, revoking the lease leaves `k`.
  */
 import { toMapKey } from '../../values/packed.js';
 import type { ApplySteps } from '../apply-steps.js';

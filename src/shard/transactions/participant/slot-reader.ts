@@ -15,7 +15,7 @@ import { keysPerTick } from '../../apply/overlay.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { isExpired } from '../../apply/stored-values.js';
 import type { SlotRead } from '../../apply/transactions/part.js';
-import { readExpiry, readRevision, valueHeaderBytes } from '../../apply/value-codec.js';
+import { readExpiry, readRevision, copyValueHead } from '../../apply/value-codec.js';
 import { createSlotHistory } from '../../executor/slot-history.js';
 import { isMoving, isServing } from '../../migration/slot-state.js';
 import type { ReadGate } from '../../read-gate.js';
@@ -24,8 +24,6 @@ import type { ReadRequest, RecordRange, ReservedSlot, SlotAnswer } from '../call
 
 /** Limits the bytes of the records in one reply. It equals the read limit of one job. */
 const replyBytesMax = 40 * MiB;
-/** The head of a value record holds its revision, expiry, type and encoding. */
-const headBytes = valueHeaderBytes + 1;
 
 type SlotVersion = Pick<SlotRead, 'slot' | 'change'>;
 type StoredRecord = Uint8Array | undefined;
@@ -98,7 +96,7 @@ export class SlotReader {
         .map(({ slot, key }) => machine.valueKey(slot, key, machine.live.slotState(slot)));
       for (const found of await machine.engine.getManyWithinBytes(engineKeys, replyBytesMax)) {
         if (found === null) break;
-        const record = isHeadOnly && found ? Buffer.from(found.subarray(0, headBytes)) : found;
+        const record = isHeadOnly && found ? copyValueHead(found) : found;
         bytes += record?.length ?? 0;
         records.push(record);
       }

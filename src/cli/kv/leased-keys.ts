@@ -1,0 +1,31 @@
+/**
+ * Recognizes the leased keys of a scan, which `kv dump` omits because loading them would make them permanent.
+ *
+ * From cluster level 6 a key names its lease. At level 5 only the lease lists its keys, so the leases are read first.
+ */
+import type { KeyValueMessage } from '../../../proto/messages.js';
+import type { QuorateClient } from '../../client/index.js';
+import { leaseLevel } from '../../config/level.js';
+import { listLeases } from '../coordination/list-leases.js';
+
+/** Returns a predicate that must see every key of the scan in order, including those of leases. */
+export async function createLeasedKeyTest(
+  client: QuorateClient,
+  prefix: Uint8Array,
+): Promise<(kv: KeyValueMessage) => boolean> {
+  const listed = new Set<string>();
+  if ((await client.topology()).level === leaseLevel)
+    for await (const { keys } of listLeases(client, prefix))
+      for (const key of keys) listed.add(toName(key));
+  return ({ key, type, lease }) => {
+    if (type !== 'lease') return (listed.size > 0 && listed.delete(toName(key))) || Boolean(lease);
+    // A lock may be newer than that list, or older than level 6. Its lease precedes its key in the scan.
+    const [, lock, id] = /^(.*lock\/\{[^}]+\})\.lease(\/.+)$/s.exec(toName(key)) ?? [];
+    if (lock !== undefined) listed.add(`${lock}${id}`);
+    return false;
+  };
+}
+
+function toName(key: Uint8Array): string {
+  return Buffer.from(key).toString('latin1');
+}
