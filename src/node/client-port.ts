@@ -215,6 +215,7 @@ export class ClientPort {
         clock_offset_seconds: () => status.clockOffsetMs / 1000,
         client_connections: () => this.listener?.connections ?? 0,
         redis_connections: () => this.redis.connections,
+        redis_buffer_bytes: () => this.redis.buffers.bytes,
         redis_tracking_clients: () => this.redis.tracker.clientCount,
         redis_tracking_keys: () => this.redis.tracker.table.keyCount,
         redis_tracking_bytes: () => this.redis.tracker.table.bytes,

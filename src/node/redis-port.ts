@@ -6,11 +6,13 @@
 import { KiB, MiB } from '../bytes.js';
 import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
 import { decodeClusterLevel } from '../config/level.js';
+import { divideMemory } from '../config/memory-budget.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
 import type { ConnectedClient } from '../resp/command.js';
 import { LatestValue } from '../observe/latest-value.js';
+import { BufferBudget } from '../resp/connection/buffers/buffer-budget.js';
 import { SlowLog } from '../resp/connection/slow-log.js';
 import { ClientRegistry } from '../resp/connection/client-registry.js';
 import { ConfigParameters } from '../resp/commands/server/config-parameters.js';
@@ -35,14 +37,6 @@ import type { Cancel } from '../observe/clock.js';
  */
 const commandsInFlightMax = 128;
 const unreadReplyBytesPerClientMax = 32 * MiB;
-const unreadReplyBytesTotalMax = 256 * MiB;
-/** The limit on the total size of partially received commands, across all clients of a port. */
-const partialCommandBytesMax = 256 * MiB;
-/**
- * Commands up to this size are accepted even when other clients have used up
- * `partialCommandBytesMax`.
- */
-const smallCommandBytesMax = 64 * KiB;
 /** The allowance for a command's name and options, on top of its keys and values. */
 const commandOverheadBytes = 64 * KiB;
 /**
@@ -68,6 +62,7 @@ export interface RedisPortsOptions {
 
 export class RedisPorts {
   readonly tracker: Tracker;
+  readonly buffers: BufferBudget;
   private readonly options: RedisPortsOptions;
   private readonly commandContext: RespListenerOptions['context'];
   private readonly sentinel: Sentinel | undefined;
@@ -84,7 +79,10 @@ export class RedisPorts {
   constructor(options: RedisPortsOptions) {
     this.options = options;
     const { components, services } = options;
-    const { config, clock } = components;
+    const { config, clock, log } = components;
+    const { redisInputBytes, redisRunningBytes, redisOutputBytes } = divideMemory(config);
+    const bytesMax = redisInputBytes + redisRunningBytes + redisOutputBytes;
+    this.buffers = new BufferBudget({ bytesMax, clock, log });
     const { meters } = components.infrastructure;
     const parameters = new ConfigParameters();
     this.slowLog = new SlowLog(parameters);
@@ -283,13 +281,8 @@ export class RedisPorts {
         argumentsMax: limits.batchLengthMax,
         keysInFlightMax: commandsInFlightMax,
         unreadBytesMax: unreadReplyBytesPerClientMax,
-        inputBudget: {
-          bytes: 0,
-          bytesMax: partialCommandBytesMax,
-          exemptBytes: smallCommandBytesMax,
-        },
       },
-      allUnreadBytesMax: unreadReplyBytesTotalMax,
+      buffers: this.buffers,
       context: { ...this.commandContext, ...context, keyCount },
       clients: this.clients,
       slowLog: this.slowLog,

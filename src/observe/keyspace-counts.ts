@@ -27,6 +27,9 @@ export const trackingCounts = {
   disconnected: 0,
 };
 
+/** How often this process has slowed or dropped Redis clients, by the names of the metrics. */
+export const redisFlowCounts = { memory_waits: 0, evicted_clients: 0, dropped_messages: 0 };
+
 export function countLookup(isFound: boolean): void {
   if (isFound) keyspaceCounts.hits++;
   else keyspaceCounts.misses++;

@@ -4,7 +4,7 @@
  * every scrape, so they disappear when a shard leaves the node.
  */
 import { Counter, Gauge, Registry, collectDefaultMetrics } from 'prom-client';
-import { keyspaceCounts, trackingCounts } from './keyspace-counts.js';
+import { keyspaceCounts, redisFlowCounts, trackingCounts } from './keyspace-counts.js';
 import { transactionCountHelp, transactionCounts } from './transaction-counts.js';
 import { listLockGauges, type LockSample } from './lock-gauges.js';
 import type { AddSample, MetricFamily } from './metric-family.js';
@@ -88,6 +88,7 @@ export const nodeGaugeHelp = {
   redis_connections: 'Open connections on the Redis ports',
   watchers: 'Open KV.Watch streams, and watches of the dashboard and of Redis clients',
   watchers_stalled: 'Watches that are paused because their client has not read its replies',
+  redis_buffer_bytes: 'Memory of the input, running commands and unread replies of Redis clients',
   redis_tracking_clients: 'Redis connections with CLIENT TRACKING on',
   redis_tracking_keys: 'Keys in the tracking table of client-side caching',
   redis_tracking_bytes: 'Estimated size of the tracking table (--redis-tracking-mib)',
@@ -543,6 +544,12 @@ export class Metrics {
       'Keyspace events that this node has published',
       () => keyspaceCounts.notifications,
     );
+    for (const [name, help] of [
+      ['memory_waits', 'Times that a Redis connection waited for buffer memory'],
+      ['evicted_clients', 'Redis clients disconnected for stalling, memory or lost messages'],
+      ['dropped_messages', 'Pub/sub messages that this node gave up relaying, per receiving node'],
+    ] as const)
+      this.addCounter(`redis_${name}_total`, help, () => redisFlowCounts[name]);
     const helpByCount = {
       changed: 'Cached keys that were invalidated because they changed',
       evicted: 'Cached keys that were invalidated because the tracking table was full',

@@ -12,7 +12,7 @@ export interface ClientDetails {
   lastCommand: string;
   libraryName: string;
   libraryVersion: string;
-  /** True after CLIENT NO-EVICT ON. The flag has no effect, because no client is evicted. */
+  /** True after CLIENT NO-EVICT ON. The flag is only reported, and exempts no client from a limit. */
   isNoEvict: boolean;
 }
 
@@ -29,7 +29,7 @@ export function createClientDetails(nowMs: number): ClientDetails {
 
 /** The memory that a connection holds for its commands and replies. */
 export interface ClientBuffers {
-  /** The size of the command that has arrived only in part. */
+  /** The memory of the input whose commands have not started. */
   readonly inputBytes: number;
   /** The number of replies that are not yet written to the socket. */
   readonly replies: number;

@@ -10,7 +10,10 @@
  */
 import type { Socket } from 'node:net';
 import { AdmissionControl } from './admission.js';
-import { CommandReader, type ParsedCommand } from '../protocol/command-reader.js';
+import type { BufferBudget } from './buffers/buffer-budget.js';
+import { FlowControl } from './buffers/flow-control.js';
+import { countReplyValues } from './buffers/reply-estimate.js';
+import { formatLimitError, measureArgv, type ParsedCommand } from '../protocol/command-reader.js';
 import { findPermissionDenial } from '../execution/permissions.js';
 import {
   extractKeys,
@@ -35,17 +38,10 @@ import { findDatabaseLevelError } from '../execution/database-level.js';
 import { keepsConnectionOrder } from '../execution/plain-port.js';
 import { createClientDetails, type ClientBuffers, type ClientDetails } from './client-registry.js';
 import { WaitingCommands } from './waiting-commands.js';
-import {
-  blockedInputBytesMax,
-  preAuthParseChunkBytes,
-  queuedRepliesPerKey,
-  stallTimeoutMs,
-  subscriberBufferBytesMin,
-  type ConnectionLimits,
-} from './limits.js';
+import { queuedRepliesPerKey, subscriberBufferBytesMin, type ConnectionLimits } from './limits.js';
 import { Login } from './login.js';
 import { ReplyMode } from './reply-mode.js';
-import { ReplyQueue, type PendingReply } from './reply-queue.js';
+import type { PendingReply } from './reply-queue.js';
 import { invalidateBlockedRead, trackCommand } from '../tracking/cacheable-keys.js';
 import { ClientTracking } from '../tracking/client-tracking.js';
 import { Subscriptions } from '../pubsub/subscriptions.js';
@@ -83,11 +79,6 @@ export class RespConnection implements ConnectedClient {
   isClosing = false;
   isDisconnected = false;
   unblockReply = noReply;
-  /**
-   * While a command is blocked, the client is disconnected if the socket's `bytesRead` exceeds this
-   * value.
-   */
-  private blockedBytesReadMax = 0;
   /** The blocking command in flight. No later command starts until this one has finished. */
   private blockedCommand: BlockingCommand | undefined;
   readonly transaction: Transaction;
@@ -99,14 +90,8 @@ export class RespConnection implements ConnectedClient {
   readonly socket: Socket;
   private readonly context: CommandContext;
   private readonly limits: ConnectionLimits;
-  private readonly reader: CommandReader;
-  private readonly admission: AdmissionControl;
-  /**
-   * The commands that are parsed but not yet started. For backpressure, the socket is paused while
-   * this queue is not empty.
-   */
-  private readonly commandQueue: ParsedCommand[] = [];
-  private readonly replyQueue = new ReplyQueue();
+  readonly admission: AdmissionControl;
+  private readonly flow: FlowControl;
   private keysInFlight = 0;
   /** The invalidations beyond the limit of unread bytes, which large replies alone may exceed. */
   private excessBytes = 0;
@@ -125,10 +110,12 @@ export class RespConnection implements ConnectedClient {
     {
       context,
       limits,
+      buffers,
       tryAdmit = () => true,
     }: {
       readonly context: Omit<CommandContext, 'client'>;
       readonly limits: ConnectionLimits;
+      readonly buffers: BufferBudget;
       /**
        * Called once, when the client has authenticated. Returns false if the node is at its
        * connection limit.
@@ -145,7 +132,7 @@ export class RespConnection implements ConnectedClient {
     this.limits = limits;
     this.waitingCommands = new WaitingCommands(this.context, limits.unreadBytesMax);
     this.details = createClientDetails(context.store.monotonicMs());
-    this.reader = new CommandReader(limits);
+    this.flow = new FlowControl(this, buffers, limits);
     this.transaction = new Transaction(limits.commandBytesMax);
     this.login = new Login(context.accessControl, socket);
     this.admission = new AdmissionControl(this.login, tryAdmit);
@@ -154,15 +141,10 @@ export class RespConnection implements ConnectedClient {
     socket.on('data', (chunk) => {
       this.handleSocketData(chunk);
     });
-    socket.on('timeout', () => {
-      if (this.isWaitingForClient) socket.destroy();
-      else socket.setTimeout(0);
-    });
     socket.on('drain', () => {
-      this.startQueuedCommands();
+      this.scheduleFlush();
     });
     socket.on('close', () => {
-      this.reader.close();
       this.tracking.disable();
       this.subscriptions.unsubscribeAll();
       this.abortBlockedCommand();
@@ -171,7 +153,7 @@ export class RespConnection implements ConnectedClient {
     socket.on('end', () => {
       this.isHalfClosed = true;
       this.abortBlockedCommand();
-      this.flushReplies();
+      this.flushAndResume();
     });
   }
 
@@ -189,36 +171,11 @@ export class RespConnection implements ConnectedClient {
     this.blockedCommand?.abortController.abort();
   }
 
-  /**
-   * Returns whether the node is waiting for the client to read replies, complete a command, or
-   * close its half of the connection.
-   */
-  private get isWaitingForClient(): boolean {
-    const { socket } = this;
-    if (socket.writableLength > 0 || socket.writableEnded) return true;
-    return (
-      this.reader.hasPartialCommand && this.commandQueue.length === 0 && this.keysInFlight === 0
-    );
-  }
-
-  /**
-   * Starts the stall timer if the node is waiting for the client. The timer is off otherwise,
-   * because restarting it on every read and write costs time.
-   */
-  private startStallTimer(): void {
-    if (this.isWaitingForClient && !this.socket.timeout)
-      this.socket.setTimeout(this.limits.stallTimeoutMs ?? stallTimeoutMs);
-  }
-
-  private get unreadBytes(): number {
-    return this.replyQueue.bytes + this.socket.writableLength;
-  }
-
   get buffers(): ClientBuffers {
     return {
-      inputBytes: this.reader.chargedBytes,
-      replies: this.replyQueue.length,
-      replyBytes: this.unreadBytes,
+      inputBytes: this.flow.input.bytes,
+      replies: this.flow.replies.length,
+      replyBytes: this.flow.unreadBytes,
     };
   }
 
@@ -250,20 +207,26 @@ export class RespConnection implements ConnectedClient {
    */
   pushMessage(bytes: Buffer): void {
     const unreadMax = Math.max(this.limits.unreadBytesMax, subscriberBufferBytesMin);
-    this.push({ reply: bytes }, this.unreadBytes > unreadMax);
+    if (this.socket.destroyed) return;
+    if (this.flow.unreadBytes <= unreadMax) this.flow.replies.addMessage(bytes);
+    else this.flow.evict(`it has more than ${unreadMax} bytes of unread messages`);
+    this.scheduleFlush();
+  }
+
+  /** As in Redis, only a disconnect tells a subscriber that it has missed messages (rule D252). */
+  onMessagesLost(agoMs: number): void {
+    if (this.details.connectedAtMs <= this.context.store.monotonicMs() - agoMs)
+      this.flow.evict('it may have missed messages that another node could not relay');
   }
 
   pushInvalidation(bytes: Buffer, onWritten?: () => void, size = bytes.length): void {
     const { blockedCommand } = this;
     if (blockedCommand !== undefined) blockedCommand.isOvertaken = true;
-    this.excessBytes = this.unreadBytes > this.limits.unreadBytesMax ? this.excessBytes + size : 0;
-    const isTooSlow = this.excessBytes > subscriberBufferBytesMin;
-    this.push({ reply: bytes, onWritten }, isTooSlow, blockedCommand?.pending);
-  }
-
-  private push(entry: PendingReply, isTooSlow: boolean, next?: PendingReply): void {
-    if (isTooSlow) this.socket.destroy();
-    else this.replyQueue.add(entry, next);
+    this.excessBytes =
+      this.flow.unreadBytes > this.limits.unreadBytesMax ? this.excessBytes + size : 0;
+    if (this.excessBytes > subscriberBufferBytesMin)
+      this.flow.evict(`it has more than ${subscriberBufferBytesMin} bytes of unread invalidations`);
+    else this.flow.replies.add({ reply: bytes, onWritten }, blockedCommand?.pending);
     this.scheduleFlush();
   }
 
@@ -281,7 +244,7 @@ export class RespConnection implements ConnectedClient {
     return new Promise((resolve) => {
       this.resolveStop = resolve;
       this.socket.once('close', resolve);
-      this.flushReplies();
+      this.flushAndResume();
     });
   }
 
@@ -312,19 +275,7 @@ export class RespConnection implements ConnectedClient {
       return;
     }
     this.details.lastInputAtMs = this.context.store.monotonicMs();
-    // One socket read can hold 30,000 commands. An unauthenticated client's input is parsed in
-    // small chunks, so that parsing stops at the admission limit.
-    let rest = chunk;
-    while (this.isAwaitingAdmission && rest.length > preAuthParseChunkBytes) {
-      this.parseChunk(rest.subarray(0, preAuthParseChunkBytes));
-      rest = rest.subarray(preAuthParseChunkBytes);
-    }
-    if (!this.isClosing) this.parseChunk(rest);
-    this.startStallTimer();
-  }
-
-  private parseChunk(chunk: Buffer): void {
-    for (const parsed of this.reader.push(chunk)) this.commandQueue.push(parsed);
+    if (!this.isClosing) this.flow.input.receive(chunk);
     this.startQueuedCommands();
   }
 
@@ -332,27 +283,30 @@ export class RespConnection implements ConnectedClient {
    * Starts queued commands as far as the limits allow, and then pauses or resumes reading from the
    * socket.
    */
-  private startQueuedCommands(): void {
-    // Commands that have not started are dropped when the client disconnects.
-    if (this.socket.destroyed) this.commandQueue.length = 0;
-    while (!this.isAtCapacity()) {
-      const parsed = this.commandQueue.shift();
+  startQueuedCommands(): void {
+    const { flow } = this;
+    const { input } = flow;
+    for (let started = 0; input.hasCommand && !this.isEnding; started++) {
+      const parsed = !this.isAtCapacity() && flow.mayStart(started) ? input.take() : undefined;
       if (parsed === undefined) break;
       this.replyMode.beginCommand();
       if (this.isAwaitingAdmission) this.closeWithError(this.admission.checkCommand(parsed));
       if (!this.isClosing) this.handleCommand(parsed);
     }
-    if (this.isAwaitingAdmission && this.commandQueue.length === 0 && this.keysInFlight === 0)
-      this.closeWithError(this.admission.checkSize(this.reader.partialCommandSize));
-    // The socket is never paused while the client is blocked, because a disconnect would then go
-    // unnoticed.
-    if (this.isBlocked && this.socket.bytesRead > this.blockedBytesReadMax) this.socket.destroy();
-    else if (this.commandQueue.length > 0 && !this.isBlocked) this.socket.pause();
-    else if (this.socket.isPaused()) this.socket.resume();
+    if (this.isAwaitingAdmission && input.isExhausted && this.keysInFlight === 0)
+      this.closeWithError(this.admission.checkSize(input.reader.partialCommandSize));
+    if (this.isEnding) input.clear();
+    if (this.isClosing || this.isHalfClosed) this.endIfAnswered();
+    flow.regulate();
+  }
+
+  /** Returns whether the commands that have not started are to be dropped. */
+  private get isEnding(): boolean {
+    return this.isClosing || this.socket.destroyed;
   }
 
   private get isAwaitingAdmission(): boolean {
-    return !this.admission.isAdmitted && !this.isClosing && !this.socket.destroyed;
+    return !this.admission.isAdmitted && !this.isEnding;
   }
 
   /** Sends the error and then closes the connection. Does nothing if `message` is undefined. */
@@ -366,15 +320,15 @@ export class RespConnection implements ConnectedClient {
     const { keysInFlightMax, unreadBytesMax } = this.limits;
     return (
       this.keysInFlight >= keysInFlightMax ||
-      this.replyQueue.length >= queuedRepliesPerKey * keysInFlightMax ||
-      this.unreadBytes > unreadBytesMax
+      this.flow.replies.length >= queuedRepliesPerKey * keysInFlightMax ||
+      this.flow.unreadBytes > unreadBytesMax
     );
   }
 
   private handleCommand(parsed: ParsedCommand): void {
     if (parsed.kind === 'tooLarge') {
       this.tracking.onCommandArrived('');
-      this.rejectCommand('', `ERR ${parsed.limitName} is over the limit of ${parsed.limit}`);
+      this.rejectCommand('', formatLimitError(parsed.limit, this.limits));
       return;
     }
     if (parsed.kind === 'broken') {
@@ -420,9 +374,14 @@ export class RespConnection implements ConnectedClient {
   }
 
   private passToTransaction(command: Command, argv: Argv): void {
+    const { memoryBytes } = this.transaction;
     const decision = this.transaction.handleCommand(command, argv, this.context);
     if (decision.kind === 'reply') this.queueReply(decision.reply);
-    else this.startCommand(decision.command, argv, decision.keys, decision.readKeys);
+    else
+      this.startCommand(decision.command, argv, decision.keys, {
+        readKeys: decision.readKeys,
+        memoryBytes,
+      });
   }
 
   private rejectCommand(name: string, message: string): void {
@@ -433,11 +392,11 @@ export class RespConnection implements ConnectedClient {
     command: Command,
     argv: Argv,
     keys: readonly Buffer[],
-    readKeys?: Argv,
+    queued?: { readonly readKeys: Argv | undefined; readonly memoryBytes: number },
   ): void {
     const pending: PendingReply = { reply: undefined };
-    this.replyQueue.add(pending);
-    trackCommand(this.tracking, command, argv, readKeys);
+    this.flow.replies.add(pending);
+    trackCommand(this.tracking, command, argv, queued?.readKeys);
     const { publishes } = command;
     // After an upgrade, the first ordered command waits for all that were ordered only by slot (D178).
     const startsOrder = !this.isOrdered && keys.length > 0 && keepsConnectionOrder(this.context);
@@ -460,6 +419,9 @@ export class RespConnection implements ConnectedClient {
     const followsAll = runsAlone || publishes || startsOrder;
     const weight = runsAlone ? this.limits.keysInFlightMax : Math.max(1, keys.length);
     this.keysInFlight += weight;
+    const argumentBytes = measureArgv(argv) + (queued?.memoryBytes ?? 0);
+    const values = countReplyValues(command, argv, keys.length);
+    const expectedBytes = this.flow.beginCommand(argumentBytes, values);
     const recordResult = this.context.onCommand?.(command.name, isBlocked);
     const { user } = this.login;
     const done = (answer: Reply): void => {
@@ -469,14 +431,16 @@ export class RespConnection implements ConnectedClient {
       if (slowLog.isSlow(durationMs) && !isBlocked)
         slowLog.add({ command, argv, client: this, user, durationMs, wallMs: wallMs() });
       // As in Redis, CLIENT REPLY does not silence the confirmations of subscriptions.
-      const sent = isMuted && answer.kind !== 'several' ? noReply : answer;
-      this.replyQueue.finish(pending, encodeReply(sent, changesLogin ? this.version : version));
+      const isDropped = (isMuted && answer.kind !== 'several') || this.socket.destroyed;
+      const sent = encodeReply(isDropped ? noReply : answer, changesLogin ? this.version : version);
+      this.flow.replies.finish(pending, sent);
+      this.flow.endCommand(argumentBytes, values, expectedBytes, sent.length);
       this.keysInFlight -= weight;
       if (isBlocked) this.markUnblocked(answer);
       this.commandOrder.endCommand(inFlight, this.waitingCommands.closeBatch);
       // Queued commands start synchronously, so that they can still join the batch of pipelined
       // commands that was waiting for this reply.
-      if (this.commandQueue.length > 0) this.startQueuedCommands();
+      if (this.flow.input.hasCommand) this.startQueuedCommands();
       this.scheduleFlush();
     };
     const hasJoined = this.waitingCommands.joinBatch(slots, command, argv, done);
@@ -485,7 +449,7 @@ export class RespConnection implements ConnectedClient {
       : this.commandOrder.findPredecessors(followsAll ? undefined : slots);
     const inFlight = this.commandOrder.beginCommand(slots);
     const startsPipeline =
-      isOrdered && this.commandQueue.length > 0 && command.kind === 'slot' && !runsAlone;
+      isOrdered && this.flow.input.hasCommand && command.kind === 'slot' && !runsAlone;
     if (earlier?.length === 0 && !startsPipeline && !this.socket.destroyed)
       dispatchCommand(command, argv, this.context, done);
     else if (earlier !== undefined)
@@ -503,7 +467,6 @@ export class RespConnection implements ConnectedClient {
   }
 
   private markBlocked(command: Command, argv: Argv, pending: PendingReply): void {
-    this.blockedBytesReadMax = this.socket.bytesRead + blockedInputBytesMax;
     this.blockedCommand = { command, argv, pending, abortController: new AbortController() };
     if (this.isDisconnected) this.blockedCommand.abortController.abort();
   }
@@ -522,7 +485,7 @@ export class RespConnection implements ConnectedClient {
   private queueReply(reply: Reply): void {
     this.countError(reply);
     const bytes = encodeReply(this.replyMode.isMuted ? noReply : reply, this.version);
-    this.replyQueue.add({ reply: bytes });
+    this.flow.replies.add({ reply: bytes });
     this.scheduleFlush();
   }
 
@@ -538,19 +501,15 @@ export class RespConnection implements ConnectedClient {
 
   private readonly flushAndResume = (): void => {
     this.isFlushScheduled = false;
-    this.flushReplies();
+    this.flow.replies.flush();
     this.startQueuedCommands();
   };
 
-  /** Writes all finished replies at the head of the queue to the socket in one call. */
-  private flushReplies(): void {
-    this.replyQueue.flush(this.socket);
-    const isFinished = (this.isClosing || this.isHalfClosed) && this.replyQueue.length === 0;
-    if (isFinished && (this.isClosing || this.commandQueue.length === 0)) {
-      this.tracking.disable();
-      this.socket.end();
-    }
-    if (isFinished) this.resolveStop?.();
-    this.startStallTimer();
+  /** Closes the node's half of the connection once every command has its reply written. */
+  private endIfAnswered(): void {
+    if (this.flow.replies.length > 0 || !this.flow.input.isExhausted) return;
+    this.tracking.disable();
+    this.socket.end();
+    this.resolveStop?.();
   }
 }

@@ -18,16 +18,10 @@ export interface ConnectionLimits extends ReaderLimits {
  * room because finished replies wait in it for earlier ones.
  */
 export const queuedRepliesPerKey = 8;
-/** A client that sends more than this many bytes while it is blocked is disconnected. */
-export const blockedInputBytesMax = 1024 * 1024;
-/**
- * The lowest limit on a subscriber's unread bytes, however many clients share the port's output
- * limit. Another node can relay this many bytes of pub/sub messages at once.
- */
+/** The lowest limit on a subscriber's unread bytes. Another node can relay this many at once. */
 export const subscriberBufferBytesMin = 2 * 1024 * 1024;
 /**
  * A client is disconnected after this time if it reads no replies, stalls within a command, or
  * keeps a half-closed connection open.
  */
 export const stallTimeoutMs = 30_000;
-export const preAuthParseChunkBytes = 2048;

@@ -1,4 +1,13 @@
 /** Keeps the replies and pushed messages of one connection in order, until they can be written. */
+import type { Socket } from 'node:net';
+import { KiB } from '../../bytes.js';
+import type { BufferBudget } from './buffers/buffer-budget.js';
+
+/** A reply of this size is written without being copied, so all subscribers share a large message. */
+const largeReplyBytes = 16 * KiB;
+/** The memory that a write takes while it waits in the socket's stream, beside its bytes. */
+const writeOverheadBytes = 256;
+const emptyBuffer: Buffer = Buffer.alloc(0);
 
 /** `reply` is undefined while the command is in flight. */
 export interface PendingReply {
@@ -9,8 +18,30 @@ export interface PendingReply {
 
 export class ReplyQueue {
   /** The size of the finished replies. */
-  bytes = 0;
+  private bytes = 0;
   private readonly entries: PendingReply[] = [];
+  private readonly socket: Socket;
+  private readonly budget: BufferBudget;
+  /** The large pub/sub messages that have not been sent yet, oldest first. */
+  private readonly sharedMessages: Buffer[] = [];
+  private sharedBytes = 0;
+  private waitingWrites = 0;
+
+  constructor(socket: Socket, budget: BufferBudget) {
+    this.socket = socket;
+    this.budget = budget;
+  }
+
+  get unreadBytes(): number {
+    return this.bytes + this.socket.writableLength;
+  }
+
+  /** Returns the memory that this connection does not share with other subscribers. */
+  get exclusiveBytes(): number {
+    return (
+      Math.max(0, this.unreadBytes - this.sharedBytes) + this.waitingWrites * writeOverheadBytes
+    );
+  }
 
   get length(): number {
     return this.entries.length;
@@ -24,23 +55,68 @@ export class ReplyQueue {
     else this.entries.splice(index, 0, entry);
   }
 
+  /** Adds a pub/sub message, whose buffer other connections may hold too. */
+  addMessage(message: Buffer): void {
+    this.add({ reply: message });
+    if (message.length < largeReplyBytes) return;
+    this.sharedMessages.push(message);
+    this.sharedBytes += message.length;
+    this.budget.countReference(message, 1);
+  }
+
   finish(entry: PendingReply, reply: Buffer): void {
     entry.reply = reply;
     this.bytes += reply.length;
   }
 
-  /** Removes all finished replies at the head of the queue, and passes them on in one call. */
-  flush(socket: { readonly destroyed: boolean; write(bytes: Buffer): unknown }): void {
-    const ready: Buffer[] = [];
+  /** Writes all finished replies at the head of the queue. Consecutive small ones share a write. */
+  flush(): void {
+    let count = 0;
+    let small: Buffer[] = [];
     for (const { reply } of this.entries) {
       if (reply === undefined) break;
-      ready.push(reply);
+      count++;
       this.bytes -= reply.length;
+      if (this.socket.destroyed) continue;
+      if (reply.length < largeReplyBytes) small.push(reply);
+      else {
+        this.writeTogether(small);
+        small = [];
+        this.socket.write(reply, () => {
+          if (this.sharedMessages[0] === reply) this.releaseMessages(1);
+        });
+      }
     }
-    const written = this.entries.splice(0, ready.length);
-    const [first] = ready;
-    if (first === undefined || socket.destroyed) return;
-    socket.write(ready.length === 1 ? first : Buffer.concat(ready));
+    const written = this.entries.splice(0, count);
+    if (this.socket.destroyed) return;
+    this.writeTogether(small);
     for (const { onWritten } of written) onWritten?.();
+  }
+
+  /** Frees the finished replies of a closed connection, even those behind a command in flight. */
+  discard(): void {
+    for (const entry of this.entries) entry.reply &&= emptyBuffer;
+    this.bytes = 0;
+    this.releaseMessages(Infinity);
+  }
+
+  private writeTogether(replies: readonly Buffer[]): void {
+    const [first] = replies;
+    if (first === undefined) return;
+    const bytes = replies.length === 1 ? first : Buffer.concat(replies);
+    if (this.socket.writableLength === 0) this.socket.write(bytes);
+    else {
+      this.waitingWrites++;
+      // A small buffer that waits would retain its whole slab of Node's buffer pool.
+      const owned = bytes.length < Buffer.poolSize ? new Uint8Array(bytes) : bytes;
+      this.socket.write(owned, () => this.waitingWrites--);
+    }
+  }
+
+  private releaseMessages(count: number): void {
+    for (const message of this.sharedMessages.splice(0, count)) {
+      this.sharedBytes -= message.length;
+      this.budget.countReference(message, -1);
+    }
   }
 }

@@ -7,11 +7,13 @@ import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { formatAddress, type Address } from '../../config/address.js';
 import type { CommandContext } from '../command.js';
+import { BufferBudget } from './buffers/buffer-budget.js';
 import { SlowLog } from './slow-log.js';
 import { ClientRegistry } from './client-registry.js';
 import { RespConnection } from './connection.js';
 import type { ConnectionLimits } from './limits.js';
 import { systemClock } from '../../observe/clock.js';
+import { silentLog } from '../../observe/log.js';
 import { AcceptBatch } from '../../wire/accept-batch.js';
 import { enableSharedReads } from '../../wire/shared-reads.js';
 
@@ -26,11 +28,8 @@ export interface RespListenerOptions {
   readonly connectionsMax?: number;
   /** The limit on open connections that all ports of this node share. */
   readonly budget?: ConnectionBudget;
-  /**
-   * The approximate limit on the unread replies of all clients together. Each client gets an equal
-   * share.
-   */
-  readonly allUnreadBytesMax?: number;
+  /** The memory budget that the ports of a node share. By default, there is no limit. */
+  readonly buffers?: BufferBudget;
   /** The TLS configuration. Without it, the port accepts only plaintext connections. */
   readonly tls?: TlsPorts | undefined;
 }
@@ -66,18 +65,12 @@ export class RespListener {
     slowLog = new SlowLog(context.parameters),
     limits,
     connectionsMax = Infinity,
-    allUnreadBytesMax = Infinity,
+    buffers = new BufferBudget({ bytesMax: Infinity, clock: systemClock, log: silentLog }),
     tls,
     budget,
   }: RespListenerOptions) {
     const admitted = new Set<Socket>();
-    const sharedLimits: ConnectionLimits = {
-      ...limits,
-      get unreadBytesMax() {
-        return Math.min(limits.unreadBytesMax, allUnreadBytesMax / admitted.size);
-      },
-    };
-    const options = { context: { ...context, clients, slowLog }, limits: sharedLimits };
+    const options = { context: { ...context, clients, slowLog }, limits, buffers };
     const batch = new AcceptBatch(systemClock);
     const server = createServer(socketOptions, (socket) => {
       enableSharedReads(socket);

@@ -25,6 +25,7 @@ import { createCommandBuilder } from '../commands/support/command-builder.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
 import { allowsAnyKeys } from '../execution/plain-port.js';
 import { findRedirect } from '../cluster/redirects.js';
+import { measureArgv } from '../protocol/command-reader.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import {
   array,
@@ -92,6 +93,8 @@ export class Transaction implements TransactionState {
   /** The commands queued since MULTI, or undefined outside a transaction. */
   private queuedCommands: QueuedCommand[] | undefined;
   private queuedBytes = 0;
+  /** The estimated memory of the queued commands. */
+  memoryBytes = 0;
   /** True if a command was rejected after MULTI, in which case EXEC must abort the transaction. */
   private mustAbort = false;
   private watches: readonly WatchRecord[] = [];
@@ -129,6 +132,7 @@ export class Transaction implements TransactionState {
   reset(): void {
     this.queuedCommands = undefined;
     this.queuedBytes = 0;
+    this.memoryBytes = 0;
     this.mustAbort = false;
     this.unwatch();
   }
@@ -203,9 +207,10 @@ export class Transaction implements TransactionState {
     if (this.queuedBytes + bytes > this.queuedBytesMax)
       return this.rejectCommand(
         command.name,
-        `ERR a transaction has more than ${this.queuedBytesMax} bytes`,
+        `ERR a transaction has more than ${this.queuedBytesMax} bytes (--request-bytes-max)`,
       );
     this.queuedBytes += bytes;
+    this.memoryBytes += measureArgv(argv);
     queued.push({ command, argv });
     return { kind: 'status', text: 'QUEUED' };
   }

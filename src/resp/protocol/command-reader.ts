@@ -12,20 +12,6 @@ export interface ReaderLimits {
   /** The size limit of all arguments of one command together. */
   readonly commandBytesMax: number;
   readonly argumentsMax: number;
-  /**
-   * The memory budget that this parser shares with the port's other clients. Without it, only the
-   * per-command limits apply.
-   */
-  readonly inputBudget?: InputBudget;
-}
-
-/** Counts and limits the bytes of incomplete commands that all clients of a port have buffered. */
-export interface InputBudget {
-  /** The number of bytes that are buffered now. */
-  bytes: number;
-  readonly bytesMax: number;
-  /** Commands up to this size are accepted even if other clients have used up the budget. */
-  readonly exemptBytes?: number;
 }
 
 /** The number of a command's arguments, including its name, and their total size. */
@@ -40,7 +26,7 @@ export type ParsedCommand =
    * The command exceeded a limit. Its bytes were discarded, and parsing continues with the next
    * command.
    */
-  | { readonly kind: 'tooLarge'; readonly limitName: string; readonly limit: number }
+  | { readonly kind: 'tooLarge'; readonly limit: keyof ReaderLimits }
   /**
    * The input violated the protocol. The connection closes with this error, and further input is
    * ignored.
@@ -66,6 +52,27 @@ const loopCopyBytesMax = 48;
 const lengthDigitsMax = 12;
 const emptyBuffer: Buffer = Buffer.alloc(0);
 
+/** The memory of an argument's Buffer object. */
+const argumentOverheadBytes = 100;
+
+/** Estimates the memory of a parsed command. */
+export function measureArgv(argv: readonly Buffer[]): number {
+  let bytes = 0;
+  for (const { length } of argv) bytes += argumentOverheadBytes + length;
+  return bytes;
+}
+
+const limitTexts: Readonly<Record<keyof ReaderLimits, readonly [what: string, option: string]>> = {
+  argumentBytesMax: ['length of an argument in bytes', '--value-bytes-max'],
+  commandBytesMax: ['size of a command in bytes', '--request-bytes-max'],
+  argumentsMax: ['number of arguments', '--batch-length-max'],
+};
+
+export function formatLimitError(limit: keyof ReaderLimits, limits: ReaderLimits): string {
+  const [what, option] = limitTexts[limit];
+  return `ERR ${what} is over the limit of ${limits[limit]} (${option})`;
+}
+
 export class CommandReader {
   private readonly limits: ReaderLimits;
   private buffer: Buffer = emptyBuffer;
@@ -79,11 +86,14 @@ export class CommandReader {
    * been read yet.
    */
   private currentArgumentBytes: number | undefined;
-  /** The number of bytes of an oversized argument that remain to be skipped, including its CRLF. */
+  /** The bytes that remain to be skipped: an oversized argument, or the CRLF after an argument. */
   private bytesToSkip = 0;
   private declaredCommandBytes = 0;
-  /** The bytes that this parser has charged to the shared input budget. */
-  chargedBytes = 0;
+  /** The memory of `argv`. */
+  private argvBytes = 0;
+  /** The first `collectedBytes` bytes of this buffer are the start of an argument that spans chunks. */
+  private collected: Buffer = emptyBuffer;
+  private collectedBytes = 0;
   private limitError: Extract<ParsedCommand, { kind: 'tooLarge' }> | undefined;
   private hasFailed = false;
 
@@ -92,7 +102,7 @@ export class CommandReader {
   }
 
   /** Consumes a chunk of input, and returns the commands that the chunk completes. */
-  push(chunk: Buffer): readonly ParsedCommand[] {
+  push(chunk: Buffer): ParsedCommand[] {
     const found: ParsedCommand[] = [];
     if (this.hasFailed) return found;
     const hasRest = this.offset < this.buffer.length;
@@ -106,15 +116,6 @@ export class CommandReader {
       this.hasFailed = true;
       this.offset = this.buffer.length;
       found.push({ kind: 'broken', reason: cause.message });
-    }
-    this.chargeBufferedInput();
-    // The shared input budget is checked again while an argument arrives. Many clients may have
-    // declared large arguments while the budget still had room, and may all be sending them now.
-    if (this.currentArgumentBytes !== undefined && this.rejectIfOverBudget(0)) {
-      this.bytesToSkip = this.currentArgumentBytes + 2;
-      this.currentArgumentBytes = undefined;
-      this.skipOversizedArgument();
-      this.chargeBufferedInput();
     }
     // The buffer is released, so that an idle client does not keep its last chunk in memory.
     if (this.offset >= this.buffer.length) {
@@ -131,27 +132,21 @@ export class CommandReader {
 
   /** Returns the size of the incomplete command, as far as the client has declared or sent it. */
   get partialCommandSize(): CommandSize {
-    const { remainingArgCount, argv, declaredCommandBytes, chargedBytes } = this;
+    const { remainingArgCount, argv, declaredCommandBytes, buffer, offset } = this;
     return {
       count: argv.length + remainingArgCount,
-      bytes: Math.max(remainingArgCount > 0 ? declaredCommandBytes : 0, chargedBytes),
+      bytes: (remainingArgCount > 0 ? declaredCommandBytes : 0) + buffer.length - offset,
     };
   }
 
-  /** Releases this parser's share of the input budget when the connection closes. */
-  close(): void {
-    this.setChargedBytes(0);
+  /** Returns the memory of the incomplete command. */
+  get bufferedBytes(): number {
+    return this.argvBytes + this.collected.length + this.buffer.length - this.offset;
   }
 
-  private chargeBufferedInput(): void {
-    const argBytes = this.argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    this.setChargedBytes(argBytes + this.buffer.length - this.offset);
-  }
-
-  private setChargedBytes(bytes: number): void {
-    const { inputBudget } = this.limits;
-    if (inputBudget !== undefined) inputBudget.bytes += bytes - this.chargedBytes;
-    this.chargedBytes = bytes;
+  /** Returns how much of the current argument has yet to arrive. */
+  get missingArgumentBytes(): number {
+    return (this.currentArgumentBytes ?? this.bytesToSkip) - this.collectedBytes;
   }
 
   /**
@@ -159,7 +154,7 @@ export class CommandReader {
    * is needed.
    */
   private parseNext(): ParsedCommand | 'more' | undefined {
-    if (this.bytesToSkip > 0) return this.skipOversizedArgument();
+    if (this.bytesToSkip > 0) return this.skipBytes();
     if (this.currentArgumentBytes !== undefined)
       return this.readArgument(this.currentArgumentBytes);
     const start = this.offset;
@@ -204,8 +199,7 @@ export class CommandReader {
     if (count <= 0) return 'more';
     this.remainingArgCount = count;
     this.declaredCommandBytes = 0;
-    if (count > this.limits.argumentsMax)
-      this.recordLimitError('number of arguments', this.limits.argumentsMax);
+    if (count > this.limits.argumentsMax) this.recordLimitError('argumentsMax');
     return 'more';
   }
 
@@ -219,52 +213,62 @@ export class CommandReader {
       throw new ProtocolError('invalid bulk length');
     const { argumentBytesMax, commandBytesMax } = this.limits;
     this.declaredCommandBytes += length;
-    if (length > argumentBytesMax)
-      this.recordLimitError('length of an argument in bytes', argumentBytesMax);
-    else if (this.declaredCommandBytes > commandBytesMax)
-      this.recordLimitError('size of a command in bytes', commandBytesMax);
-    else this.rejectIfOverBudget(length);
+    if (length > argumentBytesMax) this.recordLimitError('argumentBytesMax');
+    else if (this.declaredCommandBytes > commandBytesMax) this.recordLimitError('commandBytesMax');
     if (this.limitError === undefined) this.currentArgumentBytes = length;
     else this.bytesToSkip = length + 2;
     return 'more';
   }
 
-  /**
-   * Rejects the current command if `extraBytes` do not fit into the shared input budget. Returns
-   * whether the command was rejected.
-   */
-  private rejectIfOverBudget(extraBytes: number): boolean {
-    const { inputBudget } = this.limits;
-    if (inputBudget === undefined || inputBudget.bytes + extraBytes <= inputBudget.bytesMax)
-      return false;
-    if (this.declaredCommandBytes <= (inputBudget.exemptBytes ?? 0)) return false;
-    this.recordLimitError(
-      'size of the unfinished commands of all clients in bytes',
-      inputBudget.bytesMax,
-    );
-    return true;
-  }
-
-  private recordLimitError(limitName: string, limit: number): void {
+  private recordLimitError(limit: keyof ReaderLimits): void {
     this.argv = [];
-    this.limitError ??= { kind: 'tooLarge', limitName, limit };
+    this.argvBytes = 0;
+    this.limitError ??= { kind: 'tooLarge', limit };
   }
 
   private readArgument(length: number): ParsedCommand | 'more' | undefined {
     const { buffer, offset } = this;
-    if (buffer.length - offset < length + 2) return undefined;
+    if (this.collectedBytes > 0 || buffer.length - offset < length + 2)
+      return this.collectArgument(length);
     // The argument is copied, because a view of a short key would keep the socket's whole chunk in
     // memory.
     const arg = Buffer.allocUnsafe(length);
     if (length > loopCopyBytesMax) arg.set(buffer.subarray(offset, offset + length));
     else for (let n = 0; n < length; n++) arg[n] = buffer[offset + n] ?? 0;
-    this.argv.push(arg);
+    this.addArgument(arg);
     this.offset += length + 2;
-    this.currentArgumentBytes = undefined;
     return this.finishArgument();
   }
 
-  private skipOversizedArgument(): ParsedCommand | 'more' | undefined {
+  /**
+   * Consumes a part of an argument that spans chunks. Its buffer grows geometrically, so the copying
+   * takes linear time, and a length that is only declared takes no memory.
+   */
+  private collectArgument(length: number): 'more' | undefined {
+    const { buffer, offset, collected, collectedBytes } = this;
+    const count = Math.min(length - collectedBytes, buffer.length - offset);
+    if (collectedBytes + count > collected.length) {
+      this.collected = Buffer.allocUnsafe(Math.min(length, 2 * (collectedBytes + count)));
+      collected.copy(this.collected, 0, 0, collectedBytes);
+    }
+    buffer.copy(this.collected, collectedBytes, offset, offset + count);
+    this.offset += count;
+    this.collectedBytes += count;
+    if (this.collectedBytes < length) return undefined;
+    this.addArgument(this.collected);
+    this.collected = emptyBuffer;
+    this.collectedBytes = 0;
+    this.bytesToSkip = 2;
+    return 'more';
+  }
+
+  private addArgument(arg: Buffer): void {
+    this.argv.push(arg);
+    this.argvBytes += argumentOverheadBytes + arg.length;
+    this.currentArgumentBytes = undefined;
+  }
+
+  private skipBytes(): ParsedCommand | 'more' | undefined {
     const skipped = Math.min(this.bytesToSkip, this.buffer.length - this.offset);
     if (skipped === 0) return undefined;
     this.bytesToSkip -= skipped;
@@ -277,6 +281,7 @@ export class CommandReader {
     if (this.remainingArgCount > 0) return 'more';
     const { argv, limitError } = this;
     this.argv = [];
+    this.argvBytes = 0;
     this.limitError = undefined;
     return limitError ?? { kind: 'command', argv };
   }

@@ -233,22 +233,6 @@ describe('a Redis connection', () => {
     await closed;
   });
 
-  it('stops executing commands when the unread replies of all clients reach the node-wide limit', async () => {
-    store.values.set('k', 'v'.repeat(valueBytes));
-    const own = { ...limits, unreadBytesMax: 1_000_000_000 };
-    const options = { ...listenerOptions(), limits: own, allUnreadBytesMax: 1_000_000 };
-    const shared = await RespListener.open(options);
-    const clients = [1, 2].map(() => new RedisClient(shared.port));
-    for (const each of clients) {
-      each.socket.pause();
-      void each.askAll(Array.from({ length: 50_000 }, () => 'GET k'));
-    }
-    await untilIdle();
-    expect(store.begun * valueBytes).to.be.lessThan(40_000_000);
-    for (const each of clients) each.close();
-    await shared.close();
-  });
-
   it('does not execute the rest of a pipeline after the client disconnects', async () => {
     let letFirst: () => void = () => undefined;
     store.hold = () =>

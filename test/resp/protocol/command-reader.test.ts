@@ -1,6 +1,10 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { CommandReader, type ParsedCommand } from '../../../src/resp/protocol/command-reader.js';
+import {
+  CommandReader,
+  formatLimitError,
+  type ParsedCommand,
+} from '../../../src/resp/protocol/command-reader.js';
 
 const limits = { argumentBytesMax: 100, commandBytesMax: 250, argumentsMax: 5 };
 
@@ -46,16 +50,17 @@ describe('the RESP command parser', () => {
     ]);
   });
 
-  for (const [what, words, limit] of [
-    ['length of an argument in bytes', [Buffer.alloc(101)], 100],
-    ['size of a command in bytes', [1, 2, 3].map(() => Buffer.alloc(90)), 250],
-    ['number of arguments', [1, 2, 3, 4, 5, 6].map(() => Buffer.alloc(1)), 5],
+  for (const [limit, words, text] of [
+    ['argumentBytesMax', [Buffer.alloc(101)], '100 (--value-bytes-max)'],
+    ['commandBytesMax', [1, 2, 3].map(() => Buffer.alloc(90)), '250 (--request-bytes-max)'],
+    ['argumentsMax', [1, 2, 3, 4, 5, 6].map(() => Buffer.alloc(1)), '5 (--batch-length-max)'],
   ] as const)
-    it(`skips an oversized command and parses the next one: ${what}`, () => {
+    it(`skips an oversized command and parses the next one: ${limit}`, () => {
+      expect(formatLimitError(limit, limits)).to.include(`over the limit of ${text}`);
       const bytes = Buffer.concat([encoded(words), ping]);
       for (const cuts of [[], [3, 20, 60, 100]])
         expect(textsOf(readAll(bytes, cuts))).to.deep.equal([
-          { kind: 'tooLarge', limitName: what, limit },
+          { kind: 'tooLarge', limit },
           ['PING'],
         ]);
     });
@@ -77,46 +82,19 @@ describe('the RESP command parser', () => {
       ]);
     });
 
-  it('rejects commands while the incomplete commands of all clients exceed the memory budget', () => {
-    const inputBudget = { bytes: 0, bytesMax: 1000 };
-    const wide = { argumentBytesMax: 1000, commandBytesMax: 2000, argumentsMax: 5, inputBudget };
-    const [one, other] = [new CommandReader(wide), new CommandReader(wide)];
-    const head = (length: number): Buffer => Buffer.from(`*2\r\n$3\r\nGET\r\n$${length}\r\n`);
-    const value = Buffer.alloc(700, 'x');
-    expect(one.push(Buffer.concat([head(701), value]))).to.deep.equal([]);
-    expect(inputBudget.bytes).to.equal(703);
-    const refused = other.push(Buffer.concat([head(700), value, Buffer.from('\r\n')]));
-    expect(refused).to.deep.equal([
-      {
-        kind: 'tooLarge',
-        limitName: 'size of the unfinished commands of all clients in bytes',
-        limit: 1000,
-      },
-    ]);
-    expect(one.push(Buffer.from('x\r\n'))).to.have.length(1);
-    expect(inputBudget.bytes).to.equal(0);
-    one.push(head(10));
-    one.close();
-    expect(inputBudget.bytes).to.equal(0);
-    expect(other.push(Buffer.from('PING\r\n'))).to.have.length(1);
-  });
-
-  it('rejects a large command if other clients used up the budget after its header arrived (D77)', () => {
-    const inputBudget = { bytes: 0, bytesMax: 1000, exemptBytes: 100 };
-    const wide = { argumentBytesMax: 1000, commandBytesMax: 2000, argumentsMax: 5, inputBudget };
-    const readers = Array.from({ length: 3 }, () => new CommandReader(wide));
-    for (const reader of readers) reader.push(Buffer.from('*2\r\n$3\r\nGET\r\n$990\r\n'));
-    for (const reader of readers) reader.push(Buffer.alloc(989));
-    expect(inputBudget.bytes).to.equal(992);
-    const small = Buffer.from('*2\r\n$3\r\nGET\r\n$10\r\n0123456789\r\n');
-    expect(new CommandReader(wide).push(small)[0]?.kind).to.equal('command');
-    const kinds = readers.map((reader) =>
-      reader
-        .push(Buffer.from('x\r\nPING\r\n'))
-        .map(({ kind }) => kind)
-        .join(),
-    );
-    expect(kinds).to.deep.equal(['command,command', 'tooLarge,command', 'tooLarge,command']);
+  it('allocates linear memory for an argument that arrives in a thousand chunks', () => {
+    const value = Buffer.alloc(1_000_000, 'abcdefg');
+    const bytes = encoded([value]);
+    const reader = new CommandReader({ ...limits, argumentBytesMax: 1e6, commandBytesMax: 1e6 });
+    const found: ParsedCommand[] = [];
+    const sizes = new Set<number>();
+    for (let offset = 0; offset < bytes.length; offset += 1000) {
+      found.push(...reader.push(bytes.subarray(offset, offset + 1000)));
+      expect(reader.bufferedBytes).to.be.at.most(2 * (offset + 1000));
+      sizes.add(reader.bufferedBytes);
+    }
+    expect(textsOf(found)).to.deep.equal([[value.toString()]]);
+    expect([...sizes].reduce((sum, size) => sum + size)).to.be.below(3 * value.length);
   });
 
   it('never throws and buffers at most one command, for any input', () => {

@@ -1,0 +1,298 @@
+/**
+ * Decides when one connection may read input and start commands, and charges its memory to the
+ * node's budget.
+ *
+ * While commands wait for the node, the socket is paused, so that TCP slows the client. While they
+ * wait for the client to read its replies, the node reads ahead instead (rule D250). Synchronous
+ * clients write a whole pipeline before they read, so a pause would be a deadlock.
+ */
+import type { Socket } from 'node:net';
+import { KiB, MiB } from '../../../bytes.js';
+import { redisFlowCounts } from '../../../observe/keyspace-counts.js';
+import { formatEndpoint } from '../client-registry.js';
+import { stallTimeoutMs, type ConnectionLimits } from '../limits.js';
+import { ReplyQueue } from '../reply-queue.js';
+import { allowanceBytes, type BudgetUser, type BufferBudget, type Need } from './buffer-budget.js';
+import { CommandInput } from './command-input.js';
+import { ReplyEstimate, unknownValueBytes } from './reply-estimate.js';
+
+export interface ControlledConnection {
+  readonly id: number;
+  readonly name: string;
+  readonly socket: Socket;
+  readonly isBlocked: boolean;
+  readonly admission: { readonly isAdmitted: boolean };
+  readonly transaction: { readonly memoryBytes: number };
+  startQueuedCommands(): void;
+}
+
+/** The memory of a running command's closures, promises and queue entries. */
+const runningOverheadBytes = KiB;
+/** The limits on the arguments and expected replies of one connection's running commands. */
+const [runningBytesMax, contendedRunningBytesMax] = [40 * MiB, MiB];
+/** A turn starts at least this many commands, so that a short pipeline stays in one batch. */
+const turnCommandsMin = 4;
+/**
+ * Commands that have had no reply for this long give up their reservation, so that the clients of an
+ * unavailable shard do not hold up all others.
+ */
+export const reservationMsMax = 1000;
+/** A blocked client may send this much however short memory is. */
+const blockedInputBytesMin = MiB;
+/** A backlog is worked off over many event-loop ticks, as if it came from the socket. */
+const backlogBlocksPerTick = 2;
+
+export class FlowControl implements BudgetUser {
+  readonly input: CommandInput;
+  readonly replies: ReplyQueue;
+  private readonly connection: ControlledConnection;
+  private readonly socket: Socket;
+  private readonly budget: BufferBudget;
+  private readonly stallTimeoutMs: number;
+  private readonly estimate = new ReplyEstimate();
+  private readonly charged = { input: 0, running: 0, output: 0 };
+  private readonly running = { commands: 0, argumentBytes: 0, replyBytes: 0, isOverdue: false };
+  private answeredCount = 0;
+  /** What the budget is granting during the current call. */
+  private granted: Need | undefined;
+  private isAdvanceScheduled = false;
+  private readonly commandProgress = new ProgressTimer();
+  private readonly clientProgress = new ProgressTimer();
+
+  constructor(connection: ControlledConnection, budget: BufferBudget, limits: ConnectionLimits) {
+    const { socket } = connection;
+    this.connection = connection;
+    this.socket = socket;
+    this.budget = budget;
+    this.stallTimeoutMs = limits.stallTimeoutMs ?? stallTimeoutMs;
+    this.input = new CommandInput(limits);
+    this.replies = new ReplyQueue(socket, budget);
+    budget.add(this);
+    socket.on('close', () => {
+      this.release();
+    });
+    socket.on('timeout', () => {
+      if (socket.writableFinished) socket.destroy();
+      else if (this.isWaitingForClient) this.evict(this.describeStall());
+      else socket.setTimeout(0);
+    });
+  }
+
+  get unreadBytes(): number {
+    return this.replies.unreadBytes;
+  }
+
+  get heldBytes(): number {
+    return this.inputBytes + this.unreadBytes;
+  }
+
+  private get inputBytes(): number {
+    return this.input.bytes + this.connection.transaction.memoryBytes;
+  }
+
+  private get hasLargeInput(): boolean {
+    return this.inputBytes + this.input.reader.missingArgumentBytes > allowanceBytes;
+  }
+
+  private get runningBytes(): number {
+    return this.running.argumentBytes + this.running.replyBytes;
+  }
+
+  /**
+   * Returns whether the next command may start, after `started` others in the same turn. If not, a
+   * reply, a drained socket or the budget starts another turn.
+   */
+  mayStart(started: number): boolean {
+    const { budget, input } = this;
+    if (started > 0 && started < turnCommandsMin) return true;
+    const { isContended } = budget;
+    if (this.runningBytes >= (isContended ? contendedRunningBytesMax : runningBytesMax))
+      return false;
+    if (this.socket.writableNeedDrain && (isContended || !budget.acceptsUnreadReplies))
+      return false;
+    if (!isContended || started > 0 || this.granted === 'start') return true;
+    const isSingle = input.hasOneCommand && this.running.commands === 0;
+    const bytes =
+      this.runningBytes +
+      this.connection.transaction.memoryBytes +
+      input.nextCommandBytes +
+      this.estimate.predict(isSingle ? 1 : turnCommandsMin);
+    if (bytes <= allowanceBytes && (isSingle || !budget.isFull)) return true;
+    return this.request(
+      isSingle && bytes <= allowanceBytes + unknownValueBytes ? 'startOne' : 'start',
+    );
+  }
+
+  /** Reserves memory for a command whose reply may hold `values` values. Returns their expected size. */
+  beginCommand(argumentBytes: number, values: number): number {
+    const expectedBytes = runningOverheadBytes + this.estimate.predict(values);
+    this.estimate.begin(values);
+    this.running.commands++;
+    this.running.argumentBytes += argumentBytes;
+    this.running.replyBytes += expectedBytes;
+    this.budget.endCompletion(this);
+    this.updateCharges();
+    return expectedBytes;
+  }
+
+  endCommand(
+    argumentBytes: number,
+    values: number,
+    expectedBytes: number,
+    replyBytes: number,
+  ): void {
+    this.estimate.end(values, replyBytes);
+    this.answeredCount++;
+    this.running.isOverdue = this.socket.destroyed;
+    this.running.commands--;
+    this.running.argumentBytes -= argumentBytes;
+    this.running.replyBytes -= expectedBytes;
+    // Small replies are charged together, when they are flushed.
+    if (replyBytes > allowanceBytes) this.updateCharges();
+  }
+
+  /** Pauses or resumes the socket. Called whenever the connection has started all that it may. */
+  regulate(): void {
+    const { socket, input } = this;
+    this.updateCharges();
+    if (socket.destroyed) return;
+    if (!input.hasCommand && !input.isExhausted) this.scheduleAdvance();
+    if (!this.hasLargeInput) this.budget.endCompletion(this);
+    const isFlooding = this.connection.isBlocked && input.bytes > blockedInputBytesMin;
+    if (isFlooding && !this.budget.hasRoom('readAhead'))
+      this.evict(
+        'the commands after its blocking command do not fit in memory: raise --memory-mib',
+      );
+    else if (!this.mayRead()) socket.pause();
+    else if (socket.isPaused()) socket.resume();
+    // The timer is off otherwise, because restarting it on every read and write costs time.
+    if (this.isWaitingForClient && !socket.timeout) socket.setTimeout(this.stallTimeoutMs);
+  }
+
+  private mayRead(): boolean {
+    const { isBlocked, admission } = this.connection;
+    // A paused socket would hide the disconnect of a blocked client (rule D66).
+    if (isBlocked) return true;
+    if (this.input.isExhausted) return !this.hasLargeInput || this.request('complete');
+    return this.socket.writableNeedDrain && admission.isAdmitted && this.request('readAhead');
+  }
+
+  private request(need: Need): boolean {
+    return this.granted === need || this.budget.request(this, need);
+  }
+
+  grant(need: Need): void {
+    this.granted = need;
+    this.connection.startQueuedCommands();
+    this.granted = undefined;
+  }
+
+  private scheduleAdvance(): void {
+    if (this.isAdvanceScheduled) return;
+    this.isAdvanceScheduled = true;
+    this.budget.options.clock.atEndOfTick(() => {
+      this.isAdvanceScheduled = false;
+      for (let n = 0; n < backlogBlocksPerTick; n++) {
+        this.input.advance();
+        this.connection.startQueuedCommands();
+      }
+    });
+  }
+
+  private updateCharges(): void {
+    const { charged, budget, socket } = this;
+    const isWaiting =
+      this.running.isOverdue || (this.connection.isBlocked && this.running.commands === 1);
+    // One connection never takes the whole share of running commands.
+    const running = isWaiting ? 0 : Math.min(this.runningBytes, 0.75 * budget.runningBytesMax);
+    const uncoveredArgumentBytes = Math.max(0, this.running.argumentBytes - running);
+    const input = (socket.destroyed ? 0 : this.inputBytes) + uncoveredArgumentBytes;
+    const output = socket.destroyed ? 0 : this.replies.exclusiveBytes;
+    const { input: oldInput, running: oldRunning, output: oldOutput } = charged;
+    charged.input = input;
+    charged.running = running;
+    charged.output = output;
+    budget.charge(input - oldInput, running - oldRunning, output - oldOutput);
+    if (!socket.destroyed && this.heldBytes > allowanceBytes) budget.enforceCeiling();
+  }
+
+  /**
+   * Returns whether the node is waiting for the client to read replies, complete a command, or
+   * close its half of the connection.
+   */
+  private get isWaitingForClient(): boolean {
+    const { socket, input } = this;
+    if (socket.writableLength > 0 || socket.writableEnded) return true;
+    return input.reader.hasPartialCommand && this.isWaitingForInput;
+  }
+
+  private get isWaitingForInput(): boolean {
+    return this.input.isExhausted && this.running.commands === 0 && !this.socket.isPaused();
+  }
+
+  private describeStall(): string {
+    const time = `for ${this.stallTimeoutMs} ms`;
+    if (this.socket.writableLength === 0) return `it left a command incomplete ${time}`;
+    if (!this.socket.isPaused()) return `it read no replies ${time}`;
+    return `it read no replies ${time}, and its pipeline does not fit in memory: send shorter pipelines, or raise --memory-mib`;
+  }
+
+  checkProgress(nowMs: number): number {
+    const { socket, running } = this;
+    const answered = running.commands > 0 ? this.answeredCount : undefined;
+    running.isOverdue = this.commandProgress.measureStallMs(answered, nowMs) >= reservationMsMax;
+    this.updateCharges();
+    const isClientsTurn =
+      socket.writableLength > 0 || this.isWaitingForInput || this.connection.isBlocked;
+    const traffic = isClientsTurn ? countTraffic(socket) : undefined;
+    return this.clientProgress.measureStallMs(traffic, nowMs);
+  }
+
+  /** Closes the connection and logs why. An error reply would be taken for that of a command. */
+  evict(reason: string): void {
+    const { socket, inputBytes, unreadBytes } = this;
+    if (!socket.destroyed) {
+      const { id, name } = this.connection;
+      const client = { id, name, address: formatEndpoint(socket, 'remote') };
+      const fields = { client, inputBytes, unreadBytes, reason };
+      this.budget.options.log('warn', fields, 'disconnected a Redis client');
+      redisFlowCounts.evicted_clients++;
+      socket.destroy();
+    }
+    this.release();
+  }
+
+  private release(): void {
+    this.input.clear();
+    this.replies.discard();
+    this.budget.remove(this);
+    // Commands in flight stay charged until they end, but nothing would expire their reservation.
+    this.running.isOverdue = true;
+    this.updateCharges();
+  }
+}
+
+/** Measures for how long a periodically sampled counter has stood still. */
+class ProgressTimer {
+  private counter: number | undefined;
+  private changedAtMs = 0;
+
+  /** `counter` is undefined while no progress is expected. */
+  measureStallMs(counter: number | undefined, nowMs: number): number {
+    if (counter === undefined || counter !== this.counter) this.changedAtMs = nowMs;
+    this.counter = counter;
+    return nowMs - this.changedAtMs;
+  }
+}
+
+/**
+ * Returns a number that changes when the client sends or reads. Only the undocumented handle shows
+ * progress within one large write.
+ */
+function countTraffic(socket: Socket): number {
+  const handle = (socket as { readonly _handle?: { readonly writeQueueSize?: number } | null })
+    ._handle;
+  const completedBytes = socket.bytesWritten - socket.writableLength;
+  // Completed bytes count twice, or a finished write and a new one of its size would cancel out.
+  return socket.bytesRead + 2 * completedBytes - (handle?.writeQueueSize ?? 0);
+}
