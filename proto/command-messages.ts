@@ -26,6 +26,13 @@ export interface CommandRequest {
   session?: Optional<CommandSession>;
   plainPort?: Optional<PlainPort>;
   cachedScripts?: number[];
+  relay?: Optional<RelayPosition>;
+}
+
+export interface RelayPosition {
+  stream?: string;
+  sequence?: number;
+  lostAgoMs?: number;
 }
 
 export interface PlainPort {

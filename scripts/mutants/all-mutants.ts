@@ -16,6 +16,7 @@ import type { Mutant } from './mutant.js';
 import { notificationMutants } from './notification-mutants.js';
 import { participantMutants } from './participant-mutants.js';
 import { plainPortMutants } from './plain-port-mutants.js';
+import { redisFlowMutants } from './redis-flow-mutants.js';
 import { raftMutants } from './raft-mutants.js';
 import { rangeMutants } from './range-mutants.js';
 import { roundLogMutants } from './round-log-mutants.js';
@@ -52,6 +53,7 @@ export const allMutants: readonly Mutant[] = [
   ...redisMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisRoundMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...plainPortMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...redisFlowMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...notificationMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

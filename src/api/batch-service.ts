@@ -141,7 +141,15 @@ export class BatchService {
     if (operations.length === 0) {
       reject(invalid('the batch is empty: give at least one operation'), undefined);
     } else if (operations.length > batchLengthMax) {
-      reject(overLimitError('number of operations', operations.length, batchLengthMax), undefined);
+      reject(
+        overLimitError(
+          'number of operations',
+          operations.length,
+          batchLengthMax,
+          '--batch-length-max',
+        ),
+        undefined,
+      );
     } else {
       const { dispatch, limits, onBatch } = this.options;
       const record = call.forwarded ? undefined : onBatch?.();

@@ -91,7 +91,12 @@ export class LeaseService {
     const { header, leases = [] } = decodeRequest(rpc.renew, bytes);
     if (leases.length === 0) throw invalid('leases is empty: name at least one lease');
     if (leases.length > limits.batchLengthMax)
-      throw overLimitError('number of leases', leases.length, limits.batchLengthMax);
+      throw overLimitError(
+        'number of leases',
+        leases.length,
+        limits.batchLengthMax,
+        '--batch-length-max',
+      );
     decodeToken(header, dispatch.clusterId);
     dispatch.requireLeases();
     const context = readRequestOptions(header, call);

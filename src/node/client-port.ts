@@ -169,6 +169,7 @@ export class ClientPort {
       this.options.services.peerEndpoint.drain(drainTimeoutMs),
       this.redis.close(),
     ]);
+    await this.options.services.relay.close();
     await this.options.http?.close();
     this.eventLoopDelay.close();
   }

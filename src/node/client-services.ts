@@ -40,6 +40,7 @@ import { ReplicaWaits } from '../resp/execution/replica-waits.js';
 import { JobRouter } from '../resp/execution/job-router.js';
 import { createCommandMethod } from '../resp/execution/command-service.js';
 import { PubSubBroker } from '../resp/pubsub/broker.js';
+import { divideMemory } from '../config/memory-budget.js';
 import { PubSubRelay } from '../resp/pubsub/relay.js';
 
 export interface ClientServicesOptions {
@@ -63,6 +64,7 @@ export class ClientServices {
   readonly jobs: JobRouter;
   /** The pub/sub broker, which relays messages between the Redis clients of all nodes. */
   readonly messages: PubSubBroker;
+  readonly relay: PubSubRelay;
   readonly notifications: KeyspaceNotifications;
   /** Serves the requests that other nodes forward on their peer connections. */
   readonly peerEndpoint: PeerEndpoint;
@@ -90,15 +92,10 @@ export class ClientServices {
       onBatch: () => components.infrastructure.meters.startBatch(),
     });
     const scans = new ScanService({ dispatch, limits, clock, deadlines });
-    const relay = new PubSubRelay({
-      calls: components.infrastructure.forwarder,
-      addresses: () => this.listPeerClientAddresses(),
-      clock,
-    });
-    const messages = new PubSubBroker((message) => {
-      relay.send(message);
-    });
     const clusterLevel = (): number => decodeClusterLevel(components.view.topology.level);
+    const relay = this.createRelay(clusterLevel);
+    const messages = new PubSubBroker(relay.send.bind(relay), relay.waitForRoom.bind(relay));
+    this.relay = relay;
     this.keyCounts = new KeyCounts(components, options.leaderCalls);
     const views = createRangeViews(components);
     const ranges = { views, limits, clusterLevel, mapVersion: dispatch.mapVersion };
@@ -209,6 +206,17 @@ export class ClientServices {
     this.deadlines.close();
     this.options.components.transactionLink.close();
     this.views.server.closeAll();
+  }
+
+  private createRelay(clusterLevel: () => number): PubSubRelay {
+    const { clock, config, infrastructure } = this.options.components;
+    return new PubSubRelay({
+      calls: infrastructure.forwarder,
+      addresses: () => this.listPeerClientAddresses(),
+      queuedBytesMax: divideMemory(config).redisOutputBytes / 2,
+      clusterLevel,
+      clock,
+    });
   }
 
   private createDispatch(): Dispatch {

@@ -81,7 +81,8 @@ export class RedisPorts {
     const { components, services } = options;
     const { config, clock, log } = components;
     const { redisInputBytes, redisRunningBytes, redisOutputBytes } = divideMemory(config);
-    const bytesMax = redisInputBytes + redisRunningBytes + redisOutputBytes;
+    // The other half of the output's share is for the pub/sub relay.
+    const bytesMax = redisInputBytes + redisRunningBytes + redisOutputBytes / 2;
     this.buffers = new BufferBudget({ bytesMax, clock, log });
     const { meters } = components.infrastructure;
     const parameters = new ConfigParameters();

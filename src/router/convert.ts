@@ -48,8 +48,15 @@ const leaseTtlMsMax = 86_400_000;
 /** A put may rewrite all members of its lease, and a migration must send a change in one piece. */
 const leasesPerTransactionMax = 4;
 
-export function overLimitError(what: string, size: number, limit: number): KvError {
-  return new KvError(`${what} is ${size}, the limit is ${limit}`, {
+/** `option` is the server option that sets the limit, if there is one. */
+export function overLimitError(
+  what: string,
+  size: number,
+  limit: number,
+  option?: string,
+): KvError {
+  const source = option === undefined ? '' : ` (${option})`;
+  return new KvError(`${what} is ${size}, the limit is ${limit}${source}`, {
     code: 'KV_TOO_LARGE',
     outcome: 'notApplied',
     limit,
@@ -65,13 +72,18 @@ export function isValidKey({ length }: Uint8Array, limits: ApiLimits): boolean {
 export function checkKey(key: Uint8Array, limits: ApiLimits): void {
   if (key.length === 0) throw invalid('key is empty: a key has at least 1 byte');
   if (key.length > limits.keyBytesMax) {
-    throw overLimitError('key length in bytes', key.length, limits.keyBytesMax);
+    throw overLimitError('key length in bytes', key.length, limits.keyBytesMax, '--key-bytes-max');
   }
 }
 
 function checkValue(value: Uint8Array, limits: ApiLimits): void {
   if (value.length > limits.valueBytesMax) {
-    throw overLimitError('value length in bytes', value.length, limits.valueBytesMax);
+    throw overLimitError(
+      'value length in bytes',
+      value.length,
+      limits.valueBytesMax,
+      '--value-bytes-max',
+    );
   }
 }
 
@@ -232,7 +244,12 @@ export function parseTransaction(request: TxnRequest, limits: ApiLimits): Transa
   const length = compare.length + whenTrue.length + whenFalse.length;
   if (length === 0) throw invalid('the transaction is empty: give compare, then or else');
   if (length > limits.batchLengthMax)
-    throw overLimitError('number of operations', length, limits.batchLengthMax);
+    throw overLimitError(
+      'number of operations',
+      length,
+      limits.batchLengthMax,
+      '--batch-length-max',
+    );
   const leases = groupKeysByLease([...whenTrue, ...whenFalse]).length;
   if (leases > leasesPerTransactionMax)
     throw overLimitError('number of leases', leases, leasesPerTransactionMax);

@@ -46,8 +46,9 @@ export function computeDeadline(
   return now + Math.min(timeoutMs ?? limits.timeoutMsDefault, limits.timeoutMsMax);
 }
 
-export function tooLargeError(what: string, size: number, limit: number): KvError {
-  return new KvError(`${what} is ${size} bytes, the limit is ${limit}`, {
+export function tooLargeError(what: string, size: number, limit: number, option?: string): KvError {
+  const source = option === undefined ? '' : ` (${option})`;
+  return new KvError(`${what} is ${size} bytes, the limit is ${limit}${source}`, {
     code: 'KV_TOO_LARGE',
     outcome: 'notApplied',
     limit,
@@ -195,7 +196,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
         framePrefixBytes,
       );
       const size = Math.max(prefix.readUInt32BE(1), this.receivedBytes - framePrefixBytes);
-      this.rejectEarly(tooLargeError('request', size, this.requestBytesMax));
+      this.rejectEarly(tooLargeError('request', size, this.requestBytesMax, '--request-bytes-max'));
     } else if (!isLast && this.receivedBytes > uncountedBytesMax)
       this.requestBudget.setHeldBytes(this, this.receivedBytes);
   }

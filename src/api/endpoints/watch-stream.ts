@@ -65,7 +65,8 @@ export class WatchStream implements StreamConsumer, WatchSink, Evictable, Deadli
     if (this.ended) return;
     this.request.raw(bytes);
     const { size } = this.request;
-    if (size > requestBytesMax) this.end(tooLargeError('the request', size, requestBytesMax));
+    if (size > requestBytesMax)
+      this.end(tooLargeError('the request', size, requestBytesMax, '--request-bytes-max'));
     else budget.setHeldBytes(this, size);
   }
 

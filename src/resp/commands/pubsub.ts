@@ -80,11 +80,13 @@ function findPubSubPrefixes([subcommand, ...names]: readonly Buffer[]): readonly
     : [emptyBuffer];
 }
 
-const publish: NodeHandler = ([channel = emptyBuffer, payload = emptyBuffer], { broker }) =>
-  integer(broker.publish({ channel, payload, isSharded: false }));
-
-const spublish: NodeHandler = ([channel = emptyBuffer, payload = emptyBuffer], { broker }) =>
-  integer(broker.publish({ channel, payload, isSharded: true }));
+function createPublishHandler(isSharded: boolean): NodeHandler {
+  return async ([channel = emptyBuffer, payload = emptyBuffer], { broker }) => {
+    // The publishers that were woken before this one may have filled the relay again.
+    for (let room = broker.waitForRelay(); room; room = broker.waitForRelay()) await room;
+    return integer(broker.publish({ channel, payload, isSharded }));
+  };
+}
 
 /** Returns the options of a command that publishes. Inside a job, it uses the job's outbox. */
 function createPublishOptions(isSharded: boolean): CommandOptions<NodeCommand> {
@@ -125,8 +127,8 @@ export const pubSubCommands: readonly NodeCommand[] = [
   define.node('unsubscribe', -1, createUnsubscribeHandler('channel'), unsubscribeOptions),
   define.node('punsubscribe', -1, createUnsubscribeHandler('pattern'), unsubscribeOptions),
   define.node('sunsubscribe', -1, createUnsubscribeHandler('shard'), unsubscribeOptions),
-  define.node('publish', 3, publish, createPublishOptions(false)),
-  define.node('spublish', 3, spublish, createPublishOptions(true)),
+  define.node('publish', 3, createPublishHandler(false), createPublishOptions(false)),
+  define.node('spublish', 3, createPublishHandler(true), createPublishOptions(true)),
   define.node('pubsub', -2, pubsub, {
     permission: 'readPrefix',
     findPrefixes: findPubSubPrefixes,

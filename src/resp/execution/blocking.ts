@@ -49,9 +49,11 @@ export async function executeBlockingCommand(
   for (let hasFailed = false; !isUnblocked();) {
     const waitedMs = Math.floor(store.monotonicMs() - startedMs);
     const hasTimedOut = waitedMs >= timeoutMs;
+    // The router may resend this attempt to a new leader, which must not restart its timeout.
+    const measureElapsedMs = (): number => store.monotonicMs() - startedMs - waitedMs;
     const wait = hasTimedOut
       ? undefined
-      : { ms: Math.min(pollTimeoutMs, timeoutMs - waitedMs), waitedMs, signal };
+      : { ms: Math.min(pollTimeoutMs, timeoutMs - waitedMs), waitedMs, signal, measureElapsedMs };
     try {
       resolved ??=
         blocking.type === 'stream'

@@ -18,10 +18,11 @@ import { findDatabaseLevelError } from './database-level.js';
 import { resolveScripts } from './forwarded-scripts.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
 import type { Message } from '../pubsub/broker.js';
+import { RelayReceiver } from '../pubsub/relay-receiver.js';
 import { encodeReply } from '../protocol/reply.js';
 import type { JobRouter } from './job-router.js';
 import { attachSession, decodeTicket } from './job-sessions.js';
-import { decodeSlotJob, waitIdBytes, buildJobRequest } from './slot-job.js';
+import { decodeSlotJob, waitIdBytes, buildJobRequest, type SlotJob } from './slot-job.js';
 
 export interface CommandMethodOptions extends JobHost {
   /** The request router, which executes a request on the local replica or forwards it. */
@@ -37,11 +38,13 @@ export interface CommandMethodOptions extends JobHost {
 export function createCommandMethod(options: CommandMethodOptions): UnaryMethod {
   const { dispatch, jobs, limits, broker, notifier, info, onDenied, clusterLevel } = options;
   const waits = new ForwardedBlockingCommands();
+  const receiver = new RelayReceiver(broker);
   return (bytes, call, done) => {
     try {
       const request = rpc.command.request.decode(bytes);
-      const { waitId, endWaitId, grant, cachedScripts = [] } = request;
-      if (grant || request.session || request.wantChanges === true) call.access?.require('node');
+      const { waitId, endWaitId, grant, relay, cachedScripts = [] } = request;
+      if (grant || relay || request.session || request.wantChanges === true)
+        call.access?.require('node');
       if (endWaitId?.length === waitIdBytes) {
         waits.abortWait(endWaitId);
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
@@ -49,18 +52,13 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
       }
       const abortController = waitId?.length === waitIdBytes ? new AbortController() : undefined;
       const slotJob = decodeSlotJob(request, abortController?.signal);
-      const { database = 0, plainPort } = slotJob;
-      if (Math.max(database, plainPort?.defaultDatabase ?? 0) >= databaseCount)
-        throw invalid(`the database must be below ${databaseCount}`);
-      // The forwarding node has checked the level, and may have learned of an upgrade first.
-      const levelError = call.forwarded
-        ? undefined
-        : findDatabaseLevelError(database, clusterLevel);
-      if (levelError !== undefined) throw levelError;
+      const { database = 0 } = slotJob;
+      checkDatabases(slotJob, call, clusterLevel);
       for (const argv of slotJob.commands) checkCommand(argv, call.access, database);
-      const relayedMessages = slotJob.commands.map(parseRelayedMessage);
-      if (relayedMessages.length > 0 && relayedMessages.every((message) => message !== undefined)) {
-        for (const message of relayedMessages) broker.deliver(message);
+      const messages = slotJob.commands.map(parseRelayedMessage);
+      if ((relay || messages.length > 0) && messages.every((message) => message !== undefined)) {
+        if (relay) receiver.receive(relay, messages);
+        else for (const message of messages) broker.deliver(message);
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
         return;
       }
@@ -91,13 +89,29 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
           done(error && dispatch.addOwnerHint(error, destination), undefined);
         else {
           const encoded = replies.map((reply) => encodeReply(reply, slotJob.version));
-          done(undefined, rpc.command.reply.encode({ header, replies: encoded }));
+          const reply = rpc.command.reply.encode({ header, replies: encoded });
+          const room = built.waitForRelay?.();
+          if (room === undefined) done(undefined, reply);
+          else void room.then(() => done(undefined, reply));
         }
       });
     } catch (error) {
       done(toKvError(error), undefined);
     }
   };
+}
+
+/** Throws KvError if the job names a database that does not exist, or needs a higher cluster level. */
+function checkDatabases(
+  { database = 0, plainPort }: SlotJob,
+  call: CallContext,
+  clusterLevel: () => number,
+): void {
+  if (Math.max(database, plainPort?.defaultDatabase ?? 0) >= databaseCount)
+    throw invalid(`the database must be below ${databaseCount}`);
+  // The forwarding node has checked the level, and may have learned of an upgrade first.
+  const levelError = call.forwarded ? undefined : findDatabaseLevelError(database, clusterLevel);
+  if (levelError !== undefined) throw levelError;
 }
 
 /** A command such as KEYS needs a Redis connection, unless its job has a key or a numbered database. */

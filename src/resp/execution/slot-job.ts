@@ -107,6 +107,8 @@ export interface WaitOptions {
   readonly ms: number;
   /** The time for which the client has already been blocked in earlier attempts. */
   readonly waitedMs: number;
+  /** Returns how much of `ms` has passed. Without it, the time counts from the job's arrival. */
+  readonly measureElapsedMs?: () => number;
   /** Aborting this signal ends the wait early. */
   readonly signal?: AbortSignal | undefined;
 }
@@ -209,7 +211,7 @@ export function buildJobRequest(
   const keys = steps.flatMap((step) => extractStoredKeys(step, database));
   const startKey = database === 0 ? slotJob.startKey : getDatabasePrefix(database);
   if (keys.length === 0 && loadsKeys && startKey !== undefined) keys.push(Buffer.from(startKey));
-  checkSize('number of keys', keys.length, limits.batchLengthMax);
+  checkSize('number of keys', keys.length, limits.batchLengthMax, '--batch-length-max');
   const blocking = slotJob.wait && buildBlockingOptions(steps, slotJob.wait, database);
   const reach = findReach(slotJob, steps);
   let job: JobContext | undefined;
@@ -249,6 +251,7 @@ export function buildJobRequest(
       blocking,
     },
     timeoutMs: slotJob.timeoutMs,
+    waitForRelay: () => job?.outbox.waitForRelay(),
     reach,
     // Only the leader keeps blocked jobs, even those that only read.
     isRead:
@@ -293,7 +296,12 @@ async function runJob(
     keyspace.database = 0;
   }
   keyspace.chargeMemory(job?.outbox.bytes ?? 0);
-  checkSize('size of a value in bytes', keyspace.findLongestStringBytes(), limits.valueBytesMax);
+  checkSize(
+    'size of a value in bytes',
+    keyspace.findLongestStringBytes(),
+    limits.valueBytesMax,
+    '--value-bytes-max',
+  );
   return rewriteSparseCollections(keyspace)?.then(() => replies) ?? replies;
 }
 
@@ -356,8 +364,8 @@ async function wasCreatedAndDeleted(
   return (await Promise.all(answers)).includes(true);
 }
 
-function checkSize(what: string, size: number, limit: number): void {
-  if (size > limit) throw overLimitError(what, size, limit);
+function checkSize(what: string, size: number, limit: number, option?: string): void {
+  if (size > limit) throw overLimitError(what, size, limit, option);
 }
 
 function resolveCommand(argv: Argv): JobCommand {
@@ -391,8 +399,8 @@ function buildBlockingOptions(
     hasBlocked ||= mustBlock;
     return mustBlock;
   };
-  const { ms: timeoutMs, waitedMs, signal } = wait;
-  const options = { timeoutMs, waitedMs, signal, type: blocking.type, isEmpty };
+  const { ms: timeoutMs, waitedMs, signal, measureElapsedMs } = wait;
+  const options = { timeoutMs, waitedMs, signal, measureElapsedMs, type: blocking.type, isEmpty };
   if (blocking.type !== 'stream') return { keys: keys.slice(0, blocking.keysMax), ...options };
   return {
     ...options,
@@ -468,6 +476,11 @@ async function executeHandler(
   }
 }
 
+/** Returns at least 1, because a forwarded wait of 0 ms means that the command does not block. */
+function findRemainingMs({ ms, measureElapsedMs }: WaitOptions): number {
+  return Math.max(1, Math.ceil(ms - (measureElapsedMs?.() ?? 0)));
+}
+
 function buildForwardedRequest(
   {
     commands,
@@ -511,7 +524,9 @@ function buildForwardedRequest(
         startKey: startKey ?? noBytes,
         session,
         plainPort,
-        ...(wait === undefined ? {} : { waitMs: wait.ms, waitedMs: wait.waitedMs, waitId }),
+        ...(wait === undefined
+          ? {}
+          : { waitMs: findRemainingMs(wait), waitedMs: wait.waitedMs, waitId }),
       }),
     decodeReply: (bytes) => {
       const { header, replies = [], needsScripts = false } = rpc.command.reply.decode(bytes);

@@ -33,6 +33,7 @@ import type {
 } from '../../shard/apply/command.js';
 import { mayHaveExpired } from '../../shard/key-check.js';
 import type { ReadResult, ScanPage, ReplyBudget } from '../../shard/shard.js';
+import type { Awaitable } from '../../shard/values/awaitable.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { hasWallClockTtl } from '../../shard/writes/wall-clock-ttl.js';
 import { findDatabase } from '../../slots/databases.js';
@@ -64,6 +65,8 @@ export type RedisJobRequest = Pick<
 > & {
   /** Replaces the default timeout of a job that does not block. */
   readonly timeoutMs?: number | undefined;
+  /** Returns a promise if the job has published on this node, and its reply must wait (rule D252). */
+  readonly waitForRelay?: () => Promise<void> | undefined;
 };
 
 /**
@@ -326,12 +329,14 @@ export class Store {
     const { dispatch, jobs, limits, clock } = this.options;
     const { keys, execute, onCommitted, blocking } = request.job;
     const [first] = keys;
+    const afterRelay = (replies: readonly Reply[]): Awaitable<readonly Reply[]> =>
+      request.waitForRelay?.()?.then(() => replies) ?? replies;
     if (first === undefined)
       return execute(
         new TransactionKeyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }),
       ).then((replies) => {
         onCommitted?.();
-        return replies;
+        return afterRelay(replies);
       });
     const destination = dispatch.findDestination(first);
     return this.callWithDeadline<readonly Reply[]>(
@@ -349,7 +354,7 @@ export class Store {
         });
       },
       request.timeoutMs ?? limits.timeoutMsDefault + (blocking?.timeoutMs ?? 0),
-    );
+    ).then(afterRelay);
   }
 
   /** Returns how long a request for this key waits for a leader. */

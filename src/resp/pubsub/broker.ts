@@ -30,6 +30,8 @@ export interface Subscriber {
   readonly login: { mayRead(storedKey: Uint8Array): boolean };
   /** Sends an encoded pub/sub message to the client. */
   pushMessage(bytes: Buffer): void;
+  /** Called when messages were lost, of which the latest was published this long ago. */
+  onMessagesLost?(agoMs: number): void;
 }
 
 /** A channel or pattern that has subscribers on this node. */
@@ -52,8 +54,14 @@ export class PubSubBroker {
     shard: new Map(),
   };
   private readonly relayToOtherNodes: (message: Message) => void;
+  /** Returns undefined if the relay has room for a message, or else a promise for when it has. */
+  readonly waitForRelay: () => Promise<void> | undefined;
 
-  constructor(relayToOtherNodes: (message: Message) => void) {
+  constructor(
+    relayToOtherNodes: (message: Message) => void,
+    waitForRelay: PubSubBroker['waitForRelay'] = () => undefined,
+  ) {
+    this.waitForRelay = waitForRelay;
     this.relayToOtherNodes = relayToOtherNodes;
   }
 
@@ -121,6 +129,13 @@ export class PubSubBroker {
       if (!topic.isSentinel && topic.glob?.matches(channel) === true)
         count += pushToSubscribers(topic, [bulk('pmessage'), bulk(topic.name), ...content], filter);
     return count;
+  }
+
+  /** Tells all subscribers of published messages that some were lost, on unknown channels. */
+  reportLoss(agoMs: number): void {
+    const topics = subscriptionKinds.flatMap((kind) => [...this.topics[kind].values()]);
+    const affected = topics.flatMap((topic) => (topic.isSentinel ? [] : [...topic.subscribers]));
+    for (const subscriber of new Set(affected)) subscriber.onMessagesLost?.(agoMs);
   }
 
   /** Delivers a Redis Sentinel event to the clients of this node that subscribed to its exact name. */

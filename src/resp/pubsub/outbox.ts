@@ -48,6 +48,11 @@ export class Outbox {
     };
   }
 
+  /** A commit cannot wait for the relay, so the reply of a job that has published waits instead. */
+  waitForRelay(): Promise<void> | undefined {
+    return this.bytes > 0 ? this.broker.waitForRelay() : undefined;
+  }
+
   send(position?: CommitPosition): void {
     if (this.items.length === 0) return;
     if (position !== undefined) this.notifier?.publishUpTo(position);

@@ -1,18 +1,18 @@
 /**
- * Relays pub/sub messages to the other nodes, in order and at most once. A node that is unreachable
- * misses the messages.
+ * Relays pub/sub messages to the other nodes, in order and at most once (rule D252).
+ *
+ * Each node has a queue, and publishers wait while that of a reachable node is long. Messages are
+ * numbered, so a failed batch can be sent again, and the receiver notices those that were dropped
+ * (relay-receiver.ts). After a failure, empty batches probe the node until it answers.
  */
+import { randomUUID } from 'node:crypto';
 import { MiB } from '../../bytes.js';
 import type { Clock } from '../../observe/clock.js';
+import { redisFlowCounts } from '../../observe/keyspace-counts.js';
 import type { RpcForwarder } from '../../router/forwarder.js';
 import { rpc } from '../../wire/rpc.js';
 import type { Message } from './broker.js';
 
-/**
- * Limits the messages queued for one slow or unreachable node. Further messages for that node are
- * dropped.
- */
-const queuedBytesMax = 16 * MiB;
 /**
  * The estimated memory overhead of one message, which ensures that empty messages also count
  * towards the limits.
@@ -20,78 +20,179 @@ const queuedBytesMax = 16 * MiB;
 const messageOverheadBytes = 200;
 /** The approximate size limit of the messages in one RPC. */
 const rpcBytesMax = MiB;
-const rpcTimeoutMs = 5000;
+/** A node that hangs delays publishers for a batch and a probe, which is less than a job's deadline. */
+export const relayTimeoutMs = 3000;
+export const probeIntervalMs = 100;
+const attemptsMax = 3;
+const closeTimeoutMs = 1000;
+/** From this cluster level on, every node recognises a repeated batch. */
+const numberedRelayLevel = 6;
 
 export interface PubSubRelayOptions {
   /** Sends RPCs to other nodes. */
-  readonly calls: RpcForwarder;
+  readonly calls: Pick<RpcForwarder, 'forward'>;
   readonly clock: Clock;
   /** Returns the gRPC client addresses of the other nodes. */
   readonly addresses: () => readonly string[];
-}
-
-interface PeerQueue {
-  messages: Message[];
-  /** The estimated total size of the queued messages. */
-  bytes: number;
-  /** True while an RPC to the peer is scheduled or in flight. */
-  isBusy: boolean;
+  readonly clusterLevel: () => number;
+  /**
+   * A longer queue is dropped. Publishers already wait at a quarter of it, which leaves room for the
+   * messages of committed writes. The queues of all nodes share their messages.
+   */
+  readonly queuedBytesMax: number;
 }
 
 const estimateMessageBytes = ({ channel, payload }: Message): number =>
   messageOverheadBytes + channel.length + payload.length;
 
+/** The messages that one node has not acknowledged. */
+class PeerQueue {
+  readonly stream = randomUUID();
+  readonly messages: Message[] = [];
+  /** The number of the first queued message. */
+  sequence = 0;
+  bytes = 0;
+  isReachable = true;
+  queuedAtMs = 0;
+  /** No dropped message was published after this time. */
+  lostAtMs: number | undefined;
+  /** Defined while the queue is being sent. */
+  sending: Promise<void> | undefined;
+
+  peekBatch(): readonly Message[] {
+    let bytes = 0;
+    const end = this.messages.findIndex(
+      (each) => (bytes += estimateMessageBytes(each)) > rpcBytesMax,
+    );
+    return this.messages.slice(0, end < 0 ? undefined : Math.max(1, end));
+  }
+
+  /** Removes the messages whose numbers are below `end`, and returns their count. */
+  removeBefore(end: number): number {
+    const removed = this.messages.splice(0, end - this.sequence);
+    for (const message of removed) this.bytes -= estimateMessageBytes(message);
+    this.sequence += removed.length;
+    return removed.length;
+  }
+
+  dropBefore(end: number): void {
+    const count = this.removeBefore(end);
+    redisFlowCounts.dropped_messages += count;
+    if (count > 0) this.lostAtMs = this.queuedAtMs;
+  }
+}
+
 export class PubSubRelay {
   private readonly options: PubSubRelayOptions;
   private readonly queuesByAddress = new Map<string, PeerQueue>();
+  private readonly waitingPublishers: (() => void)[] = [];
+  private isClosed = false;
 
   constructor(options: PubSubRelayOptions) {
     this.options = options;
   }
 
   send(message: Message): void {
-    for (const address of this.options.addresses()) {
-      const queue = this.queuesByAddress.get(address) ?? { messages: [], bytes: 0, isBusy: false };
+    const { addresses, clock, queuedBytesMax } = this.options;
+    for (const address of addresses()) {
+      const queue = this.queuesByAddress.get(address) ?? new PeerQueue();
       this.queuesByAddress.set(address, queue);
-      if (queue.bytes + estimateMessageBytes(message) > queuedBytesMax) continue;
+      if (queue.bytes > queuedBytesMax) queue.dropBefore(Infinity);
       queue.messages.push(message);
       queue.bytes += estimateMessageBytes(message);
-      if (queue.isBusy) continue;
-      queue.isBusy = true;
-      // The messages of one event-loop tick share one RPC.
-      this.options.clock.atEndOfTick(() => {
-        this.sendNextBatch(address, queue);
-      });
+      queue.queuedAtMs = clock.monotonicMs();
+      queue.sending ??= this.sendQueue(address, queue);
     }
   }
 
-  private sendNextBatch(address: string, queue: PeerQueue): void {
-    const { calls, clock } = this.options;
-    let [count, bytes] = [0, 0];
-    for (const message of queue.messages) {
-      if (count > 0 && bytes + estimateMessageBytes(message) > rpcBytesMax) break;
-      bytes += estimateMessageBytes(message);
-      count++;
+  /** Returns undefined if there is room for a message, or else a promise for when there is. */
+  waitForRoom(): Promise<void> | undefined {
+    if (!this.isCongested) return undefined;
+    return new Promise((resolve) => this.waitingPublishers.push(resolve));
+  }
+
+  /** Gives the queued messages a short time to be sent, and stops probing. Called at shutdown. */
+  close(): Promise<void> {
+    this.isClosed = true;
+    const sending = [...this.queuesByAddress.values()].flatMap((queue) =>
+      queue.isReachable ? (queue.sending ?? []) : [],
+    );
+    return new Promise((resolve) => {
+      const cancel = this.options.clock.after(closeTimeoutMs, resolve);
+      void Promise.all(sending).then(cancel).then(resolve);
+    });
+  }
+
+  private get isCongested(): boolean {
+    for (const { isReachable, bytes } of this.queuesByAddress.values())
+      if (isReachable && bytes > this.options.queuedBytesMax / 4) return true;
+    return false;
+  }
+
+  private wakePublishers(): void {
+    if (!this.isCongested) for (const resume of this.waitingPublishers.splice(0)) resume();
+  }
+
+  private async sendQueue(address: string, queue: PeerQueue): Promise<void> {
+    const { clock, clusterLevel } = this.options;
+    // The messages of one event-loop tick share one RPC.
+    await new Promise<void>((resolve) => clock.atEndOfTick(resolve));
+    for (let failures = 0; queue.messages.length > 0;) {
+      const batch = queue.peekBatch();
+      const end = queue.sequence + batch.length;
+      const mayRepeat = clusterLevel() >= numberedRelayLevel;
+      if (await this.sendBatch(address, queue, batch)) {
+        queue.removeBefore(end);
+        failures = 0;
+      } else {
+        if (!mayRepeat || ++failures >= attemptsMax) queue.dropBefore(end);
+        await this.probeUntilReachable(address, queue);
+      }
+      this.wakePublishers();
     }
-    const sent = queue.messages.splice(0, count);
-    queue.bytes -= bytes;
-    if (sent.length === 0) {
-      this.queuesByAddress.delete(address);
-      return;
+    queue.sending = undefined;
+  }
+
+  /** Ends when the node answers, when it has left the cluster, or when this node stops. */
+  private async probeUntilReachable(address: string, queue: PeerQueue): Promise<void> {
+    const { clock, addresses } = this.options;
+    while (!this.isClosed && addresses().includes(address)) {
+      await new Promise<void>((resolve) => clock.after(probeIntervalMs, resolve));
+      const end = queue.sequence + queue.messages.length;
+      queue.isReachable = await this.sendBatch(address, queue, []);
+      if (queue.isReachable) return;
+      queue.dropBefore(end);
+      this.wakePublishers();
     }
-    const commands = sent.map(({ channel, payload, isSharded }) => ({
+    queue.dropBefore(Infinity);
+    this.queuesByAddress.delete(address);
+  }
+
+  /** Resolves to whether the node has acknowledged the batch in time. */
+  private sendBatch(
+    address: string,
+    queue: PeerQueue,
+    batch: readonly Message[],
+  ): Promise<boolean> {
+    const { calls, clock, clusterLevel } = this.options;
+    const { stream, sequence, lostAtMs } = queue;
+    const nowMs = clock.monotonicMs();
+    const lostAgoMs = lostAtMs === undefined ? 0 : Math.max(1, Math.floor(nowMs - lostAtMs));
+    const relay =
+      clusterLevel() >= numberedRelayLevel ? { stream, sequence, lostAgoMs } : undefined;
+    const commands = batch.map(({ channel, payload, isSharded }) => ({
       words: [Buffer.from(isSharded ? 'SPUBLISH' : 'PUBLISH'), channel, payload],
     }));
-    const call = {
-      deadlineMs: clock.monotonicMs() + rpcTimeoutMs,
-      forwarded: false,
-      ended: false,
-      mayHaveApplied: false,
-    };
-    const request = rpc.command.request.encode({ header: {}, commands, protocol: 2, expected: [] });
-    // The RPC's result is ignored, because a retry could deliver a message twice.
-    calls.forward({ address, path: rpc.command.path, request, call }, () => {
-      this.sendNextBatch(address, queue);
+    const request = rpc.command.request.encode({ header: {}, commands, protocol: 2, relay });
+    const deadlineMs = nowMs + relayTimeoutMs;
+    const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+    return new Promise((resolve) => {
+      const cancel = clock.after(relayTimeoutMs, () => resolve(false));
+      calls.forward({ address, path: rpc.command.path, request, call }, (error) => {
+        cancel();
+        // A probe without a number is an invalid request, whose rejection is answer enough.
+        resolve(error === undefined || (batch.length === 0 && error.code === 'KV_INVALID'));
+      });
     });
   }
 }

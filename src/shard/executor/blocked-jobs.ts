@@ -23,6 +23,8 @@ export interface BlockingOptions<T> {
   /** If set, decides instead of `type` whether the new value of a key, or its removal, wakes the job. */
   readonly isReady?: ReadinessCheck | undefined;
   readonly timeoutMs: number;
+  /** Returns how much of the timeout has passed, including any time before the job arrived here. */
+  readonly measureElapsedMs?: (() => number) | undefined;
   /**
    * How long the client had already waited before this attempt. It determines the job's place in
    * the queue.
@@ -88,8 +90,9 @@ export class BlockedJobs<J extends BlockableJob> {
       // The wait ends before the request's deadline, which retries may have brought close. The
       // client's node then resends the command.
       const giveUpMs = findGiveUpMs(job.startedAtMs, job.call.deadlineMs);
-      const endMs = Math.min(job.startedAtMs + (job.blocking?.timeoutMs ?? 0), giveUpMs);
-      const remainingMs = endMs - this.clock.monotonicMs();
+      const nowMs = this.clock.monotonicMs();
+      const elapsedMs = job.blocking?.measureElapsedMs?.() ?? nowMs - job.startedAtMs;
+      const remainingMs = Math.min((job.blocking?.timeoutMs ?? 0) - elapsedMs, giveUpMs - nowMs);
       const signal = job.blocking?.signal;
       if (remainingMs <= 0 || signal?.aborted === true) {
         end();

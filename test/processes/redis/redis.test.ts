@@ -84,7 +84,7 @@ describe('Redis clients of a cluster', function () {
       for (const each of clients) expect(await each.ask(`GET ${long}`)).to.equal(null);
       for (const command of [`SET ${long} v`, `SET ${long} v NX`, `INCR ${long}`])
         expect(await first?.ask(command)).to.equal(
-          '-ERR key length in bytes is 5000, the limit is 4096',
+          '-ERR key length in bytes is 5000, the limit is 4096 (--key-bytes-max)',
         );
       expect(await first?.ask(`SET k ${'v'.repeat(2 ** 20 + 1)}`)).to.match(/^-ERR .*1048576/);
       for (const each of clients) each.close();

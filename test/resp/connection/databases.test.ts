@@ -146,6 +146,27 @@ describe('numbered Redis databases', () => {
     expect(await redis.served.values(['{redis.db3}b'])).to.deep.equal(['12']);
   });
 
+  it('resolve database 0 in COPY and MOVE with --redis-plain-database', async () => {
+    await redis.close();
+    await open(3);
+    await send('SET a 1, SELECT 1, MSET x 2 y 3, SELECT 0');
+    const same = '-ERR source and destination objects are the same';
+    for (const [commands, reply] of [
+      ['COPY a b DB 0', 1],
+      ['COPY a b DB 0', 0],
+      ['COPY a b DB 0 REPLACE', 1],
+      ['MULTI, SELECT 0, COPY a c DB 0, EXEC', ['OK', 1]],
+      ["EVAL return(redis.call('copy','a','d','DB',0)) 0", 1],
+      ['COPY a a DB 0', same],
+      ['MOVE a 0', same],
+      ['SELECT 1, COPY x x DB 0', 1],
+      ['MOVE y 0', 1],
+      ['SELECT 0, MGET b c d x y', ['1', '1', '1', '2', '3']],
+    ] as const)
+      expect(await last(commands), commands).to.deep.equal(reply);
+    expect(await redis.served.values(['{redis.db3}d', '{redis.db3}y'])).to.deep.equal(['1', '3']);
+  });
+
   it('D107: name the upgrade below cluster level 5', async () => {
     const upgrade = /^-ERR database \d needs cluster level 5.*quorate cluster upgrade/;
     redis.served.level = 4;

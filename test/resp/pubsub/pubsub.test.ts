@@ -1,15 +1,9 @@
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import { PubSubRelay } from '../../../src/resp/pubsub/relay.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
-import type { ForwardRequest, RpcForwarder } from '../../../src/router/forwarder.js';
-import type { UnaryDone } from '../../../src/router/unary.js';
-import { rpc } from '../../../src/wire/rpc.js';
-import { ManualClock } from '../../support/manual-clock.js';
 import { RedisClient } from '../../support/redis-client.js';
 
 const notTested = (): never => {
@@ -143,84 +137,5 @@ describe('Redis pub/sub', () => {
     const text = 'x'.repeat(100_000);
     for (let sent = 0; (await speaker.ask(`PUBLISH a ${text}`)) !== 0; sent++)
       expect(sent, 'messages that nobody reads').to.be.lessThan(1000);
-  });
-});
-
-/** A fake forwarder whose RPCs the test completes. */
-class HeldCalls implements RpcForwarder {
-  readonly forwarded = 0;
-  readonly held: { readonly request: ForwardRequest; readonly done: UnaryDone }[] = [];
-
-  forward(request: ForwardRequest, done: UnaryDone): void {
-    this.held.push({ request, done });
-  }
-
-  close(): void {
-    this.held.length = 0;
-  }
-}
-
-describe('pub/sub messages to other nodes', () => {
-  const message = (text: string) => ({
-    channel: Buffer.from('c'),
-    payload: Buffer.from(text),
-    isSharded: false,
-  });
-
-  it('are delivered in order, with one RPC in flight at a time', async () => {
-    const [calls, clock, heard] = [new HeldCalls(), new ManualClock(), [] as string[]];
-    const relay = new PubSubRelay({ calls, clock, addresses: () => ['n2:7400'] });
-    const there = new PubSubBroker(() => expect.fail('it is passed on again'));
-    there.subscribe('channel', Buffer.from('c'), {
-      version: 2,
-      defaultDatabase: 0,
-      login: { mayRead: () => true },
-      pushMessage: (bytes) => heard.push(bytes.toString().split('\r\n').at(-2) ?? ''),
-    });
-    const answer = createCommandMethod({
-      clusterLevel: () => 5,
-      dispatch: {} as never,
-      jobs: {} as never,
-      limits: defaultLimits,
-      broker: there,
-      info: () => ({}),
-      onDenied: () => undefined,
-    });
-    for (const text of ['1', '2']) relay.send(message(text));
-    await clock.settle();
-    expect(calls.held).to.have.length(1);
-    for (const text of ['3', '4']) relay.send(message(text));
-    await clock.settle();
-    expect(calls.held).to.have.length(1);
-    for (let next = calls.held.shift(); next !== undefined; next = calls.held.shift())
-      answer(next.request.request, next.request.call, next.done);
-    expect(heard).to.deep.equal(['1', '2', '3', '4']);
-  });
-
-  it('count towards the size limit of the send queue even if their payload is empty', async () => {
-    const [calls, clock] = [new HeldCalls(), new ManualClock()];
-    const relay = new PubSubRelay({ calls, clock, addresses: () => ['n2:7400'] });
-    for (let n = 0; n < 200_000; n++) relay.send(message(''));
-    await clock.settle();
-    let sent = 0;
-    for (let next = calls.held.shift(); next !== undefined; next = calls.held.shift()) {
-      sent += rpc.command.request.decode(next.request.request).commands?.length ?? 0;
-      next.done(undefined, undefined);
-    }
-    expect(sent).to.be.within(50_000, 100_000);
-  });
-
-  it('are dropped instead of queued without limit when a node is unresponsive', async () => {
-    const [calls, clock] = [new HeldCalls(), new ManualClock()];
-    const relay = new PubSubRelay({ calls, clock, addresses: () => ['n2:7400'] });
-    for (let n = 0; n < 40; n++) relay.send(message('x'.repeat(2 ** 20)));
-    await clock.settle();
-    let bytes = 0;
-    for (let next = calls.held.shift(); next !== undefined; next = calls.held.shift()) {
-      bytes += next.request.request.byteLength;
-      expect(rpc.command.request.decode(next.request.request).commands).to.have.length(1);
-      next.done(undefined, undefined);
-    }
-    expect(bytes).to.be.within(14 * 2 ** 20, 17 * 2 ** 20);
   });
 });

@@ -1,0 +1,37 @@
+/** Bugs in the backpressure, the pub/sub relay and the timeouts of the Redis ports. */
+import { tests, type Mutant } from './mutant.js';
+
+export const redisFlowMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'pipeline-not-read-ahead',
+    breaks: 'A client that writes its whole pipeline before it reads deadlocks (D250)',
+    file: 'src/resp/connection/buffers/flow-control.ts',
+    find: "admission.isAdmitted && this.request('readAhead')",
+    replace: "!admission.isAdmitted && this.request('readAhead')",
+    checks: [tests('resp/connection/buffer-budget', 'D250')],
+  },
+  {
+    name: 'burst-starts-at-once',
+    breaks: 'Commands start although the memory budget has no room for them (D251)',
+    file: 'src/resp/connection/buffers/buffer-budget.ts',
+    find: "this.waiting.start.size > 0 || !this.hasRoom('start')",
+    replace: 'this.waiting.start.size > 0',
+    checks: [tests('resp/connection/buffer-budget', 'D251')],
+  },
+  {
+    name: 'repeated-batch-delivered-again',
+    breaks: 'A relayed message is delivered twice if its acknowledgement is lost (D252)',
+    file: 'src/resp/pubsub/relay-receiver.ts',
+    find: 'Math.max(0, expected - sequence)',
+    replace: '0',
+    checks: [tests('resp/pubsub/relay', 'D252')],
+  },
+  {
+    name: 'new-leader-restarts-timeout',
+    breaks: 'A blocking command waits for its whole timeout again at a new leader (D253)',
+    file: 'src/resp/execution/slot-job.ts',
+    find: 'ms - (measureElapsedMs?.() ?? 0)',
+    replace: 'Math.max(ms, measureElapsedMs?.() ?? 0)',
+    checks: [tests('resp/execution/blocking-timeouts', 'D253')],
+  },
+];

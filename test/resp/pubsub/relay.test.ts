@@ -1,0 +1,171 @@
+import { expect } from 'chai';
+import { KiB, MiB } from '../../../src/bytes.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { redisFlowCounts } from '../../../src/observe/keyspace-counts.js';
+import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import { probeIntervalMs, PubSubRelay, relayTimeoutMs } from '../../../src/resp/pubsub/relay.js';
+import { connectionLostError, type ForwardRequest } from '../../../src/router/forwarder.js';
+import type { UnaryDone, UnaryMethod } from '../../../src/router/unary.js';
+import { waitUntil } from '../../api/client-port.js';
+import type { RedisClient } from '../../support/redis-client.js';
+import { ShardRedis } from '../support/shard-redis.js';
+
+const queuedBytesMax = 128 * KiB;
+
+describe('pub/sub messages to another node', () => {
+  let here: ShardRedis;
+  let there: ShardRedis;
+  let relay: PubSubRelay;
+  let serve: UnaryMethod;
+  let held: (ForwardRequest & { readonly done: UnaryDone })[];
+  let level: number;
+  let subscriber: RedisClient;
+
+  beforeEach(async () => {
+    [held, level] = [[], 6];
+    const broker = new PubSubBroker(() => expect.fail('a message is relayed again'));
+    there = await ShardRedis.open({ broker });
+    const { dispatch, jobs } = there;
+    const clusterLevel = (): number => level;
+    const host = { broker, info: () => ({}), onDenied: () => undefined };
+    serve = createCommandMethod({ ...host, clusterLevel, dispatch, jobs, limits: defaultLimits });
+    relay = new PubSubRelay({
+      calls: { forward: (request, done) => void held.push({ ...request, done }) },
+      clock: there.served.clock,
+      addresses: () => ['there'],
+      clusterLevel,
+      queuedBytesMax,
+    });
+    here = await ShardRedis.open({
+      broker: new PubSubBroker(
+        (message) => relay.send(message),
+        () => relay.waitForRoom(),
+      ),
+    });
+    subscriber = await subscribe('c');
+    await pass(10);
+  });
+  afterEach(() => Promise.all([here.close(), there.close()]));
+
+  async function subscribe(channel: string): Promise<RedisClient> {
+    const client = there.client();
+    await client.ask(`SUBSCRIBE ${channel}`);
+    return client;
+  }
+
+  async function pass(ms: number): Promise<void> {
+    there.served.clock.jump(ms);
+    await there.served.clock.settle();
+  }
+
+  function send(...texts: readonly string[]): void {
+    for (const text of texts)
+      relay.send({ channel: Buffer.from('c'), payload: Buffer.from(text), isSharded: false });
+  }
+
+  /** Decides the fates of the next RPCs. */
+  async function carry(
+    ...fates: readonly ('deliver' | 'loseRequest' | 'loseReply')[]
+  ): Promise<void> {
+    for (const fate of fates) {
+      await waitUntil('an RPC', () => held.length > 0);
+      expect(held, 'RPCs in flight').to.have.length(1);
+      for (const { request, call, done } of held.splice(0)) {
+        if (fate !== 'loseRequest')
+          serve(request, call, fate === 'deliver' ? done : () => undefined);
+        if (fate !== 'deliver') done(connectionLostError('there', new Error('reset')), undefined);
+      }
+      await pass(0);
+      await pass(probeIntervalMs);
+    }
+  }
+
+  const hear = async (client = subscriber): Promise<readonly number[]> =>
+    (await client.collect()).map((each) => parseInt(String(each).slice('message,c,'.length)));
+
+  for (const [what, command] of [
+    ['PUBLISH', 'PUBLISH c'],
+    ['a script', "EVAL return(redis.call('publish','c',ARGV[1])) 1 k"],
+  ])
+    it(`D252: all arrive in order, because ${what} waits for a slow node`, async () => {
+      const numbers = Array.from({ length: 40 }, (_, n) => n);
+      const publisher = here.client();
+      const progress = { answered: 0 };
+      void (async () => {
+        for (const n of numbers) {
+          await publisher.ask(`${command} ${n}${'v'.repeat(9000)}`);
+          progress.answered++;
+        }
+      })();
+      await waitUntil('a long queue', () => relay.waitForRoom() !== undefined);
+      const bystander = here.client();
+      for (const n of numbers) expect(await bystander.ask(`HSET k ${n} v`)).to.equal(1);
+      expect(progress.answered).to.be.at.most(4);
+      const heard: number[] = [];
+      while (heard.length < numbers.length) {
+        await carry('deliver');
+        heard.push(...(await hear()));
+      }
+      expect(heard).to.deep.equal(numbers);
+    });
+
+  for (const [clusterLevel, fate] of [
+    [6, 'loseRequest'],
+    [6, 'loseReply'],
+    [5, 'loseReply'],
+  ] as const)
+    it(`D252: arrive once after the fault ${fate} at cluster level ${clusterLevel}`, async () => {
+      level = clusterLevel;
+      send('1', '2');
+      await carry(fate);
+      send('3');
+      await carry('deliver', 'deliver');
+      expect(await hear()).to.deep.equal([1, 2, 3]);
+    });
+
+  it('D252: disconnect the subscribers that missed one, even if no further message follows', async () => {
+    const [sentinel, idle] = [await subscribe('+switch-master'), there.client()];
+    await idle.ask('PING');
+    await pass(10);
+    const before = redisFlowCounts.dropped_messages;
+    send('1');
+    await carry('loseRequest', 'loseRequest');
+    const later = await subscribe('c');
+    await carry('deliver');
+    await waitUntil('the disconnect', () => subscriber.socket.readableEnded);
+    send('2');
+    await carry('deliver');
+    expect(await Promise.all([later, sentinel, idle].map((each) => hear(each)))).to.deep.equal([
+      [2],
+      [],
+      [],
+    ]);
+    expect(redisFlowCounts.dropped_messages - before).to.equal(1);
+  });
+
+  it('stop delaying publishers when the node hangs', async () => {
+    send('x'.repeat(MiB));
+    const published = here.client().ask('PUBLISH c 1');
+    for (const ms of [0, relayTimeoutMs, probeIntervalMs, relayTimeoutMs]) await pass(ms);
+    expect(await published).to.equal(0);
+    send('x'.repeat(MiB));
+    expect(relay.waitForRoom()).to.equal(undefined);
+  });
+
+  it('are dropped beyond the limit of the queue even if they are empty, which the node notices', async () => {
+    send(...Array.from({ length: 1000 }, () => ''));
+    await carry('deliver');
+    await waitUntil('the disconnect', () => subscriber.socket.readableEnded);
+  });
+
+  it('are sent before the node stops', async () => {
+    send('1');
+    let isClosed = false;
+    void relay.close().then(() => (isClosed = true));
+    await pass(0);
+    expect(isClosed).to.equal(false);
+    await carry('deliver');
+    expect([isClosed, await hear()]).to.deep.equal([true, [1]]);
+  });
+});
