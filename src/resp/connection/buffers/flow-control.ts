@@ -37,6 +37,8 @@ const turnCommandsMin = 4;
  * unavailable shard do not hold up all others.
  */
 export const reservationMsMax = 1000;
+/** Large writes get more time. Otherwise a slow disk would let ever more of them start. */
+const reservationMsPerMib = 4000;
 /** A blocked client may send this much however short memory is. */
 const blockedInputBytesMin = MiB;
 /** A backlog is worked off over many event-loop ticks, as if it came from the socket. */
@@ -240,7 +242,8 @@ export class FlowControl implements BudgetUser {
   checkProgress(nowMs: number): number {
     const { socket, running } = this;
     const answered = running.commands > 0 ? this.answeredCount : undefined;
-    running.isOverdue = this.commandProgress.measureStallMs(answered, nowMs) >= reservationMsMax;
+    const dueMs = reservationMsMax + reservationMsPerMib * Math.floor(running.argumentBytes / MiB);
+    running.isOverdue = this.commandProgress.measureStallMs(answered, nowMs) >= dueMs;
     this.updateCharges();
     const isClientsTurn =
       socket.writableLength > 0 || this.isWaitingForInput || this.connection.isBlocked;
