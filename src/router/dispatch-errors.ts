@@ -1,6 +1,6 @@
 /** Builds the errors that `Dispatch` returns when it cannot deliver a request. */
 import { KvError, messageOf } from '../errors.js';
-import { GrpcStatus, toGrpcStatus } from '../wire/status.js';
+import { GrpcStatus, toGrpcStatus, toKvError } from '../wire/status.js';
 
 /**
  * Builds the error for an undecodable reply to a forwarded request. The outcome is unknown, because
@@ -44,4 +44,10 @@ export function isLeadersAnswer({ code }: KvError): boolean {
   if (code === 'KV_MOVING') return true;
   const status = toGrpcStatus(code);
   return status === GrpcStatus.FAILED_PRECONDITION || status === GrpcStatus.OUT_OF_RANGE;
+}
+
+/** Returns true if a request may have taken effect, but its reply has not arrived. */
+export function isReplyLost(cause: unknown): boolean {
+  const { code, outcome } = toKvError(cause);
+  return outcome === 'unknown' && (code === 'KV_UNKNOWN_OUTCOME' || code === 'KV_DEADLINE');
 }

@@ -11,10 +11,10 @@ import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/command-messages.js';
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import { invalid, KvError } from '../../errors.js';
+import { isReplyLost } from '../../router/dispatch-errors.js';
 import { receiptLifetimeMs } from '../../shard/apply/receipts.js';
 import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import type { JobSession } from '../../shard/executor/job.js';
-import { toKvError } from '../../wire/status.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 import type { RedisJobRequest, Store } from './store.js';
 
@@ -134,11 +134,6 @@ async function inquire(
       if (!isReplyLost(cause) || attempt === attemptsMax) throw failure;
     }
   }
-}
-
-export function isReplyLost(cause: unknown): boolean {
-  const { code, outcome } = toKvError(cause);
-  return outcome === 'unknown' && (code === 'KV_UNKNOWN_OUTCOME' || code === 'KV_DEADLINE');
 }
 
 /**

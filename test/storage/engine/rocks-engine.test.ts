@@ -87,6 +87,18 @@ describe('the storage engine on RocksDB', function () {
     });
   });
 
+  it('counts the records that it writes and the iterators that it opens', async () => {
+    const engine = await open();
+    const batch = engine.batch();
+    batch.put(bytes('a'), bytes('1'));
+    batch.delete(bytes('b'));
+    await engine.write(batch, { sync: false });
+    await engine.iterate({ ...everything, pageBytesMax: 1 }).close();
+    const statistics = engine.statistics();
+    await engine.close();
+    expect(statistics).to.include({ 'records-written': 2, 'iterators-opened': 1 });
+  });
+
   it('keeps all writes across a restart, synced or not', async () => {
     const path = directory();
     const engine = await open(path);
