@@ -142,6 +142,16 @@ export class KeyBrowser {
     return { ...summary, ...this.source.locateKey(key), revision: kv.revision, content };
   }
 
+  /** Completes the summary of a watch event, which does not say whether its key has a lease. */
+  async addLease(summary: KeySummary): Promise<KeySummary> {
+    if (summary.type !== 'string' || summary.ttlMs !== null) return summary;
+    const key = fromBase64(summary.key);
+    const request = { prefix: key, slot: slotOf(key), limit: 1, keysOnly: true, collections: true };
+    const { kvs = [] } = await this.source.read(rpc.scanPage, request, this.access);
+    const isLeased = kvs.some((found) => found.key.length === key.length && Boolean(found.lease));
+    return isLeased ? { ...summary, isLeased } : summary;
+  }
+
   /** Moves a cursor past the adjacent slots of its shard, so that the other shards stay searchable. */
   private skipShard(prefix: Uint8Array, cursor: Uint8Array): Omit<KeyPage, 'keys'> {
     const start = findScanStart({
@@ -215,6 +225,7 @@ export function summarizeKey(kv: KeyValueMessage, nowMs: number): KeySummary {
     key,
     type: kv.type ? parseCollectionType(kv.type) : 'string',
     ttlMs: kv.expiresAtMs === 0 ? null : Math.max(0, kv.expiresAtMs - nowMs),
+    ...(kv.lease && { isLeased: true }),
   };
 }
 

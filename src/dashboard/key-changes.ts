@@ -11,7 +11,7 @@ import type { ScanPosition } from '../shard/scan-cursor.js';
 import type { WatchReply } from '../watch/watch-types.js';
 import { ApiError } from './api-error.js';
 import type { ClusterSource } from './cluster-source.js';
-import { isScannedBefore, summarizeKey, toBase64 } from './key-browser.js';
+import { isScannedBefore, KeyBrowser, summarizeKey, toBase64 } from './key-browser.js';
 import type { Base64, KeyChanges, KeySummary } from './protocol.js';
 
 /** The limit for waiting requests. It leaves room for the other pages within `openRequestsMax`. */
@@ -49,7 +49,10 @@ export async function waitForChanges(
   const reply = await collectChanges(request, context).catch(explainFailure);
   // The permission may have been revoked during the wait.
   authorize();
-  return reply;
+  if (reply.kind !== 'changes') return reply;
+  const browser = new KeyBrowser(context.source, context.clock, context.access());
+  const written = await Promise.all(reply.written.map((summary) => browser.addLease(summary)));
+  return { ...reply, written };
 }
 
 function explainFailure(error: unknown): KeyChanges {

@@ -338,8 +338,10 @@ export type KeyType = 'string' | 'hash' | 'list' | 'set' | 'zset' | 'stream' | '
 export interface KeySummary {
   readonly key: Base64;
   readonly type: KeyType;
-  /** The time until the key expires, or null if it never does. */
+  /** The time until the key expires, or null if it has no TTL. */
   readonly ttlMs: number | null;
+  /** Set if the key is attached to a lease, and so is deleted when that ends. */
+  readonly isLeased?: true;
 }
 
 /** The first bytes of a value, and its full size. */

@@ -90,6 +90,9 @@ describe("the dashboard's live key browser", function () {
     await client.put({ key: bytes('{job}/owner'), value: bytes('ann'), lease });
     await withSearch('{job}', async (tab) => {
       await tab.see('Unless renewed', tab.row('Keys', '{job}/lease'));
+      await tab.see('With its lease', tab.row('Keys', '{job}/owner'));
+      await client.put({ key: bytes('{job}/deputy'), value: bytes('bob'), lease });
+      await tab.see('With its lease', tab.row('Keys', '{job}/deputy'));
       await tab.click('{job}/lease');
       await tab.see('A lease has no value');
       tab.allow(/status of 404/);

@@ -1,7 +1,14 @@
 /** Shows one key: its type, expiry and location, and its value or elements. */
 import type { JSX } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Base64, Excerpt, KeyContent, KeyElement, KeyType } from '../../protocol.js';
+import type {
+  Base64,
+  Excerpt,
+  KeyContent,
+  KeyElement,
+  KeySummary,
+  KeyType,
+} from '../../protocol.js';
 import { Card, Facts } from '../components/card.js';
 import { GroupLink } from '../components/cluster.js';
 import { Segments, type Choice } from '../components/fields.js';
@@ -26,13 +33,14 @@ export const typeNames: Record<KeyType, string> = {
 };
 
 interface ExpiryProps {
-  readonly type: KeyType;
-  readonly ttlMs: number | null;
+  readonly summary: KeySummary;
   readonly receivedAtMs: number;
 }
 
-export function Expiry({ type, ttlMs, receivedAtMs }: ExpiryProps): JSX.Element {
+export function Expiry({ summary, receivedAtMs }: ExpiryProps): JSX.Element {
+  const { type, ttlMs, isLeased } = summary;
   if (type === 'lease') return <>Unless renewed</>;
+  if (isLeased && ttlMs === null) return <>With its lease</>;
   return ttlMs === null ? (
     <span class="muted">Never</span>
   ) : (
@@ -88,7 +96,7 @@ export function KeyDetail({ name, version }: KeyDetailProps): JSX.Element {
           <Facts
             facts={{
               Type: typeNames[reply.type],
-              Expires: <Expiry type={reply.type} ttlMs={reply.ttlMs} receivedAtMs={receivedAtMs} />,
+              Expires: <Expiry summary={reply} receivedAtMs={receivedAtMs} />,
               Slot: reply.slot,
               Owner: <GroupLink id={reply.shard} />,
               Revision: formatCount(reply.revision),

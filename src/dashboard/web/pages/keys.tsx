@@ -150,13 +150,7 @@ function Results({ search, liveness, selected, onSelect, onMore }: ResultsProps)
       'wrap',
     ],
     ['Type', ({ type }) => typeNames[type]],
-    [
-      'Expires',
-      ({ type, ttlMs, receivedAtMs }) => (
-        <Expiry type={type} ttlMs={ttlMs} receivedAtMs={receivedAtMs} />
-      ),
-      'number',
-    ],
+    ['Expires', (row) => <Expiry summary={row} receivedAtMs={row.receivedAtMs} />, 'number'],
   ];
   const [tone, label] = livenessLabels[liveness];
   // Screen readers announce the result of a search, but not each later change.
