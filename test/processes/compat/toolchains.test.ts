@@ -5,9 +5,18 @@
 import { expect } from 'chai';
 import { build } from 'esbuild';
 import { execFile } from 'node:child_process';
-import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  cpSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';
@@ -16,6 +25,8 @@ const execute = promisify(execFile);
 /** The result of toolchains/use-client.cjs. */
 const expected = 'a number bc KV_DEADLINE level';
 const expectedOfBoth = `${expected}\n${expected}\n`;
+/** The application and the packages use one copy of these, as after `npm install`. */
+const sharedLibraries = ['abstract-level', 'protobufjs'];
 
 const typedProgram = `
 import { connect } from 'quorate';
@@ -59,9 +70,19 @@ describe('the installed packages', function () {
       execute('npm', pack, { cwd: projectRoot }),
       runNode(join(projectRoot, 'dist/scripts/pack-client.js'), directory),
     ]);
-    const tarballs = [join(directory, full.stdout.trim()), client.trim()];
     const flags = ['--ignore-scripts', '--prefer-offline', '--no-audit', '--no-fund'];
-    await execute('npm', ['install', ...flags, ...tarballs], { cwd: app });
+    await execute('npm', ['install', ...flags, client.trim()], { cwd: app });
+    // The server's dependencies take long to install, which installed.test.ts covers. Here they are linked.
+    await execute('tar', ['-xzf', full.stdout.trim()], { cwd: directory });
+    renameSync(join(directory, 'package'), join(app, 'node_modules/quorate'));
+    const manifest = readFileSync(join(projectRoot, 'package.json'), 'utf8');
+    const { dependencies } = JSON.parse(manifest) as { readonly dependencies: object };
+    for (const name of [...Object.keys(dependencies), 'rocksdb']) {
+      if (sharedLibraries.includes(name)) continue;
+      const link = join(app, 'node_modules/quorate/node_modules', name);
+      mkdirSync(dirname(link), { recursive: true });
+      symlinkSync(join(projectRoot, 'node_modules', name), link);
+    }
     cluster = await startCluster({ nodes: 1, shards: 1 });
   });
 
