@@ -40,6 +40,8 @@ export interface KeyWatchReply {
   header?: Optional<ReplyHeader>;
   events?: KeyEvent[];
   resumeToken?: Uint8Array;
+  listingToken?: Uint8Array;
+  catchingUp?: boolean;
 }
 
 /** The kinds of a watch event, numbered as in kv.proto. */

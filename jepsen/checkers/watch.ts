@@ -98,8 +98,8 @@ class WatcherModel {
   private readonly timelines: ReadonlyMap<string, KeyTimeline>;
   private cursors = new Map<string, Cursor>();
   private cursorsAtStoredToken = new Map<string, Cursor>();
-  /** The positions of the keys that were listed since `current` or `reset`, until `synced`. */
-  private listing: Map<string, number> | undefined;
+  /** The keys that were listed since `current` or `reset`, until `synced`. */
+  private listing: Set<string> | undefined;
   private nowNs = 0;
 
   constructor(context: CheckContext, { client, key: scope }: Operation) {
@@ -118,7 +118,7 @@ class WatcherModel {
           const last = timeline.findPossiblePosition(returnNs);
           this.cursors.set(key, { first, last, belief: 'unknown' });
         }
-        this.listing = step.from === 'current' ? new Map() : undefined;
+        this.listing = step.from === 'current' ? new Set() : undefined;
         return;
       case 'events':
         for (const change of step.changes) this.receive(change);
@@ -127,7 +127,7 @@ class WatcherModel {
         return this.report(`ended instead of moving to another node: ${step.message}`);
       case 'reset':
         this.context.totals.resets++;
-        this.listing = new Map();
+        this.listing = new Set();
         return;
       case 'synced':
         this.finishListing();
@@ -161,11 +161,15 @@ class WatcherModel {
     const report = (what: string): void => this.report(`got ${describeChange(change)}, ${what}`);
     if (timeline === undefined || cursor === undefined) return report('which it does not watch');
     const position = timeline.findPosition(change);
-    if (this.listing !== undefined) {
-      if (kind !== 'put' || this.listing.has(key)) report('which does not belong in a listing');
-      this.listing.set(key, position);
+    const belief = kind === 'put' ? 'present' : 'absent';
+    if (this.listing?.has(key) === false) {
+      if (position < cursor.first) this.report(`got a listing with an outdated revision of ${key}`);
+      else if (cursor.belief !== 'unknown') this.context.totals.skipped += position - cursor.first;
+      this.listing.add(key);
+      this.cursors.set(key, { first: position, last: position, belief });
       return;
     }
+    // A resumed listing also reports the changes of the keys that it has passed.
     this.context.totals[kind]++;
     const missed = timeline.getChange(position - 1);
     if (position <= cursor.first) report('which is repeated or out of order');
@@ -177,25 +181,23 @@ class WatcherModel {
       report(`but neither ${describeChange(missed)} nor a reset`);
     else if (kind === 'expired' && cursor.first === cursor.last && cursor.belief === 'present')
       if (!timeline.hasTtl(cursor.first)) report('but the key had no TTL');
-    const belief = kind === 'put' ? 'present' : 'absent';
     this.cursors.set(key, { first: position, last: position, belief });
   }
 
-  /** Checks that the listed state of each key existed, and is not older than the watcher's. */
+  /** Checks that each key that was not listed can have been absent, no earlier than the watcher's state. */
   private finishListing(): void {
     const { listing } = this;
     if (listing === undefined) return this.report('got `synced` without a listing');
     this.listing = undefined;
     for (const [key, timeline] of this.timelines) {
       const { first: oldest = -1, belief = 'unknown' } = this.cursors.get(key) ?? {};
-      const listed = listing.get(key);
-      const last = listed ?? timeline.findPossiblePosition(this.nowNs);
-      let first = listed ?? oldest;
-      if (listed === undefined) while (first <= last && !timeline.canBeAbsent(first)) first++;
+      if (listing.has(key)) continue;
+      const last = timeline.findPossiblePosition(this.nowNs);
+      let first = oldest;
+      while (first <= last && !timeline.canBeAbsent(first)) first++;
       if (first > last) this.report(`got a listing without ${key}, which existed`);
-      else if (first < oldest) this.report(`got a listing with an outdated revision of ${key}`);
       else if (belief !== 'unknown') this.context.totals.skipped += first - oldest;
-      this.cursors.set(key, { first, last, belief: listed === undefined ? 'absent' : 'present' });
+      this.cursors.set(key, { first, last, belief: 'absent' });
     }
   }
 

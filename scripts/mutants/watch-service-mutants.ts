@@ -5,6 +5,14 @@ const checks = [tests('watch/watch-service')];
 
 export const watchServiceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
+    name: 'listing-skips-replay',
+    breaks: 'A resumed listing loses the changes of the keys that it has sent (D210)',
+    file: 'src/watch/resumable-listing.ts',
+    find: 'this.send(listed, position);',
+    replace: 'this.send(listed.slice(0, 0), position);',
+    checks: [tests('watch/resumable-listing', 'D210')],
+  },
+  {
     name: 'watch-sends-without-permission',
     breaks: 'A watch sends events after its permission was revoked (D150)',
     file: 'src/watch/watcher.ts',

@@ -6,6 +6,8 @@ export type {
   ListEntry,
   PutResult,
   StoreEvent,
+  TolerantWatchOptions,
+  UndecodableEvent,
   WatchOptions,
 } from './store/kv-store.js';
 export type {
@@ -22,11 +24,11 @@ export type {
 } from './store/options.js';
 export type { RedisArgument, RedisReply } from './store/redis.js';
 export type { CommitResult, KvTransaction } from './store/transaction.js';
-export type { KeyWatch, KeyWatchEvent, Watch } from './coordination/watch.js';
+export type { ConnectionListeners, KeyWatch, KeyWatchEvent, Watch } from './coordination/watch.js';
 export type { Lease } from './coordination/lease.js';
 export { formatLeaseId, parseLeaseId, type LeaseRef } from './coordination/lease-id.js';
 export type { Lock, LockOptions } from './coordination/lock.js';
-export type { Leader } from './coordination/election.js';
+export type { Leader, ObserveOptions } from './coordination/election.js';
 export { QuorateClient } from './quorate-client.js';
 export type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
 export { QuorateLevel, type QuorateLevelOptions } from './level/quorate-level.js';

@@ -1,5 +1,5 @@
 /** `QuorateClient`, the low-level client: administration, the calls of kv.proto, and the locks that are built on them. */
-import type { Leader } from './coordination/election.js';
+import type { Leader, ObserveOptions } from './coordination/election.js';
 import type { Lock, LockOptions } from './coordination/lock.js';
 import { KvClient } from './kv-client.js';
 import { textCodec } from './store/codecs.js';
@@ -42,7 +42,7 @@ export class QuorateClient extends KvClient {
   /** Yields the leader of an election, or undefined for none: first the current one, then each change. */
   observeLeader(
     name: string,
-    options: RequestOptions = {},
+    options: ObserveOptions = {},
   ): AsyncGenerator<Leader<string> | undefined, void> {
     return this.textStore.observeLeader(name, options);
   }

@@ -54,8 +54,8 @@ function encodeEvents(events: readonly KeyEvent[]): Uint8Array {
  * merged message, so the events are encoded once for all watchers that receive the same ones.
  */
 export function encodeWatchReply(reply: WatchReply): readonly [Uint8Array, Uint8Array] {
-  const { events, resumeToken } = reply;
-  return [encodeEvents(events), resumeToken ? rpc.watch.reply.encode({ resumeToken }) : noBytes];
+  const { events, ...progress } = reply;
+  return [encodeEvents(events), rpc.watch.reply.encode(progress)];
 }
 
 /** Events from this size on are not copied, so that all watchers share their memory. */

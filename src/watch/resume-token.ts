@@ -6,7 +6,8 @@
  *   shards  = count u32, then each: shard u32, generation u64, index u64
  *   transit = count u32, then each: first slot u16, last slot u16, target shard u32
  *
- * `cluster` and `keys` are checksums of the cluster's identity and of the watched key or prefix.
+ * `cluster` and `keys` are checksums of the cluster's identity and of the watched key or prefix. A
+ * listing token has version 2, and the length-prefixed last key before its CRC.
  */
 import { crc32 } from 'node:zlib';
 import { asBuffer, ByteReader, ByteWriter } from '../bytes.js';
@@ -18,6 +19,7 @@ import { noSlotsInTransit, type SlotsInTransit } from './slots-in-transit.js';
 import type { WatchedKeys } from './watch-types.js';
 
 const formatVersion = 1;
+const listingFormatVersion = 2;
 const allSlots = 0xffff;
 const checksumBytes = 4;
 /** A token's shard and pin ids may exceed those that this node's topology knows by this much. */
@@ -40,6 +42,15 @@ export interface WatchPosition {
   readonly inTransit: SlotsInTransit;
 }
 
+/** The progress of a listing: the client has the keys up to `lastKey`, as of `position`. */
+export interface ListingCursor {
+  readonly position: WatchPosition;
+  readonly lastKey: Uint8Array;
+}
+
+/** The content of a token. Only a listing token has a last key. */
+export type DecodedToken = WatchPosition & { readonly lastKey?: Uint8Array };
+
 /** Encodes and decodes the tokens of one key or prefix in one cluster. */
 export class TokenCodec {
   private readonly cluster: number;
@@ -50,9 +61,9 @@ export class TokenCodec {
     this.keys = crc32(Buffer.concat([Buffer.of(Number(prefix)), key]));
   }
 
-  encode({ slot, shards, inTransit }: WatchPosition): Uint8Array {
+  encode({ slot, shards, inTransit }: WatchPosition, lastKey?: Uint8Array): Uint8Array {
     const writer = new ByteWriter(23 + 20 * shards.length + 8 * inTransit.length);
-    writer.u8(formatVersion);
+    writer.u8(lastKey === undefined ? formatVersion : listingFormatVersion);
     writer.u32(this.cluster);
     writer.u32(this.keys);
     writer.u16(slot ?? allSlots);
@@ -68,6 +79,7 @@ export class TokenCodec {
       writer.u16(last);
       writer.u32(target);
     }
+    if (lastKey !== undefined) writer.lengthPrefixed(lastKey);
     writer.u32(crc32(writer.view()));
     return writer.view();
   }
@@ -76,7 +88,7 @@ export class TokenCodec {
    * Throws KV_INVALID for a damaged token, KV_TOKEN_MISMATCH for that of another watch, and
    * KV_UNAVAILABLE for one that is far ahead of this node's topology.
    */
-  decode(token: Uint8Array, next: NextIds): WatchPosition {
+  decode(token: Uint8Array, next: NextIds): DecodedToken {
     const body = token.subarray(0, -checksumBytes);
     if (body.length === 0 || asBuffer(token).readUInt32BE(body.length) !== crc32(body))
       throw damagedError();
@@ -87,16 +99,25 @@ export class TokenCodec {
     }
   }
 
-  private readPosition(reader: ByteReader, next: NextIds): WatchPosition {
-    if (reader.u8() !== formatVersion) throw damagedError();
+  private readPosition(reader: ByteReader, next: NextIds): DecodedToken {
+    const version = reader.u8();
+    if (version !== formatVersion && version !== listingFormatVersion) throw damagedError();
     if (reader.u32() !== this.cluster) throw mismatchError('another cluster');
     if (reader.u32() !== this.keys) throw mismatchError('a watch of another key or prefix');
     const slot = reader.u16();
     const shards = readShards(reader, next);
     const inTransit = readTransit(reader, next);
+    const listing = version === listingFormatVersion && {
+      lastKey: Buffer.from(reader.lengthPrefixed()),
+    };
     reader.expectEnd('resume token');
     if (shards.length === 0 || (slot !== allSlots && shards.length > 1)) throw damagedError();
-    return { slot: slot === allSlots ? undefined : toSlotOrPin(slot), shards, inTransit };
+    return {
+      slot: slot === allSlots ? undefined : toSlotOrPin(slot),
+      shards,
+      inTransit,
+      ...listing,
+    };
   }
 }
 

@@ -58,6 +58,13 @@ export class Track {
     return this.isLive ? Math.max(this.index, this.feed.index) : this.index;
   }
 
+  /** Moves to the end of the track's page, once all its entries have been delivered. */
+  finishPage(page: TrackPage): void {
+    this.index = Math.max(this.index, page.through);
+    this.page = undefined;
+    this.isConfirmed ||= page.confirmedRound === this.round;
+  }
+
   /** Ends the live state, so that the track's position no longer advances with the feed. */
   detach(): void {
     this.index = this.position;

@@ -47,6 +47,12 @@ export interface MergeOwner extends Subscriber {
   reset(reason: string): void;
 }
 
+interface MergeLimit {
+  readonly shards: ReadonlyMap<number, ShardPosition>;
+  /** A limit cannot be reached if it includes a slot's activation but not its handover. */
+  readonly onEnd: (isReached: boolean) => void;
+}
+
 export class ShardMerge {
   private readonly owner: MergeOwner;
   private readonly host: MergeHost;
@@ -57,6 +63,7 @@ export class ShardMerge {
   private fragmented: { readonly track: Track; readonly sent: number } | undefined;
   /** While a one-slot watch is at a handover, the position at which the target shard activated the slot. */
   private arrival: ShardPosition | 'searching' | undefined;
+  private limit: MergeLimit | undefined;
   private knownShards: unknown;
   private isClosed = false;
 
@@ -71,12 +78,19 @@ export class ShardMerge {
   /** The position after the replies so far, or undefined between the fragments of an entry. */
   get position(): WatchPosition | undefined {
     if (this.fragmented !== undefined) return undefined;
-    const shards = this.tracks.map(({ feed: { shard, generation }, position: index }) => ({
-      shard,
-      generation,
-      index,
-    }));
-    return { slot: this.slot, shards, inTransit: this.inTransit };
+    return { slot: this.slot, shards: this.tracks.map(locateTrack), inTransit: this.inTransit };
+  }
+
+  /** True until every shard has been read up to a read index, which takes a quorum. */
+  get isCatchingUp(): boolean {
+    return this.tracks.some(({ isConfirmed }) => !isConfirmed);
+  }
+
+  /** Sends the events up to these positions and no later ones. `onEnd` must close the merge. */
+  advanceUntil(shards: readonly ShardPosition[], onEnd: MergeLimit['onEnd']): void {
+    this.limit = { shards: new Map(shards.map((end) => [end.shard, end])), onEnd };
+    for (const { shard } of shards) this.followShard(shard);
+    this.advance();
   }
 
   /** Follows new shards before they get slots, while their histories still reach back to the first entry. */
@@ -133,12 +147,41 @@ export class ShardMerge {
       }
       if (!hasProgressed && waits !== undefined && isStuck(waits))
         this.owner.reset('a slot arrived without its earlier events');
+      if (!hasProgressed && this.limit !== undefined) this.checkLimit(this.limit, waits);
     }
+  }
+
+  private checkLimit(
+    { shards, onEnd }: MergeLimit,
+    waits: ReadonlyMap<Track, Track> | undefined,
+  ): void {
+    if (this.isClosed || this.fragmented !== undefined) return;
+    // A shard without a limit has handed its slots over, and their new shard waits for those events.
+    const limited = this.tracks.filter(({ feed }) => shards.has(feed.shard));
+    const hasArrived = (track: Track): boolean => track.position >= this.findLastIndex(track);
+    if (limited.some(({ feed }) => feed.generation !== shards.get(feed.shard)?.generation))
+      this.reset('a forced recovery has replaced the log of a shard');
+    else if (limited.length > 0 && limited.every(hasArrived)) onEnd(true);
+    else if ([...(waits?.values() ?? [])].some((source) => this.isHeld(source))) onEnd(false);
+  }
+
+  private findLastIndex({ feed }: Track): number {
+    return this.limit?.shards.get(feed.shard)?.index ?? Infinity;
+  }
+
+  /** Returns whether a track's next entry lies beyond the limit. */
+  private isHeld(track: Track): boolean {
+    return (track.page?.entries[track.page.delivered]?.index ?? 0) > this.findLastIndex(track);
   }
 
   /** Sends at most one reply from a page. Returns the track that must advance first, if any. */
   private deliver(track: Track, page: TrackPage): 'progress' | 'wait' | Track {
     const first = page.entries[page.delivered];
+    const lastIndex = this.findLastIndex(track);
+    if (this.isHeld(track)) {
+      track.index = Math.max(track.index, lastIndex);
+      return 'wait';
+    }
     const events: KeyEvent[] = [];
     if (first !== undefined) {
       const pass = first.marks.length === 0 ? undefined : this.checkMarks(track, first);
@@ -149,14 +192,11 @@ export class ShardMerge {
       }
       track.index = first.index;
       page.delivered++;
-      if (pass === undefined) takeSmallEntries(track, page, events, replyBytesMax - first.bytes);
+      if (pass === undefined)
+        takeSmallEntries(track, page, events, { bytes: replyBytesMax - first.bytes, lastIndex });
       else pass();
     }
-    if (page.delivered === page.entries.length) {
-      track.index = Math.max(track.index, page.through);
-      track.page = undefined;
-      track.isConfirmed ||= page.confirmedRound === track.round;
-    }
+    if (page.delivered === page.entries.length) track.finishPage(page);
     if (events.length > 0) this.owner.sendChanges(events, this.position);
     return 'progress';
   }
@@ -252,14 +292,24 @@ export class ShardMerge {
   }
 }
 
+export function locateTrack({ feed: { shard, generation }, position }: Track): ShardPosition {
+  return { shard, generation, index: position };
+}
+
 function movesSlot(mark: Mark, hashSlot: Slot): boolean {
   return mark.kind !== 'flush' && mark.hashSlot === hashSlot;
 }
 
 /** Takes the following entries of a page, as long as they fit and have no marks. */
-function takeSmallEntries(track: Track, page: TrackPage, events: KeyEvent[], bytes: number): void {
+function takeSmallEntries(
+  track: Track,
+  page: TrackPage,
+  events: KeyEvent[],
+  { bytes, lastIndex }: { readonly bytes: number; readonly lastIndex: number },
+): void {
   let room = bytes;
   for (let next = page.entries[page.delivered]; next?.marks.length === 0 && next.bytes <= room;) {
+    if (next.index > lastIndex) return;
     events.push(...next.events);
     room -= next.bytes;
     track.index = next.index;

@@ -67,6 +67,7 @@ export class WatchService {
       starts,
       reader: this.reader,
       counts: this.counts,
+      canResumeListings: () => decodeClusterLevel(topology().level) >= 6,
       listShards: () => topology().shards,
       mayBeNewShard: (shard) =>
         shard >= topology().next.shard || findShard(topology(), shard)?.birthSlots.length === 0,
@@ -95,6 +96,7 @@ export class WatchService {
     const keys = { key: request.key, prefix, keysOnly };
     const tokens = new TokenCodec(formatClusterIdentity(topology()), keys);
     const from = parseStart(request, tokens, topology());
+    if (typeof from === 'object' && from.lastKey !== undefined) checkKey(from.lastKey, limits);
     const subscription = this.subscriptions.getOrCreate(keys);
     const watcher = new Watcher({ subscription, strict, sink, tokens }, this.host);
     this.watchers.set(watcher, { group: this.opened++ % heartbeatGroups });

@@ -8,7 +8,10 @@ import type { ViewCall } from '../router/views/view-permits.js';
 import type { ViewPosition } from '../shard/views/view-position.js';
 import {
   findPrefixSlot,
+  intersectIntervals,
+  isEmptyInterval,
   prefixInterval,
+  resumeInterval,
   singleKeyInterval,
   type KeyInterval,
 } from '../slots/key-interval.js';
@@ -52,9 +55,15 @@ export class WatchStarts {
     return search;
   }
 
-  async list(keys: WatchedKeys, call: ViewCall): Promise<Listing> {
+  /** Opens a view of the keys after `lastKey`, or of all. `hasKeysAfter` must hold. */
+  async list(keys: WatchedKeys, call: ViewCall, lastKey?: Uint8Array): Promise<Listing> {
     const { keysOnly } = keys;
-    const query = { range: toInterval(keys), keysOnly, collections: true, everyShard: true };
+    const query = {
+      range: toInterval(keys, lastKey),
+      keysOnly,
+      collections: true,
+      everyShard: true,
+    };
     const view = await this.views.open(query, call);
     return {
       position: toWatchPosition(keys, view.positions),
@@ -79,8 +88,15 @@ export function findHashSlot({ key, prefix }: WatchedKeys): Slot | undefined {
   return prefix ? findPrefixSlot(key) : slotOf(key);
 }
 
-function toInterval({ key, prefix }: WatchedKeys): KeyInterval {
-  return prefix ? prefixInterval(key) : singleKeyInterval(key);
+/** Returns whether a watched key can follow `lastKey` in key order. */
+export function hasKeysAfter(keys: WatchedKeys, lastKey: Uint8Array | undefined): boolean {
+  return !isEmptyInterval(toInterval(keys, lastKey));
+}
+
+function toInterval({ key, prefix }: WatchedKeys, lastKey?: Uint8Array): KeyInterval {
+  const all = prefix ? prefixInterval(key) : singleKeyInterval(key);
+  // The last key comes from the client's token, so it must not widen the permitted interval.
+  return lastKey === undefined ? all : intersectIntervals(all, resumeInterval(all, lastKey, false));
 }
 
 function toWatchPosition(keys: WatchedKeys, views: readonly ViewPosition[]): WatchPosition {

@@ -14,6 +14,8 @@ export interface WatchedKeys {
 export interface WatchReply {
   readonly events: readonly KeyEvent[];
   readonly resumeToken?: Uint8Array;
+  readonly listingToken?: Uint8Array;
+  readonly catchingUp?: boolean;
 }
 
 /** The destination of a watch's replies. `send` and `end` must not throw. */

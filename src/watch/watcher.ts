@@ -11,11 +11,12 @@ import type { Clock } from '../observe/clock.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 import { measureEvent } from './key-events.js';
-import type { TokenCodec, WatchPosition } from './resume-token.js';
+import { ResumableListing, type ListingOwner } from './resumable-listing.js';
+import type { DecodedToken, ListingCursor, TokenCodec, WatchPosition } from './resume-token.js';
 import type { Subscriber, Track } from './shard-feed.js';
-import { replyBytesMax, ShardMerge, type MergeHost, type MergeOwner } from './shard-merge.js';
+import { ShardMerge, type MergeHost } from './shard-merge.js';
 import type { Subscription } from './subscriptions.js';
-import { findHashSlot, type Listing, type WatchStarts } from './watch-starts.js';
+import { findHashSlot, type WatchStarts } from './watch-starts.js';
 import type { Watch, WatchReply, WatchSink } from './watch-types.js';
 
 /** The node's services that a watcher needs. */
@@ -25,6 +26,8 @@ export interface WatcherHost extends MergeHost {
   readonly counts: { events: number; resets: number };
   /** Lists the shards of the topology. The same array is returned until they change. */
   listShards(): readonly { readonly id: number }[];
+  /** Returns whether the cluster level ensures that every node accepts listing tokens. */
+  canResumeListings(): boolean;
   onClosed(watcher: Watcher): void;
 }
 
@@ -35,9 +38,9 @@ export interface WatcherOptions {
   readonly tokens: TokenCodec;
 }
 
-export type WatchStart = 'now' | 'current' | WatchPosition;
+export type WatchStart = 'now' | 'current' | DecodedToken;
 
-export class Watcher implements Watch, MergeOwner {
+export class Watcher implements Watch, ListingOwner {
   readonly subscription: Subscription<Subscriber>;
   readonly hashSlot: Slot | undefined;
   ended = false;
@@ -49,7 +52,7 @@ export class Watcher implements Watch, MergeOwner {
   private readonly host: WatcherHost;
   /** Undefined until the watch has a position. */
   private merge: ShardMerge | undefined;
-  private isListing = false;
+  private listing: ResumableListing | undefined;
   private wakeListing: (() => void) | undefined;
 
   constructor(options: WatcherOptions, host: WatcherHost) {
@@ -61,6 +64,10 @@ export class Watcher implements Watch, MergeOwner {
 
   get isStalled(): boolean {
     return this.stalledSinceMs !== undefined;
+  }
+
+  private get follower(): ResumableListing['follower'] {
+    return this.merge ?? this.listing?.follower;
   }
 
   /** Begins the watch. The sink is not called before this returns. */
@@ -103,9 +110,11 @@ export class Watcher implements Watch, MergeOwner {
   /** Sends the current position, so that the token of an idle watch stays within the history. */
   sendHeartbeat(): void {
     if (!this.checkAccess()) return;
-    if (this.isStalled) this.merge?.dropPages();
-    else if (this.merge === undefined) {
-      if (this.isListing) this.send({ events: [] });
+    if (this.isStalled) {
+      if (this.follower instanceof ShardMerge) this.follower.dropPages();
+    } else if (this.merge === undefined) {
+      if (this.listing !== undefined) this.send({ events: [], catchingUp: true });
+      this.advance();
     } else {
       this.merge.followNewShards(this.host.listShards());
       this.sendChanges([], this.merge.position);
@@ -114,16 +123,36 @@ export class Watcher implements Watch, MergeOwner {
   }
 
   advance(): void {
-    this.merge?.advance();
+    this.follower?.advance();
   }
 
   onGap(track: Track, isShardRemoved: boolean): void {
-    this.merge?.onGap(track, isShardRemoved);
+    this.follower?.onGap(track, isShardRemoved);
   }
 
   sendChanges(events: readonly KeyEvent[], position: WatchPosition | undefined): void {
+    if (this.listing !== undefined) {
+      this.listing.sendChanges(events, position);
+      return;
+    }
     const { tokens } = this.options;
-    this.send(position ? { events, resumeToken: tokens.encode(position) } : { events });
+    const reply = position ? { events, resumeToken: tokens.encode(position) } : { events };
+    this.send(this.merge?.isCatchingUp === true ? { ...reply, catchingUp: true } : reply);
+  }
+
+  sendListed(events: readonly KeyEvent[], cursor: ListingCursor | undefined): void {
+    if (cursor === undefined || !this.host.canResumeListings()) this.send({ events });
+    else
+      this.send({
+        events,
+        listingToken: this.options.tokens.encode(cursor.position, cursor.lastKey),
+      });
+  }
+
+  async waitForSink(): Promise<boolean> {
+    while (this.isStalled && !this.ended)
+      await new Promise<void>((resolve) => (this.wakeListing = resolve));
+    return !this.ended;
   }
 
   reset(reason: string): void {
@@ -141,53 +170,22 @@ export class Watcher implements Watch, MergeOwner {
   private async establish(from: WatchStart): Promise<void> {
     const position = await this.findPosition(from);
     if (this.ended || position === undefined) return;
+    const events = this.listing === undefined ? [] : [{ kind: KeyEventKind.SYNCED }];
+    this.listing = undefined;
     this.merge = new ShardMerge(this, this.host, position);
-    this.sendChanges(from === 'current' ? [{ kind: KeyEventKind.SYNCED }] : [], position);
+    this.sendChanges(events, position);
     this.advance();
   }
 
   private async findPosition(from: WatchStart): Promise<WatchPosition | undefined> {
     if (from === 'now') return this.host.starts.locate(this.subscription);
-    if (from !== 'current') return from;
-    if (!(await this.waitForSink())) return undefined;
-    // Heartbeats start now, because the listing may have to wait for a view permit.
-    this.isListing = true;
-    const listing = await this.host.starts.list(this.subscription, this);
-    try {
-      // Keep the listing open until its last keys are sent, so that its permit also covers their memory.
-      for (let isDone = false; (await this.waitForSink()) && !isDone;)
-        isDone = await this.sendExistingKeys(listing);
-    } catch (error) {
-      // The view was lost, for example because the client had not read for a long time.
-      if (this.options.strict || toKvError(error).code !== 'KV_UNAVAILABLE') throw error;
-      if (!this.ended) this.reset('the listing was interrupted');
-      return undefined;
-    } finally {
-      this.isListing = false;
-      listing.close();
+    let cursor: ListingCursor | undefined;
+    if (from !== 'current') {
+      if (from.lastKey === undefined) return from;
+      cursor = { position: from, lastKey: from.lastKey };
     }
-    return listing.position;
-  }
-
-  /** Sends the next page of a listing, and returns whether it was the last. */
-  private async sendExistingKeys(listing: Listing): Promise<boolean> {
-    const { events, done } = await listing.read();
-    let [first, bytes] = [0, 0];
-    for (const [at, event] of events.entries()) {
-      bytes += measureEvent(event);
-      if (bytes < replyBytesMax && at < events.length - 1) continue;
-      if (!(await this.waitForSink())) break;
-      this.send({ events: events.slice(first, at + 1) });
-      [first, bytes] = [at + 1, 0];
-    }
-    return done;
-  }
-
-  /** Waits until the sink can take a reply. Returns false if the watch has ended. */
-  private async waitForSink(): Promise<boolean> {
-    while (this.isStalled && !this.ended)
-      await new Promise<void>((resolve) => (this.wakeListing = resolve));
-    return !this.ended;
+    this.listing = new ResumableListing(this, this.host, cursor);
+    return this.listing.run();
   }
 
   private send(reply: WatchReply): void {
@@ -201,5 +199,7 @@ export class Watcher implements Watch, MergeOwner {
   private stopFollowing(): void {
     this.merge?.close();
     this.merge = undefined;
+    this.listing?.close();
+    this.listing = undefined;
   }
 }

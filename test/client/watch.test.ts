@@ -18,7 +18,10 @@ const [synced, reset] = [{ kind: KeyEventKind.SYNCED }, { kind: KeyEventKind.RES
 const tokenText = (token: string | undefined): string =>
   Buffer.from(token ?? '', 'base64url').toString();
 
-/** A reply as its token and events, or the code of the error that ends the call. */
+/**
+ * A reply as its token and events, or the code of the error that ends the call. A listing token starts with #, and
+ * the token of a watch that is catching up ends with a question mark.
+ */
 type Step = readonly [token: string, ...events: KeyEvent[]] | `KV_${string}`;
 
 interface Call {
@@ -41,7 +44,12 @@ function answer(
       for (const step of scripts[calls.push({ node, watcher, from }) - 1] ?? []) {
         if (typeof step === 'string')
           watcher.emit('error', { code: 9, metadata: metadataOf(refusal(step)) });
-        else watcher.write({ resumeToken: bytes(step[0]), events: step.slice(1) as KeyEvent[] });
+        else
+          watcher.write({
+            [step[0].startsWith('#') ? 'listingToken' : 'resumeToken']: bytes(step[0]),
+            catchingUp: step[0].endsWith('?'),
+            events: step.slice(1) as KeyEvent[],
+          });
       }
     };
   return calls;
@@ -84,7 +92,7 @@ describe("the client's watch", () => {
       expect(await read(watch)).to.deep.equal(['a@1', 'b@2', 'c@3', 'd@4']);
     }));
 
-  it('D163: yields reset after a break in a listing, but not if nothing was listed', () =>
+  it('D163: yields reset after a break in a listing without tokens, but not if nothing was listed', () =>
     withNodes({}, async ({ client, nodes }) => {
       const calls = answer(
         nodes,
@@ -157,7 +165,7 @@ describe("the client's watch", () => {
       expect(new Set(calls.map(({ node }) => node)).size).to.equal(2);
     }));
 
-  for (const how of ['signal', 'close', 'return', 'client'] as const)
+  for (const how of ['signal', 'close', 'return', 'client', 'dispose', 'asyncDispose'] as const)
     it(`ends a waiting loop and its call after ${how}`, () =>
       withNodes({}, async ({ client, nodes }) => {
         const calls = answer(nodes, [['1']]);
@@ -168,6 +176,8 @@ describe("the client's watch", () => {
         const next = iterator.next();
         if (how === 'signal') controller.abort();
         else if (how === 'return') await iterator.return?.();
+        else if (how === 'dispose') watch[Symbol.dispose]();
+        else if (how === 'asyncDispose') await watch[Symbol.asyncDispose]();
         else (how === 'close' ? watch : client).close();
         expect((await next).done).to.equal(true);
         await until('the cancellation', () => calls[0]?.watcher.cancelled === true);
@@ -216,6 +226,79 @@ describe("the client's watch", () => {
       expect([text(calls[0]?.watcher.request.key), calls[0]?.watcher.request.prefix]).to.deep.equal(
         ['app/', true],
       );
+    }));
+
+  it('D163: continues a broken listing from its token, without repeating a fragment', () =>
+    withNodes({}, async ({ client, nodes }) => {
+      const calls = answer(
+        nodes,
+        [['#1', put('c')], ['', put('a')], 'KV_UNAVAILABLE'],
+        [['', put('a')], ['#2', put('b')], 'KV_SLOW_CLIENT'],
+        [['#3', put('d')], ['1', synced], end],
+      );
+      const seen = await read(client.watch({ prefix: '', current: true, strict: true }));
+      expect(seen).to.deep.equal(['c@', 'a@', 'b@', 'd@', 'synced@1']);
+      expect(calls.map(({ from }) => from)).to.deep.equal(['current', '#1', '#2']);
+    }));
+
+  it('reports an outage once, and its end only when a node has caught up', () =>
+    withNodes({}, async ({ client, nodes }) => {
+      answer(
+        nodes,
+        ['KV_UNAVAILABLE'],
+        [['1?'], 'KV_UNAVAILABLE'],
+        [['1?'], 'KV_UNAVAILABLE'],
+        [['1?'], end],
+      );
+      const seen: string[] = [];
+      const watch: Watch<unknown> = new KvConnection(client, undefined).watch({
+        onDisconnect: ({ code }) => seen.push(`${code} ${watch.isConnected}`),
+        onReconnect: () => seen.push(`recovered ${watch.isConnected}`),
+      });
+      expect(watch.isConnected).to.equal(false);
+      await watch[Symbol.asyncIterator]().next();
+      expect(seen).to.deep.equal(['KV_UNAVAILABLE false', 'recovered true']);
+      watch.close();
+      expect(watch.isConnected).to.equal(false);
+    }));
+
+  it("reports an outage to a leader's observer, and lets it return while it waits", () =>
+    withNodes({}, async ({ client, nodes }) => {
+      const calls = answer(nodes, [['1', synced], 'KV_UNAVAILABLE'], [['1']]);
+      const seen: string[] = [];
+      const observer = client.observeLeader('web', {
+        onDisconnect: ({ code }) => seen.push(code),
+        onReconnect: () => seen.push('recovered'),
+      });
+      await observer.next();
+      const next = observer.next();
+      await until('the recovery', () => seen.join() === 'KV_UNAVAILABLE,recovered');
+      await observer.return();
+      expect((await next).done).to.equal(true);
+      await until('the cancellation', () => calls[1]?.watcher.cancelled === true);
+    }));
+
+  it('omits the keys of locks without losing a token, and can continue after an undecodable value', () =>
+    withNodes({}, async ({ client, nodes }) => {
+      const id = 'ab'.repeat(12);
+      answer(nodes, [
+        ['1', put('app/a', '1'), put(`app/lock/{a}/${id}`)],
+        ['2', change(KeyEventKind.DELETE, `app/inner:lock/{a}/${id}`)],
+        ['3', put('app/bad', '{')],
+        ['4', put(`app/block/{a}/${id}`, '1'), put('app/lock/{a}/owner', '1'), synced],
+      ]);
+      const app = new KvConnection(client, undefined).namespace('app/').json();
+      const seen: string[] = [];
+      for await (const event of app.watch({ yieldUndecodable: true })) {
+        if (event.kind === 'synced' || event.kind === 'reset') break;
+        seen.push(`${event.kind} ${event.key}@${tokenText(event.resumeToken)}`);
+      }
+      expect(seen).to.deep.equal([
+        'put a@1',
+        'undecodable bad@3',
+        `put block/{a}/${id}@`,
+        'put lock/{a}/owner@',
+      ]);
     }));
 
   it('rejects malformed requests', () =>

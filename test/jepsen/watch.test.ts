@@ -64,6 +64,7 @@ describe('the checker of watch histories', () => {
     'a start during a write, with its event': 'now@70 p7 p8',
     'a start during a write, without its event': 'now@70 p8',
     'a gap after a reset': 'now@0 p1 reset p7 synced p8',
+    'changes during a listing': 'current@15 p1 p2 d3 synced p4 e5 p5 p7 p8',
     'a reset during a listing': 'current@15 p1 reset p7 synced p8',
     'a listing without a key whose expiry is still to come': 'current@45 synced e5 p5 p7 p8',
   };
@@ -90,7 +91,8 @@ describe('the checker of watch histories', () => {
     ['a reset that goes back', 'now@65 p7 p8 reset p7 synced p8', 'outdated'],
     ['a listing that lacks a key', 'current@75 synced p8', 'which existed'],
     ['a gap after a listing', 'current@35 synced p8', 'neither put k = 107'],
-    ['a key that is listed twice', 'current@75 p7 p8 synced', 'does not belong'],
+    ['a key that is listed twice', 'current@75 p7 p7 synced p8', 'repeated'],
+    ['a gap within a listing', 'current@15 p1 p7 synced p8', 'nor a reset'],
     ['a watch that fails', 'now@85 error', 'instead of moving'],
     ['a listing without an end', 'current@85 p8', 'never got'],
     ['a watcher that ends behind the state', 'now@65 p7', 'but the state is'],

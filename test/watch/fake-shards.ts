@@ -18,7 +18,7 @@ import type { Replica } from '../../src/watch/event-source.js';
 import type { WatchPosition } from '../../src/watch/resume-token.js';
 import { noSlotsInTransit } from '../../src/watch/slots-in-transit.js';
 import { WatchService } from '../../src/watch/watch-service.js';
-import { findHashSlot } from '../../src/watch/watch-starts.js';
+import { findHashSlot, type Listing } from '../../src/watch/watch-starts.js';
 import type { Watch, WatchedKeys, WatchReply, WatchSink } from '../../src/watch/watch-types.js';
 import { ManualClock } from '../support/manual-clock.js';
 
@@ -145,6 +145,12 @@ export class FakeCluster {
   topology: Topology = { ...emptyTopology, version: 1, level: 5 };
   /** The requests and the bytes that have crossed the network. */
   readonly traffic = { requests: 0, requestBytes: 0, replyBytes: 0 };
+  /** Opens the view of a listing, which by default has no keys. */
+  list = (position: WatchPosition, _lastKey: Uint8Array | undefined): Listing => ({
+    position,
+    read: () => Promise.resolve({ events: [], done: true }),
+    close: () => undefined,
+  });
   private readonly shards = new Map<number, FakeShard>();
   readonly services = [1, 2, 3].map((node) => this.createService(node));
 
@@ -201,8 +207,6 @@ export class FakeCluster {
 
   private createService(node: number): WatchService {
     const { clock, traffic } = this;
-    const read = (): Promise<{ events: []; done: true }> =>
-      Promise.resolve({ events: [], done: true });
     return new WatchService({
       node,
       clock,
@@ -213,7 +217,7 @@ export class FakeCluster {
       findReplica: (shard) => this.shards.get(shard)?.replicas[node - 1],
       starts: {
         locate: (keys) => Promise.resolve(this.locate(keys)),
-        list: (keys) => Promise.resolve({ position: this.locate(keys), read, close: () => 0 }),
+        list: (keys, _call, lastKey) => Promise.resolve(this.list(this.locate(keys), lastKey)),
       },
       forwarder: {
         forward: ({ node: to, request, call }, done) => {

@@ -7,6 +7,7 @@ import { messageOf } from '../../errors.js';
 import { parseDurationMs } from '../duration.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { ExitCode, printJson, UsageError } from '../output.js';
+import { outagePrinters } from '../kv/watch-command.js';
 import { parseLeaseTtlMs, withLeaseTtlFlag, type LeaseTtlFlags } from './lease-flags.js';
 import { forwardedSignals, runLockedCommand, signalExitCode } from './locked-command.js';
 
@@ -90,7 +91,7 @@ async function showLeader(client: QuorateClient, name: string, flags: LockFlags)
     else console.error(`no leader: ${name}`);
   };
   if (flags.observe === true) {
-    for await (const leader of client.observeLeader(name)) print(leader);
+    for await (const leader of client.observeLeader(name, outagePrinters)) print(leader);
     return;
   }
   const leader = await client.leader(name);

@@ -1,7 +1,7 @@
 /** Implements `quorate kv watch`, which prints the changes of a key or prefix until it is interrupted. */
 import { once } from 'node:events';
 import { Command } from 'commander';
-import type { KeyWatchEvent } from '../../client/index.js';
+import type { ConnectionListeners, KeyWatchEvent } from '../../client/index.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import {
   encodeBytesField,
@@ -25,6 +25,16 @@ Each line is one event: put, delete or expired with the key and revision; synced
 which means that events were lost and the existing keys follow again. With -o json, pass the last "resume_token" that
 you have handled to --from. After Ctrl-C, the token is printed to standard error.`;
 
+/** Tells the user on standard error while a watch's output may be outdated. */
+export const outagePrinters: ConnectionListeners = {
+  onDisconnect: ({ message }) => {
+    console.error(`disconnected, retrying: ${message}`);
+  },
+  onReconnect: () => {
+    console.error('reconnected');
+  },
+};
+
 export function watchCommand(): Command {
   return withClientFlags(new Command('watch').argument('[key]'))
     .description('print the changes of a key or prefix as they happen')
@@ -46,7 +56,15 @@ function runWatch(key: string | undefined, flags: WatchFlags): Promise<void> {
   if (resumeToken !== undefined && !/^[\w-]{2,}$/.test(resumeToken))
     throw new UsageError(`--from must be a token that kv watch has printed, got '${resumeToken}'`);
   return withClient(flags, async (client) => {
-    const watch = client.watch({ key, prefix, resumeToken, current, strict, keysOnly });
+    const watch = client.watch({
+      key,
+      prefix,
+      resumeToken,
+      current,
+      strict,
+      keysOnly,
+      ...outagePrinters,
+    });
     const removeHandlers = onInterrupt(() => {
       if (watch.resumeToken !== undefined)
         console.error(`continue with --from ${watch.resumeToken}`);

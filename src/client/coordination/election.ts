@@ -6,6 +6,14 @@ import { checkOptions, requestRules, type RequestOptions } from '../store/option
 import { toOperationOptions, type Scope } from '../store/scope.js';
 import { cancelledError } from '../unary-call.js';
 import { encodeQueuePrefix } from './lock.js';
+import {
+  connectionRules,
+  type ConnectionListeners,
+  type KeyWatchEvent,
+  type Watch,
+} from './watch.js';
+
+export interface ObserveOptions extends RequestOptions, ConnectionListeners {}
 
 export interface Leader<V> {
   /** The value that the leader passed to `elect`. */
@@ -24,17 +32,49 @@ export async function readLeader<V>(
 }
 
 /** Mirrors the queue with a watch, and ends as the watch does. Leaders that change in quick succession may be skipped. */
-export async function* observeLeader<V>(
+export function observeLeader<V>(
   scope: Scope<V>,
   name: string,
-  options: RequestOptions,
+  options: ObserveOptions,
 ): AsyncGenerator<Leader<V> | undefined, void> {
-  checkOptions(options, requestRules, "observeLeader('name', { signal })");
-  const request = { prefix: encodeQueuePrefix(scope, name), current: true };
+  let watch: Watch<KeyWatchEvent> | undefined;
+  const leaders = followQueue(scope, () => {
+    checkOptions(
+      options,
+      { ...requestRules, ...connectionRules },
+      "observeLeader('name', { signal })",
+    );
+    const { onDisconnect, onReconnect } = options;
+    const request = {
+      prefix: encodeQueuePrefix(scope, name),
+      current: true,
+      onDisconnect,
+      onReconnect,
+    };
+    watch = scope.client.watch(request, toOperationOptions(scope, options));
+    return watch;
+  });
+  // A generator's own methods would wait for a pending `next`, and so for the next leader.
+  const [finish, fail] = [leaders.return.bind(leaders), leaders.throw.bind(leaders)];
+  leaders.return = (value) => {
+    watch?.close();
+    return finish(value);
+  };
+  leaders.throw = (error: unknown) => {
+    watch?.close();
+    return fail(error);
+  };
+  return leaders;
+}
+
+async function* followQueue<V>(
+  scope: Scope<V>,
+  startWatch: () => Watch<KeyWatchEvent>,
+): AsyncGenerator<Leader<V> | undefined, void> {
   const queue = new Map<string, KeyValueMessage>();
   /** The fence of the leader that was yielded last, or 0 for no leader. */
   let yieldedFence: number | undefined;
-  for await (const event of scope.client.watch(request, toOperationOptions(scope, options))) {
+  for await (const event of startWatch()) {
     if (event.kind === 'reset') queue.clear();
     else if (event.kind === 'put') queue.set(asBuffer(event.kv.key).toString('latin1'), event.kv);
     else if (event.kind === 'delete' || event.kind === 'expired')

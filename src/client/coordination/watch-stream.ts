@@ -29,6 +29,8 @@ const retryDelayMsMax = 1000;
 export interface WatchBatch {
   readonly events: readonly KeyEvent[];
   readonly token: Uint8Array | undefined;
+  /** The error that broke the watch. It is set in every batch until the watch has caught up again. */
+  readonly outage?: KvError | undefined;
 }
 
 export interface WatchStreamContext {
@@ -43,9 +45,10 @@ export interface WatchStreamContext {
 /** Follows the replies of successive calls, and knows where the next call must start. */
 export class WatchPosition {
   private readonly request: KeyWatchRequest;
+  /** The latest resume token or listing token. */
   private token: Uint8Array | undefined;
   private isListing: boolean;
-  /** Whether the application has received keys of a listing that is not complete yet. */
+  /** Whether the application has received keys that no token covers. */
   private hasListedKeys = false;
   /** The fragments of one log entry, whose size the node limits. */
   private fragments: KeyEvent[] = [];
@@ -59,28 +62,35 @@ export class WatchPosition {
   get nextRequest(): KeyWatchRequest {
     return {
       ...this.request,
-      current: this.isListing,
+      current: this.isListing && this.token === undefined,
       resumeToken: this.token ?? new Uint8Array(),
     };
   }
 
-  onReply({ events = [], resumeToken }: KeyWatchReply): WatchBatch {
+  onReply({ events = [], resumeToken, listingToken }: KeyWatchReply): WatchBatch {
     const released: KeyEvent[] = [];
     for (const event of events) {
       if (event.kind === KeyEventKind.RESET) this.restartListing();
-      else if (this.isListing) this.hasListedKeys = event.kind !== KeyEventKind.SYNCED;
-      (this.isListing ? released : this.fragments).push(event);
+      // A listing without a token is never resumed, so none of its events can be repeated.
+      const isFinal = this.isListing && this.token === undefined;
+      (isFinal ? released : this.fragments).push(event);
+      if (isFinal && event.kv) this.hasListedKeys = true;
       if (event.kind === KeyEventKind.SYNCED) this.isListing = false;
     }
-    if (this.isListing || resumeToken === undefined || resumeToken.byteLength === 0)
+    const token = this.isListing ? listingToken : resumeToken;
+    if (token === undefined || token.byteLength === 0)
       return { events: released, token: undefined };
-    this.token = resumeToken;
-    return { events: released.concat(this.fragments.splice(0)), token: resumeToken };
+    this.token = token;
+    this.hasListedKeys = false;
+    return {
+      events: released.concat(this.fragments.splice(0)),
+      token: this.isListing ? undefined : token,
+    };
   }
 
   /**
-   * Returns the events that a broken call causes. A listing cannot be resumed, and the next one may lack keys that
-   * this one had, so the application must discard them.
+   * Returns the events that a broken call causes. Below cluster level 6 a listing has no tokens. The next listing may
+   * lack keys that this one had, so the application must discard them.
    */
   onBreak(): WatchBatch {
     this.fragments = [];
@@ -102,7 +112,7 @@ export class WatchPosition {
   }
 }
 
-/** Yields a batch for each reply, the first when the watch is established. Ends only by throwing a KvError. */
+/** Yields a batch for each reply and each break, the first when the watch is established. Ends only by throwing a KvError. */
 export async function* streamWatchBatches(
   request: KeyWatchRequest,
   context: WatchStreamContext,
@@ -114,6 +124,8 @@ export async function* streamWatchBatches(
   let { deadline } = context;
   let attempts = new Attempts(true);
   let failures = 0;
+  let isEstablished = false;
+  let outage: KvError | undefined;
   // The leader learns of a commit first. After a failure, any node will do.
   let endpoint =
     slot === undefined ? routes.pickReplicaEndpoint() : routes.pickLeaderEndpoint(slot);
@@ -128,8 +140,10 @@ export async function* streamWatchBatches(
       for await (const reply of callStream(connections, rpc.watch, position.nextRequest, options)) {
         routes.onSuccess(endpoint, reply.header?.mapVersion);
         if (failures > 0) attempts = new Attempts(true);
-        [deadline, failures] = [Infinity, 0];
-        yield position.onReply(reply);
+        [deadline, failures, isEstablished] = [Infinity, 0, true];
+        if (reply.catchingUp !== true) outage = undefined;
+        const { events, token } = position.onReply(reply);
+        yield { events, token, outage };
       }
     } catch (reason) {
       error = asKvError(reason);
@@ -138,8 +152,10 @@ export async function* streamWatchBatches(
     if (waitMs === undefined && error.code !== 'KV_SLOW_CLIENT') throw attempts.toFinalError(error);
     // A watch also fails for reasons that say nothing about who leads the slot, so only the node is reported.
     routes.onFailure(undefined, endpoint, error);
-    const batch = position.onBreak();
-    if (batch.events.length > 0) yield batch;
+    if (isEstablished) {
+      outage = error;
+      yield { ...position.onBreak(), outage };
+    }
     const backoffMs =
       Math.random() * Math.min(retryDelayMsMax, 25 * 2 ** failures++, deadline - Date.now());
     await sleepUnlessAborted(Math.max(waitMs ?? 0, backoffMs), [signal]);

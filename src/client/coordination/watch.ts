@@ -5,12 +5,13 @@ import {
   type KeyWatchRequest,
 } from '../../../proto/coordination-messages.js';
 import type { KeyValueMessage } from '../../../proto/messages.js';
-import { invalid } from '../../errors.js';
+import { invalid, type KvError } from '../../errors.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { encodeText } from '../store/codecs.js';
 import {
   booleanRule,
   checkOptions,
+  functionRule,
   type OptionRules,
   type ValidationRule,
 } from '../store/options.js';
@@ -21,14 +22,29 @@ import { streamWatchBatches, type WatchBatch, type WatchStreamContext } from './
 export interface WatchStart {
   /** Continues from the `resumeToken` of an earlier watch of the same keys. It takes precedence over `current`. */
   readonly resumeToken?: string | undefined;
-  /** Starts with the existing keys as `put` events, followed by `synced`. */
+  /** Starts with the existing keys as `put` events, followed by `synced`. A slow listing also has changes among them. */
   readonly current?: boolean | undefined;
   /** Throws KV_COMPACTED instead of yielding `reset`. */
   readonly strict?: boolean | undefined;
 }
 
+/** Reports the outages of an established watch while its loop waits for an event. An exception ends the loop. */
+export interface ConnectionListeners {
+  /** Is called when the watch loses its node. It keeps trying, and what it has reported may become outdated. */
+  readonly onDisconnect?: ((error: KvError) => void) | undefined;
+  /** Is called with the first event or heartbeat that shows that the watch has recovered. */
+  readonly onReconnect?: (() => void) | undefined;
+}
+
+export const connectionRules: OptionRules<ConnectionListeners> = {
+  onDisconnect: functionRule,
+  onReconnect: functionRule,
+};
+
+type KeyPredicate = (key: Uint8Array) => boolean;
+
 /** The request of `QuorateClient.watch`, which needs either `key` or `prefix`. Strings are encoded as UTF-8. */
-export interface KeyWatch extends WatchStart {
+export interface KeyWatch extends WatchStart, ConnectionListeners {
   readonly key?: Uint8Array | string | undefined;
   /** The empty prefix matches all keys. */
   readonly prefix?: Uint8Array | string | undefined;
@@ -71,6 +87,7 @@ const keyWatchRules: OptionRules<KeyWatch> = {
   prefix: keyRule,
   keysOnly: booleanRule,
   ...watchStartRules,
+  ...connectionRules,
 };
 
 /**
@@ -103,6 +120,17 @@ export class Watch<Event> implements AsyncIterable<Event> {
     return this.cursor.resumeToken;
   }
 
+  /** Whether the watch is established, has not ended, and is not between `onDisconnect` and `onReconnect`. */
+  get isConnected(): boolean {
+    return this.cursor.isConnected;
+  }
+
+  /** Omits the events of the keys that `accepts` rejects, and returns this watch. Keys include their namespace. */
+  filterKeys(accepts: KeyPredicate): this {
+    this.cursor.keyFilters.push(accepts);
+    return this;
+  }
+
   /** Returns the same watch with converted events. Use it in place of this one. */
   map<Converted>(convert: (event: Event) => Converted): Watch<Converted> {
     return new Watch(this.cursor, (event) => convert(this.convert(event)));
@@ -110,6 +138,15 @@ export class Watch<Event> implements AsyncIterable<Event> {
 
   close(): void {
     this.cursor.close();
+  }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    this.close();
+    return Promise.resolve();
   }
 
   [Symbol.asyncIterator](): AsyncIterator<Event, undefined> {
@@ -129,6 +166,9 @@ export class Watch<Event> implements AsyncIterable<Event> {
 export class WatchCursor {
   readonly ready: Promise<void>;
   resumeToken: string | undefined;
+  isConnected = false;
+  readonly keyFilters: KeyPredicate[] = [];
+  private readonly listeners: ConnectionListeners;
   private readonly controller = new AbortController();
   private readonly stopSignals: readonly (AbortSignal | undefined)[];
   private readonly batches: AsyncGenerator<WatchBatch, never>;
@@ -142,11 +182,13 @@ export class WatchCursor {
   ) {
     this.batches = streamWatchBatches(toWatchRequest(request), context, this.controller.signal);
     this.resumeToken = request.resumeToken;
+    this.listeners = request;
     this.stopSignals = [context.signal, context.connections.closed];
     for (const signal of this.stopSignals) watchAbort(signal, this.close);
     if (this.stopSignals.some((signal) => signal?.aborted)) this.close();
     this.first = this.batches.next();
     this.ready = this.first.then(({ value }) => {
+      this.isConnected = !this.controller.signal.aborted;
       if (value.events.length === 0)
         this.resumeToken = formatToken(value.token) ?? this.resumeToken;
     });
@@ -158,6 +200,7 @@ export class WatchCursor {
 
   readonly close = (): void => {
     this.unwatchSignals();
+    this.isConnected = false;
     this.controller.abort();
   };
 
@@ -168,7 +211,13 @@ export class WatchCursor {
     const { signal } = this.controller;
     try {
       for (let next = this.first; ; next = this.batches.next()) {
-        const { events, token } = (await next).value;
+        const { events: all, token, outage } = (await next).value;
+        if (signal.aborted) return;
+        this.reportConnection(outage);
+        // Filter first, so that the last remaining event carries the token.
+        const events = all.filter(
+          ({ kv }) => !kv || this.keyFilters.every((accepts) => accepts(kv.key)),
+        );
         const endToken = formatToken(token);
         for (const [index, event] of events.entries()) {
           if (signal.aborted) return;
@@ -187,6 +236,13 @@ export class WatchCursor {
     } finally {
       this.close();
     }
+  }
+
+  private reportConnection(outage: KvError | undefined): void {
+    if (this.isConnected === (outage === undefined)) return;
+    this.isConnected = outage === undefined;
+    if (outage === undefined) this.listeners.onReconnect?.();
+    else this.listeners.onDisconnect?.(outage);
   }
 
   private unwatchSignals(): void {

@@ -3,25 +3,35 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { GetReply, KeyValueMessage, LeaseId } from '../../../proto/messages.js';
 import { invalid, KvError } from '../../errors.js';
 import { detailToError } from '../../wire/status.js';
-import { observeLeader, readLeader, type Leader } from '../coordination/election.js';
+import {
+  observeLeader,
+  readLeader,
+  type Leader,
+  type ObserveOptions,
+} from '../coordination/election.js';
 import { decodeLeaseId } from '../coordination/lease-id.js';
 import { createLeaseKey, defaultLeaseTtlMs, type Lease } from '../coordination/lease.js';
 import { acquireLock, tryAcquireLock, type Lock, type LockOptions } from '../coordination/lock.js';
 import {
+  connectionRules,
   watchStartRules,
+  type ConnectionListeners,
   type KeyWatchEvent,
   type Watch,
   type WatchEventBase,
   type WatchMark,
   type WatchStart,
 } from '../coordination/watch.js';
-import { bytesCodec, createJsonCodec, decodeKey } from './codecs.js';
-import { listPages } from './list.js';
+import { asBuffer, bytesCodec, createJsonCodec, decodeKey } from './codecs.js';
+import { listEntries } from './list.js';
+import { isHiddenLockKey } from './lock-keys.js';
 import {
+  booleanRule,
   checkArgument,
   checkNoArguments,
   checkOptions,
   deleteRules,
+  functionRule,
   incrementRules,
   integerRule,
   leaseRules,
@@ -74,7 +84,8 @@ export interface PutResult {
 }
 
 /** `timeoutMs` limits the time until the watch is established, and `signal` ends it. */
-export interface WatchOptions extends WatchStart, Omit<RequestOptions, 'sessionToken'> {
+export interface WatchOptions
+  extends WatchStart, ConnectionListeners, Omit<RequestOptions, 'sessionToken'> {
   /** Watches only this key. */
   readonly key?: string | undefined;
   /** Watches the keys that start with this prefix. Without `key` and `prefix`, the whole namespace is watched. */
@@ -94,7 +105,20 @@ export type StoreEvent<V> =
   | (KeyChange & { readonly kind: 'delete' | 'expired' })
   | (KeyChange & { readonly kind: 'collection'; readonly type: string });
 
-const watchRules: OptionRules<WatchOptions> = {
+/** A change whose key or value the view cannot decode. Invalid UTF-8 in `key` is replaced with U+FFFD. */
+export interface UndecodableEvent extends KeyChange {
+  readonly kind: 'undecodable';
+  readonly error: KvError;
+}
+
+export interface TolerantWatchOptions extends WatchOptions {
+  /** Yields an `undecodable` event where the watch would otherwise end with KV_WRONG_TYPE. */
+  readonly yieldUndecodable: boolean;
+}
+
+const watchRules: OptionRules<TolerantWatchOptions> = {
+  yieldUndecodable: booleanRule,
+  ...connectionRules,
   key: stringRule,
   prefix: stringRule,
   ...watchStartRules,
@@ -106,10 +130,6 @@ const defaultUpdateAttempts = 64;
 const updateBackoffMsMax = 100;
 
 const arrayRule: ValidationRule = { expected: 'an array', accepts: Array.isArray };
-const functionRule: ValidationRule = {
-  expected: 'a function',
-  accepts: (value) => typeof value === 'function',
-};
 
 /** A view of the keys in one namespace, with values of type `V`. Operations reject with `KvError`. */
 export class KvStore<V> {
@@ -253,18 +273,23 @@ export class KvStore<V> {
 
   /**
    * Iterates over the entries of the namespace, fetching them page by page. Without `sorted`, keys are in order
-   * only within a slot. Redis collections are skipped. The timeout applies to each page.
+   * only within a slot. Redis collections and the keys of locks are skipped. The timeout applies to each page.
    */
   async *list(options: ListOptions = {}): AsyncGenerator<ListEntry<V>, void> {
     const usage = "list({ prefix: 'user:', limit: 100 })";
     const { scope } = this;
     checkOptions(options, listRules, usage);
-    for await (const page of listPages(scope, options, usage)) {
-      for (const kv of page.kvs ?? []) {
+    yield* listEntries(scope, options, usage, (kv) => {
+      if (isHiddenLockKey(kv.key, scope.prefix, options.prefix ?? '')) return undefined;
+      try {
         const key = decodeKey(kv.key).slice(scope.prefix.length);
-        yield { key, ...this.decodeEntry(key, kv) };
+        return { key, ...this.decodeEntry(key, kv) };
+      } catch (error) {
+        if (options.onUndecodable === undefined || !(error instanceof KvError)) throw error;
+        options.onUndecodable(error, this.formatKey(kv));
+        return undefined;
       }
-    }
+    });
   }
 
   /** Starts building a transaction in this namespace. */
@@ -275,11 +300,13 @@ export class KvStore<V> {
 
   /**
    * Starts watching a key or prefix; see `Watch`. A value that this view cannot decode ends the watch with
-   * KV_WRONG_TYPE.
+   * KV_WRONG_TYPE, unless `yieldUndecodable` is set. The keys of locks are skipped.
    *
    *     for await (const event of kv.watch({ prefix: 'config/', current: true })) console.log(event);
    */
-  watch(options: WatchOptions = {}): Watch<StoreEvent<V>> {
+  watch(options: TolerantWatchOptions): Watch<StoreEvent<V> | UndecodableEvent>;
+  watch(options?: WatchOptions): Watch<StoreEvent<V>>;
+  watch(options: Partial<TolerantWatchOptions> = {}): Watch<StoreEvent<V> | UndecodableEvent> {
     const usage = "watch({ prefix: 'config/', current: true })";
     const { scope } = this;
     checkOptions(options, watchRules, usage);
@@ -289,13 +316,17 @@ export class KvStore<V> {
       resumeToken,
       current,
       strict,
+      onDisconnect,
+      onReconnect,
+      yieldUndecodable = false,
     } = options;
     const encode = (text: string | undefined): Buffer | undefined =>
       text === undefined ? undefined : encodeKey(scope, text, usage);
     const request = { key: encode(key), prefix: encode(prefix), resumeToken, current, strict };
     return scope.client
-      .watch(request, toOperationOptions(scope, options))
-      .map((event) => this.decodeEvent(event));
+      .watch({ ...request, onDisconnect, onReconnect }, toOperationOptions(scope, options))
+      .filterKeys((bytes) => !isHiddenLockKey(bytes, scope.prefix, key ?? prefix ?? ''))
+      .map((event) => this.decodeEvent(event, yieldUndecodable));
   }
 
   /**
@@ -347,25 +378,33 @@ export class KvStore<V> {
   /** Yields the leader of an election, or undefined for none: first the current one, then each change. */
   observeLeader(
     name: string,
-    options: RequestOptions = {},
+    options: ObserveOptions = {},
   ): AsyncGenerator<Leader<V> | undefined, void> {
     return observeLeader(this.scope, name, options);
   }
 
-  private decodeEvent(event: KeyWatchEvent): StoreEvent<V> {
-    switch (event.kind) {
-      case 'synced':
-      case 'reset':
-        return event;
-      default: {
-        const { kind, kv, resumeToken } = event;
-        const key = decodeKey(kv.key).slice(this.scope.prefix.length);
-        const change = { key, revision: kv.revision, resumeToken };
-        if (kind !== 'put') return { kind, ...change };
-        if (kv.type) return { kind: 'collection', type: kv.type, ...change };
-        return { kind, ...change, ...this.decodeEntry(key, kv) };
-      }
+  private decodeEvent(
+    event: KeyWatchEvent,
+    yieldUndecodable: boolean,
+  ): StoreEvent<V> | UndecodableEvent {
+    if (event.kind === 'synced' || event.kind === 'reset') return event;
+    const { kind, kv, resumeToken } = event;
+    const { revision } = kv;
+    try {
+      const key = decodeKey(kv.key).slice(this.scope.prefix.length);
+      const change = { key, revision, resumeToken };
+      if (kind !== 'put') return { kind, ...change };
+      if (kv.type) return { kind: 'collection', type: kv.type, ...change };
+      return { kind, ...change, ...this.decodeEntry(key, kv) };
+    } catch (error) {
+      if (!yieldUndecodable || !(error instanceof KvError)) throw error;
+      return { kind: 'undecodable', key: this.formatKey(kv), revision, resumeToken, error };
     }
+  }
+
+  /** Returns a key without the namespace, even if it is not valid UTF-8. */
+  private formatKey({ key }: KeyValueMessage): string {
+    return asBuffer(key).toString().slice(this.scope.prefix.length);
   }
 
   private read(key: string, options: ReadOptions, usage: string): Promise<GetReply> {

@@ -10,14 +10,49 @@ import { noKey } from '../../slots/slot.js';
 import type { ListOptions } from './options.js';
 import { encodeKey, toConsistencyFields, toOperationOptions, type Scope } from './scope.js';
 
-export async function* listPages(
+/** Yields the converted entries. One that `convert` turns into undefined is skipped, and does not count for the limit. */
+export async function* listEntries<Entry>(
   scope: Scope<unknown>,
   options: ListOptions,
   usage: string,
+  convert: (kv: KeyValueMessage) => Entry | undefined,
+): AsyncGenerator<Entry, void> {
+  let after: Uint8Array | undefined =
+    options.after === undefined ? undefined : encodeKey(scope, options.after, usage);
+  let [wanted, skipped] = [options.limit ?? Infinity, 0];
+  for (let unread = 0; unread === 0;) {
+    // The limit grows with the skipped keys, so that a long run of them takes few requests.
+    unread = wanted + skipped;
+    const part: ListingPart = { after, limit: unread === Infinity ? 0 : unread };
+    for await (const { kvs = [] } of listPages(scope, options, usage, part))
+      for (const kv of kvs) {
+        unread--;
+        after = kv.key;
+        const entry = convert(kv);
+        if (entry === undefined) skipped++;
+        else {
+          yield entry;
+          if (--wanted === 0) return;
+        }
+      }
+  }
+}
+
+interface ListingPart {
+  readonly after: Uint8Array | undefined;
+  /** The number of keys to read, or 0 for all. */
+  readonly limit: number;
+}
+
+async function* listPages(
+  scope: Scope<unknown>,
+  options: ListOptions,
+  usage: string,
+  { after, limit }: ListingPart,
 ): AsyncGenerator<{ readonly kvs?: readonly KeyValueMessage[] }, void> {
-  const { limit = 0, reverse = false, level = 'linearizable' } = options;
+  const { reverse = false, level = 'linearizable' } = options;
   const prefix = encodeKey(scope, options.prefix ?? '', usage);
-  const [after, start, end] = [options.after, options.start, options.end].map((key) =>
+  const [start, end] = [options.start, options.end].map((key) =>
     key === undefined ? undefined : encodeKey(scope, key, usage),
   );
   const operation = toOperationOptions(scope, options);

@@ -3,7 +3,7 @@
  * callers, and an ignored option can do harm: `{ ttl: 5 }` would store a key that never expires.
  */
 import { ReadLevel } from '../../../proto/messages.js';
-import { invalid } from '../../errors.js';
+import { invalid, type KvError } from '../../errors.js';
 import { timeoutMsMax } from '../client-options.js';
 import { decodeLeaseId, leaseRefForms, type LeaseRef } from '../coordination/lease-id.js';
 import { describeValue } from '../requests.js';
@@ -50,6 +50,8 @@ export interface ListOptions extends ReadOptions {
   readonly start?: string | undefined;
   /** Lists only keys that are less than this one. */
   readonly end?: string | undefined;
+  /** Is called for an entry that this view cannot decode, which is then skipped. By default the listing throws. */
+  readonly onUndecodable?: ((error: KvError, key: string) => void) | undefined;
 }
 
 export interface ExpiryOptions {
@@ -98,6 +100,10 @@ export const stringRule: ValidationRule = {
   expected: 'a string',
   accepts: (value) => typeof value === 'string',
 };
+export const functionRule: ValidationRule = {
+  expected: 'a function',
+  accepts: (value) => typeof value === 'function',
+};
 export const booleanRule: ValidationRule = {
   expected: 'true or false',
   accepts: (value) => typeof value === 'boolean',
@@ -142,6 +148,7 @@ export const listRules: OptionRules<ListOptions> = {
   reverse: booleanRule,
   start: stringRule,
   end: stringRule,
+  onUndecodable: functionRule,
   limit: positiveIntegerRule,
   ...readRules,
 };

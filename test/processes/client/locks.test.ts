@@ -8,6 +8,7 @@ import {
   slotOf,
   type KeyValueMessage,
   type KvConnection,
+  type ListOptions,
   type Lock,
 } from '../../../src/client/index.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
@@ -179,6 +180,27 @@ describe('locks, elections and leases of the client', function () {
     for (const call of calls)
       expect((await errorOf(call())).code, String(call)).to.equal('KV_INVALID');
     expect((await errorOf(kv.lock('x'.repeat(5000)))).code).to.equal('KV_TOO_LARGE');
+  });
+
+  it('lists a namespace without its locks, and fills the limit with other entries', async () => {
+    const users = kv.namespace('{users}').json<number>();
+    const locks = await Promise.all(['1', '2', '3'].map((name) => users.lock(name)));
+    for (const key of ['a', 'y', 'z']) await users.put(key, 1);
+    const list = async (options: ListOptions): Promise<string> => {
+      let keys = '';
+      for await (const { key } of users.list(options)) keys += key;
+      return keys;
+    };
+    expect(await list({})).to.equal('ayz');
+    expect(await list({ limit: 2 })).to.equal('ay');
+    expect(await list({ limit: 1, after: 'a', sorted: true })).to.equal('y');
+    expect(await list({ limit: 4, reverse: true })).to.equal('zya');
+    await kv.put('{users}bad', '{');
+    expect((await errorOf(list({}))).code).to.equal('KV_WRONG_TYPE');
+    const skipped: string[] = [];
+    expect(await list({ limit: 2, onUndecodable: (_, key) => skipped.push(key) })).to.equal('ay');
+    expect(skipped).to.deep.equal(['bad']);
+    for (const lock of locks) await lock.release();
   });
 
   it('elects one leader after another, and shows each to observers', async () => {

@@ -1,6 +1,7 @@
 /** Tests KV.Watch on four real nodes, so that each shard has a node without a replica. */
 import { Client, credentials } from '@grpc/grpc-js';
 import { expect } from 'chai';
+import type { KeyWatchReply } from '../../../proto/coordination-messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';
@@ -118,6 +119,23 @@ describe('KV.Watch with a plain gRPC client', function () {
       await watch.received('put c/1000 new');
       expect(watch.events).to.deep.equal([...listed, 'synced', 'put c/1000 new']);
     }
+  });
+
+  it('D210: continues a listing through every node, with the changes of its first part', async () => {
+    const keys = Array.from({ length: 8 }, (_, n) => `l/${n}`);
+    await Promise.all(keys.map((key) => put(key, 'v'.repeat(70_000))));
+    const first = open(1, { key: 'l/', prefix: true, current: true });
+    // Each of these keys fills a reply.
+    const resumeToken = await new Promise<Uint8Array>((resolve) => {
+      first.stream.on('data', ({ listingToken }: KeyWatchReply) => {
+        if (listingToken?.length) resolve(listingToken);
+      });
+    });
+    await client.delete({ key: bytes('l/0') });
+    await put('l/7', 'new');
+    const unchanged = keys.slice(1, 7).map((key) => `put ${key} ${'v'.repeat(20)}`);
+    for (const watch of await openEverywhere({ key: 'l/', prefix: true, resumeToken }))
+      expect(watch.events).to.deep.equal(['delete l/0', ...unchanged, 'put l/7 new', 'synced']);
   });
 
   it('rejects bad requests, and damaged and foreign tokens', async () => {

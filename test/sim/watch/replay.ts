@@ -19,6 +19,10 @@ export interface WatchedNames {
 export class Replay {
   /** The latest token, or undefined while the watch has no position. */
   token: Uint8Array | undefined;
+  /** The latest token of an unfinished listing. */
+  listingToken: Uint8Array | undefined;
+  /** The greatest listed key. Further events up to it are changes. */
+  private lastListed = '';
   private readonly log: ChangeLog;
   private readonly keys: WatchedNames;
   /** The moments of the change log between which the watch began. */
@@ -37,6 +41,8 @@ export class Replay {
   /** Called when the watch is opened without a token, or is reset. */
   restart(current: boolean): void {
     this.token = undefined;
+    this.listingToken = undefined;
+    this.lastListed = '';
     this.start = { from: this.log.now, to: this.log.now };
     this.listed = current ? new Map() : undefined;
     this.versions.clear();
@@ -48,16 +54,17 @@ export class Replay {
   }
 
   /** Throws if the reply breaks a rule. */
-  take({ events, resumeToken }: WatchReply): void {
+  take({ events, resumeToken, listingToken }: WatchReply): void {
     if (events[0]?.kind === KeyEventKind.RESET) {
       this.restart(true);
       return;
     }
-    if (this.token === undefined) this.takeBeginning(events, resumeToken !== undefined);
-    else this.held.push(...events);
-    if (resumeToken === undefined) return;
-    this.token = resumeToken;
-    this.takeChanges(this.held.splice(0));
+    this.held.push(...events);
+    if ((resumeToken ?? listingToken) === undefined) return;
+    if (this.token === undefined)
+      this.takeBeginning(this.held.splice(0), resumeToken !== undefined);
+    else this.takeChanges(this.held.splice(0));
+    [this.token, this.listingToken] = [resumeToken, listingToken];
   }
 
   /** Describes a key whose latest change has not arrived, if there is one. */
@@ -72,16 +79,22 @@ export class Replay {
 
   private takeBeginning(events: readonly KeyEvent[], isLast: boolean): void {
     const { listed, log, keys } = this;
-    const kinds = events.map(({ kind }) => kind).filter((kind) => kind !== KeyEventKind.PUT);
+    const kinds = events.filter(({ kv }) => !kv).map(({ kind }) => kind);
     const wanted = isLast && listed !== undefined ? [KeyEventKind.SYNCED] : [];
     if (String(kinds) !== String(wanted))
       throw new Error(`it begins with the kinds ${String(kinds)}`);
-    for (const { kv } of events) {
+    for (const { kind, kv } of events) {
       if (!kv) continue;
       const key = toText(kv.key);
-      if (listed?.has(key) !== false || !this.matches(key))
+      const isPut = kind === KeyEventKind.PUT;
+      const isInOrder = isPut
+        ? kv.revision >= (listed?.get(key)?.revision ?? 0)
+        : key <= this.lastListed;
+      if (listed === undefined || !isInOrder || !this.matches(key))
         throw new Error(`it lists ${key} wrongly`);
-      listed.set(key, kv);
+      if (key > this.lastListed) this.lastListed = key;
+      if (isPut) listed.set(key, kv);
+      else listed.delete(key);
     }
     if (!isLast) return;
     this.start.to = log.now;

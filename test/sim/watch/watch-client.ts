@@ -59,14 +59,14 @@ export class WatchClient {
     }
     this.node = node;
     const { replay, keys, strict } = this;
-    if (replay.token === undefined) replay.restart(this.current);
-    const from =
-      replay.token === undefined ? { current: this.current } : { resumeToken: replay.token };
+    const resumeToken = replay.token ?? replay.listingToken;
+    if (resumeToken === undefined) replay.restart(this.current);
+    const from = resumeToken === undefined ? { current: this.current } : { resumeToken };
     this.note(
-      `opens on node ${node?.id} ${replay.token ? 'with its token' : `with current=${this.current}`}`,
+      `opens on node ${node?.id} ${resumeToken ? 'with its token' : `with current=${this.current}`}`,
     );
     this.world.coverage.count(
-      replay.token ? 'watch resumed' : this.current ? 'watch with current' : 'watch from now',
+      resumeToken ? 'watch resumed' : this.current ? 'watch with current' : 'watch from now',
     );
     let watch: Watch | undefined;
     let isOpen = true;
@@ -131,7 +131,8 @@ export class WatchClient {
     }
     if (events.length === 0 || !sim.isStormy) return true;
     // A watcher that left after each fragment would never get past its entry.
-    if (this.random.chance(resumeToken ? this.moveChance : this.moveChance / 10)) {
+    const chance = reply.listingToken ? 0.5 : resumeToken ? this.moveChance : this.moveChance / 10;
+    if (this.random.chance(chance)) {
       this.reconnectAfter(this.random.tailed(0, this.moveChance < 1 ? 2000 : 20));
       return false;
     }

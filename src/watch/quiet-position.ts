@@ -1,0 +1,55 @@
+/**
+ * Moves a position past the log entries that do not concern a watch, and stops before the first one
+ * that does. A long listing thus stays within the history, however much is written to other keys.
+ */
+import type { WatchPosition } from './resume-token.js';
+import type { Subscriber, Track } from './shard-feed.js';
+import { locateTrack, type MergeHost } from './shard-merge.js';
+
+export class QuietPosition {
+  private readonly start: WatchPosition;
+  private readonly tracks: readonly Track[];
+  private readonly moving: Set<Track>;
+
+  constructor(owner: Subscriber, host: MergeHost, start: WatchPosition) {
+    this.start = start;
+    this.tracks = start.shards.map(({ shard, generation, index }) =>
+      host.getFeed(shard, generation).add(owner, index),
+    );
+    this.moving = new Set(this.tracks);
+  }
+
+  get position(): WatchPosition {
+    return { ...this.start, shards: this.tracks.map(locateTrack) };
+  }
+
+  advance(): void {
+    for (const track of this.moving) {
+      const { page } = track;
+      const [entry] = page?.entries ?? [];
+      if (entry !== undefined) {
+        track.index = entry.index - 1;
+        this.stop(track);
+      } else if (!track.isLive) {
+        if (page !== undefined) track.finishPage(page);
+        track.feed.request(track);
+      }
+    }
+  }
+
+  /** The merge that starts from this position meets the gap again, and reports it. */
+  onGap(track: Track): void {
+    this.stop(track);
+  }
+
+  close(): void {
+    for (const track of this.moving) this.stop(track);
+  }
+
+  private stop(track: Track): void {
+    if (!this.moving.delete(track)) return;
+    track.detach();
+    track.page = undefined;
+    track.feed.remove(track);
+  }
+}
