@@ -118,25 +118,23 @@ describe('a client that has missed an hour', () => {
         expect([store.applied, refused]).to.deep.equal([['put k', 'put k'], ['k']]);
       }));
 
-  for (const [title, first, outcome] of [
-    [
-      'D244: does not resend an expired write that an earlier attempt may have applied',
-      'KV_UNKNOWN_OUTCOME',
-      'unknown',
-    ],
-    ['resends an expired write only once', 'KV_SESSION_EXPIRED', 'notApplied'],
-  ] as const)
-    it(title, () =>
-      withNodes({ batching: false }, async ({ client, node }) => {
-        const codes = [first, 'KV_SESSION_EXPIRED' as const];
-        node.onUnary = ({ method }) => {
-          const code = method === 'Put' ? codes.shift() : undefined;
-          return code && refusal(code, { outcome: OutcomeCode.UNKNOWN });
-        };
-        expect(await errorOf(client.put(request))).to.include({
-          code: 'KV_SESSION_EXPIRED',
-          outcome,
-        });
-      }),
-    );
+  /** Fails a put's first attempt with `first`, and its second as expired. A third would succeed. */
+  const expectFailure = (
+    first: 'KV_UNKNOWN_OUTCOME' | 'KV_SESSION_EXPIRED',
+    outcome: string,
+  ): Promise<void> =>
+    withNodes({ batching: false }, async ({ client, node }) => {
+      const codes = [first, 'KV_SESSION_EXPIRED' as const];
+      node.onUnary = ({ method }) => {
+        const code = method === 'Put' ? codes.shift() : undefined;
+        return code && refusal(code, { outcome: OutcomeCode.UNKNOWN });
+      };
+      const error = await errorOf(client.put(request));
+      expect(error).to.include({ code: 'KV_SESSION_EXPIRED', outcome });
+    });
+
+  it('D244: does not resend an expired write that an earlier attempt may have applied', () =>
+    expectFailure('KV_UNKNOWN_OUTCOME', 'unknown'));
+
+  it('resends an expired write only once', () => expectFailure('KV_SESSION_EXPIRED', 'notApplied'));
 });
