@@ -14,7 +14,7 @@ import {
   withRecordedDirectory,
   type Opened,
 } from './recorded-directory.js';
-import { expectLeaseAndLock, expectResumedWatch } from './recorded-coordination.js';
+import { expectLeaseAndLock, expectResumedWatch, isLeasedKey } from './recorded-coordination.js';
 import { readRedisEntries, recordedDatabases, withRedis } from './recorded-redis.js';
 import {
   bytesOf,
@@ -55,14 +55,15 @@ async function expectDump({ recorded, cluster, directory }: Opened): Promise<voi
       base64 === undefined ? Buffer.from(item[name] ?? 'absent') : Buffer.from(base64, 'base64'),
     );
   };
+  const isDumped = ({ key }: { readonly key: string }): boolean => !isLeasedKey(key);
   const strings = items.filter((item) => item['type'] === undefined);
   expect(strings.map((item) => `${field(item, 'key')}=${field(item, 'value')}`)).to.have.members(
-    recorded.state.entries.map(({ key, value }) => `${key}=${value}`),
+    recorded.state.entries.filter(isDumped).map(({ key, value }) => `${key}=${value}`),
   );
   expect([...new Set(items.map((item) => field(item, 'key')))]).to.have.members(
-    (recorded.redis?.filter(({ type }) => type !== 'lease') ?? recorded.state.entries).map(
-      ({ key }) => key,
-    ),
+    (recorded.redis?.filter(({ type }) => type !== 'lease') ?? recorded.state.entries)
+      .filter(isDumped)
+      .map(({ key }) => key),
   );
 }
 
@@ -163,7 +164,7 @@ describe('a data directory written by a release and opened by the current code',
     it(`lists its keys as before, and in key order from cluster level 5: ${release}`, () =>
       withRecordedDirectory(release, { wallMs: ({ recordedMs }) => recordedMs }, expectListings));
 
-    it(`is exported completely by \`kv dump\`: ${release}`, () =>
+    it(`is exported completely by \`kv dump\`, except for leased keys: ${release}`, () =>
       withRecordedDirectory(release, { wallMs: ({ recordedMs }) => recordedMs }, expectDump));
 
     if (readRecord(release).redis !== undefined)
