@@ -140,9 +140,12 @@ export class RangeViews {
     };
     for (;;) {
       if (call.ended) throw callEndedError();
+      const startMs = clock.monotonicMs();
       const result = await this.attempt(query, hints);
       if (!(result instanceof KvError)) return new RangeView(result, query, clock);
-      if (clock.monotonicMs() >= untilMs) throw result;
+      // A node that is cut off must leave the client time for another, so no slow attempt starts late.
+      const attemptMs = clock.monotonicMs() - startMs;
+      if (clock.monotonicMs() + attemptMs >= untilMs) throw result;
       await new Promise<void>((resolve) => clock.after(retryDelayMs, resolve));
     }
   }

@@ -203,6 +203,16 @@ describe('a range over two nodes', () => {
     expect(await nodes.finish(range)).to.eql(keys);
   });
 
+  it('fails within 5 s on a node that is cut off, so that the client has time for another', async () => {
+    await fillBoth();
+    nodes.local.group.readsAtOnce = false;
+    const startMs = nodes.clock.monotonicMs();
+    expect(await nodes.finish(errorOf(nodes.range(braces)), 100)).to.include({
+      code: 'KV_UNAVAILABLE',
+    });
+    expect(nodes.clock.monotonicMs() - startMs).to.be.below(5000);
+  });
+
   it('D155: rejects views that lack a pin, or have one that its hash slot has taken back', () => {
     const [range, home] = [prefixInterval(bytes('{a}')), slotOfTag('a')];
     const owning = (slot: number, pins: number[] = []): ViewOwnership => ({
