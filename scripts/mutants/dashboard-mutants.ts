@@ -59,8 +59,8 @@ export const dashboardMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'dashboard-changes-after-revocation',
     breaks: 'A waiting request reports changed keys although its token was revoked (D105)',
     file: 'src/dashboard/key-changes.ts',
-    find: 'authorize();\n  return reply;',
-    replace: 'return reply;',
+    find: 'authorize();\n  if (reply.kind',
+    replace: 'if (reply.kind',
     checks: [tests('dashboard/key-changes')],
   },
   {
