@@ -72,6 +72,9 @@ export class RaftLog {
   private firstCachedIndex: LogIndex;
   private cachedBytes = 0;
   private readonly cachedBytesMax: number;
+  /** The cached entries up to `countedIndex` are known to be evictable, and have `countedBytes`. */
+  private countedIndex: LogIndex = 0;
+  private countedBytes = 0;
 
   constructor(state: LogState, windowBytesMax: number) {
     this.firstIndex = state.firstIndex;
@@ -285,6 +288,7 @@ export class RaftLog {
     this.terms.reset(index, term);
     this.cachedEntries = [];
     this.cachedBytes = 0;
+    this.countedBytes = 0;
     this.firstCachedIndex = index + 1;
     this.firstIndex = index + 1;
     this.lastIndex = index;
@@ -310,16 +314,51 @@ export class RaftLog {
     this.persistedIndex = Math.max(this.persistedIndex, index);
   }
 
+  /** The last index that is both durable and committed. It never decreases. */
+  private get evictableIndex(): LogIndex {
+    return Math.min(this.persistedIndex, this.nextIndexToPersist - 1, this.commitIndex);
+  }
+
+  /** The size of the cached entries that can be read from disk again. The amortized cost is O(1). */
+  get evictableBytes(): number {
+    const { evictableIndex, firstCachedIndex } = this;
+    this.countedIndex = Math.max(this.countedIndex, firstCachedIndex - 1);
+    while (this.countedIndex < evictableIndex) {
+      const entry = this.cachedEntries[++this.countedIndex - firstCachedIndex];
+      if (entry !== undefined) this.countedBytes += entryBytes(entry);
+    }
+    return this.countedBytes;
+  }
+
+  /** The size of the entries that must stay in memory until they are durable and committed. */
+  get pinnedBytes(): number {
+    return this.cachedBytes - this.evictableBytes;
+  }
+
+  /** True if no entry waits for the local disk. */
+  get isDurable(): boolean {
+    return this.persistedIndex === this.lastIndex;
+  }
+
+  /** Evicts the entries up to `index`, as far as they are durable and committed. */
+  evictUpTo(index: LogIndex): void {
+    this.evictEntriesBelow(Math.min(index, this.evictableIndex) + 1);
+  }
+
+  /** Evicts the oldest entries until `evictableBytes` is at most `bytesMax`. */
+  evictDownTo(bytesMax: number): void {
+    let excessBytes = this.evictableBytes - bytesMax;
+    if (excessBytes <= 0) return;
+    const last = this.cachedEntries.find((entry) => (excessBytes -= entryBytes(entry)) <= 0);
+    this.evictUpTo(last?.index ?? this.lastIndex);
+  }
+
   /**
    * Evicts old entries from memory if they are durable and committed. They need not be applied: a follower
    * that catches up commits much faster than it applies, and its memory must stay bounded.
    */
   private evictOldEntries(): void {
-    const evictableIndex = Math.min(
-      this.persistedIndex,
-      this.nextIndexToPersist - 1,
-      this.commitIndex,
-    );
+    const { evictableIndex } = this;
     let first = this.firstCachedIndex;
     let bytes = this.cachedBytes;
     while (bytes > this.cachedBytesMax && first <= evictableIndex) {
@@ -344,7 +383,10 @@ export class RaftLog {
         this.firstCachedIndex = Math.max(this.firstCachedIndex, this.lastIndex + 1);
       return;
     }
-    for (const entry of this.cachedEntries.splice(0, count)) this.cachedBytes -= entryBytes(entry);
+    for (const entry of this.cachedEntries.splice(0, count)) {
+      this.cachedBytes -= entryBytes(entry);
+      if (entry.index <= this.countedIndex) this.countedBytes -= entryBytes(entry);
+    }
     this.firstCachedIndex += count;
   }
 

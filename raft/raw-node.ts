@@ -451,6 +451,37 @@ export class RawNode {
     this.lastApplyProgressTick = this.replica.ticks;
   }
 
+  /** The entries in memory. A driver of many groups uses this to keep them within one limit. */
+  get entryCache(): Pick<
+    Replica['log'],
+    'evictableBytes' | 'pinnedBytes' | 'isDurable' | 'evictDownTo'
+  > {
+    return this.replica.log;
+  }
+
+  /** Evicts the entries that are applied here, and that every follower in contact has acknowledged. */
+  evictUnneededEntries(): void {
+    const { log } = this.replica;
+    const { role } = this.core;
+    let index = log.appliedIndex;
+    if (role.kind === 'leader')
+      for (const { state, match } of role.replication.peers)
+        if (state === 'replicate') index = Math.min(index, match);
+    log.evictUpTo(index);
+  }
+
+  /** The size of the entries that are on their way to followers. */
+  get inflightBytes(): number {
+    const { role } = this.core;
+    return role.kind === 'leader' ? role.replication.inflightBytes : 0;
+  }
+
+  /** Limits `inflightBytes` for the current leadership. Each follower may always have one append in flight. */
+  limitInflightBytes(bytesMax: number): void {
+    const { role } = this.core;
+    if (role.kind === 'leader') role.replication.limitInflightBytes(bytesMax);
+  }
+
   /** Reports that the state machine is slow but making progress, which resets the stall timer. */
   reportApplyProgress(): void {
     this.lastApplyProgressTick = this.replica.ticks;

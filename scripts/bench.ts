@@ -23,6 +23,7 @@ import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
 import { generateLoad } from './bench/load/load-process.js';
 import { largeDataStepNames, measureLargeData } from './bench/large/bulk-steps.js';
 import { median } from './bench/median.js';
+import { measureMemory } from './bench/memory/peak-memory.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
 import { measureJobQueue } from './bench/compare/job-queue.js';
 import { compareScripts } from './bench/compare/script-comparison.js';
@@ -91,7 +92,7 @@ interface BenchOptions {
   readonly engineMemoryMib: number | undefined;
   /** True if `large` fills its shard by an import. */
   readonly import: boolean | undefined;
-  /** The steps of `large`, or undefined for all. */
+  /** The steps of `large` or the cases of `memory`, or undefined for all. */
   readonly steps: readonly string[] | undefined;
   /** The store, variant or commit to compare with. */
   readonly vs: string | undefined;
@@ -130,6 +131,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
   ranges: measureRanges,
   locks: measureLocks,
   transactions: measureTransactions,
+  memory: measureMemory,
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
 
@@ -353,7 +355,7 @@ function defineProgram(): Command {
     )
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of watch, watchers, ranges and locks, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of watch, watchers, ranges, locks and memory, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )
@@ -363,7 +365,7 @@ function defineProgram(): Command {
     .option('--import', 'fill the shard of --only large in slot order, which is faster than SET')
     .option(
       '--steps <list>',
-      `steps of --only large, among ${largeDataStepNames.join(', ')}`,
+      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only memory`,
       (list) => list.split(','),
     );
 }

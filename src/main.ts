@@ -21,6 +21,8 @@ import { serveSupervisor, exitWithSupervisor, readSupervisorOptions } from './in
 import { planInstances } from './instances/plan.js';
 import { openLog, type Log } from './observe/log.js';
 import { systemClock } from './observe/clock.js';
+import { limitGarbage } from './observe/garbage-limit.js';
+import { MiB } from './bytes.js';
 import { loadNodeClass } from './node/load.js';
 import type { QuorateNode } from './node/node.js';
 import { detectResources, listMemoryWarnings } from './config/resources.js';
@@ -137,6 +139,7 @@ async function serve(
   onIdentity: (nodeId: number) => void,
 ): Promise<void> {
   tuneRuntime();
+  limitGarbage(config.memoryMib * MiB, systemClock);
   // A starting node has no leadership or requests to hand over, and its storage survives an exit at
   // any point. It needs a handler, because process 1 of a container ignores signals without one.
   const exitWhileStarting = (): void => {

@@ -27,6 +27,8 @@ ENV PATH=/opt/quorate/node_modules/.bin:${PATH} \
     QUORATE_DATA_DIRECTORY=/data \
     QUORATE_LISTEN_HOST=0.0.0.0 \
     QUORATE_ENGINE_MEMORY_MIB=auto
+# With this, glibc returns large buffers to the system when they are freed.
+ENV MALLOC_MMAP_THRESHOLD_=262144
 
 # Kubernetes can verify `runAsNonRoot` only for a numeric user.
 USER 10001:10001

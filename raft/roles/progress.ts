@@ -42,7 +42,7 @@ export class Progress {
   catchUpIndex: LogIndex = 0;
   /** The unacknowledged appends in the `replicate` state, ordered by their last index. */
   private readonly inflights: { readonly last: LogIndex; readonly bytes: number }[] = [];
-  private inflightBytes = 0;
+  inflightBytes = 0;
 
   constructor(id: ReplicaId, next: LogIndex, learner: boolean) {
     this.id = id;

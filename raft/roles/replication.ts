@@ -23,6 +23,8 @@ export class Replication {
   round = 0;
   /** The commit index that was last announced to the followers. */
   private announcedCommitIndex: LogIndex;
+  /** The driver's limit on the bytes in flight to one follower. It applies besides the options. */
+  private peerBytesMax = Infinity;
   private readonly replica: Replica;
 
   constructor(replica: Replica) {
@@ -125,7 +127,23 @@ export class Replication {
 
   private isPaused(peer: Progress): boolean {
     const { inflightMessagesMax, inflightBytesMax } = this.replica.options;
-    return peer.isPaused(inflightMessagesMax, inflightBytesMax);
+    return peer.isPaused(inflightMessagesMax, Math.min(inflightBytesMax, this.peerBytesMax));
+  }
+
+  private get messageBytesMax(): number {
+    return Math.min(this.replica.options.messageBytesMax, this.peerBytesMax);
+  }
+
+  /** The size of the unacknowledged appends, and of those that are being read from disk. */
+  get inflightBytes(): number {
+    let bytes = 0;
+    for (const peer of this.peers)
+      bytes += peer.inflightBytes + (peer.fetching ? this.messageBytesMax : 0);
+    return bytes;
+  }
+
+  limitInflightBytes(bytesMax: number): void {
+    this.peerBytesMax = Math.ceil(bytesMax / Math.max(1, this.peers.length));
   }
 
   // ---- appends
@@ -135,7 +153,7 @@ export class Replication {
    * entry.
    */
   private sendAppend(peer: Progress, last: LogIndex): boolean {
-    const { log, options } = this.replica;
+    const { log } = this.replica;
     const prevIndex = peer.next - 1;
     const prevTerm = log.termAt(prevIndex);
     if (prevTerm === undefined) {
@@ -143,7 +161,7 @@ export class Replication {
       this.requestSnapshot(peer);
       return false;
     }
-    const entries = peer.next > last ? [] : log.entries(peer.next, last, options.messageBytesMax);
+    const entries = peer.next > last ? [] : log.entries(peer.next, last, this.messageBytesMax);
     if (entries === 'belowWindow') {
       this.fetchEntries(peer, last);
       return false;
@@ -178,7 +196,7 @@ export class Replication {
    * one fetch in flight, and its replication pauses meanwhile.
    */
   private fetchEntries(peer: Progress, last: LogIndex): void {
-    const { log, options, fetches } = this.replica;
+    const { log, fetches } = this.replica;
     peer.fetching = true;
     fetches.push({
       purpose: 'send',
@@ -186,7 +204,7 @@ export class Replication {
       from: peer.next,
       // Fetch only entries below the in-memory window, because those in it may not be on disk yet.
       last: Math.min(last, log.lastEvictedIndex),
-      bytesMax: options.messageBytesMax,
+      bytesMax: this.messageBytesMax,
     });
   }
 

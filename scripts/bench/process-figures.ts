@@ -1,5 +1,5 @@
 /** Reads the CPU time and memory of a process from /proc. Works only on Linux. */
-import { readdirSync, readFileSync } from 'node:fs';
+import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 /** Clock ticks per second in /proc/PID/stat. This is 100 on every Linux that Node.js supports. */
@@ -52,6 +52,14 @@ export function readThreadCpuSeconds(
 
 export function readRssMiB(pid: number | undefined): number {
   const match = /VmRSS:\s+(\d+) kB/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'));
+  return Number(match?.[1]) / 1024;
+}
+
+/** Returns the highest resident memory of a process since its start or the previous call. */
+export function takePeakRssMiB(pid: number): number {
+  const match = /VmHWM:\s+(\d+) kB/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'));
+  // The value 5 makes Linux reset the peak to the current size.
+  writeFileSync(`/proc/${pid}/clear_refs`, '5');
   return Number(match?.[1]) / 1024;
 }
 

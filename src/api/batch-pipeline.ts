@@ -2,20 +2,17 @@
  * Implements the Pipeline RPC, a bidirectional stream of batches. Batches execute concurrently, and
  * each reply is sent as soon as it is ready.
  */
-import type {
-  BatchReply,
-  BatchRequest,
-  OperationMessage,
-  OperationResultMessage,
-} from '../../proto/messages.js';
+import type { BatchReply, BatchRequest, OperationResultMessage } from '../../proto/messages.js';
 import type { UserPermissions } from '../auth/access.js';
 import type { KvError } from '../errors.js';
+import type { CallReservation } from '../router/call-memory.js';
 import type { DeadlineWaiter } from '../router/deadlines.js';
 import type { ExactId } from '../wire/exact-ids.js';
+import { unwrapOperation } from '../wire/operations.js';
 import { withFields } from '../wire/own-fields.js';
 import type { PipelineSink } from './endpoints/stream-methods.js';
 import { ReplyBudget } from './endpoints/reply-flow.js';
-import { fitResultsToLimit, getReplyBytesMax, countValueBytes } from './reply-size.js';
+import { fitResultsToLimit, getReplyBytesMax, returnsValue, sumValueBytes } from './reply-size.js';
 import { toErrorDetail, toKvError } from '../wire/status.js';
 import { deadlineError, computeDeadline } from './endpoints/unary-call.js';
 import type { CallContext, RpcEnvironment, UnaryDone } from '../router/unary.js';
@@ -26,6 +23,10 @@ import { TransientSet } from '../transient-map.js';
  * backpressure.
  */
 const batchesInFlightMax = 256;
+/** The same limit while the node's memory is contended. */
+const contendedBatchesMax = 4;
+/** The memory of the objects that one running operation of a batch needs. */
+export const operationOverheadBytes = 512;
 
 /**
  * Executes a batch and calls exactly one callback: `done` with the reply, or `reject` if the
@@ -51,7 +52,7 @@ export class BatchPipeline {
     this.environment = terms;
     this.executor = run;
     this.sink = sink;
-    this.replyBudget = new ReplyBudget(terms.limits);
+    this.replyBudget = new ReplyBudget(terms);
   }
 
   /**
@@ -66,28 +67,43 @@ export class BatchPipeline {
   }
 
   private async serveBatches(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
-    const { replyBudget, batchesInFlight } = this;
+    const { batchesInFlight } = this;
     for await (const request of requests) {
       const mayBeLarge = request.operations?.some(returnsValue) === true;
-      while (
-        batchesInFlight.size > 0 &&
-        (batchesInFlight.size >= batchesInFlightMax || !replyBudget.hasCapacity(mayBeLarge))
-      )
+      const reservation = this.environment.memory?.reserve(estimateBatchBytes(request));
+      while (batchesInFlight.size > 0 && !this.hasCapacity(mayBeLarge))
         await Promise.race(batchesInFlight);
       // Start no more work if the client has disconnected or stopped reading.
-      if (this.sink.ended) break;
-      const work = this.serveBatch(request, mayBeLarge)
+      if (this.sink.ended) {
+        reservation?.release();
+        break;
+      }
+      const work = this.serveBatch(request, mayBeLarge, reservation)
         .catch(this.onStreamError)
-        .finally(() => batchesInFlight.delete(work));
+        .finally(() => {
+          if (this.sink.whenWritten === undefined) reservation?.release();
+          else this.sink.whenWritten(() => reservation?.release());
+          batchesInFlight.delete(work);
+        });
       batchesInFlight.add(work);
     }
     await Promise.all(batchesInFlight);
   }
 
-  private async serveBatch(request: BatchRequest & ExactId, mayBeLarge: boolean): Promise<void> {
+  private hasCapacity(mayBeLarge: boolean): boolean {
+    const countMax =
+      this.environment.memory?.isContended === true ? contendedBatchesMax : batchesInFlightMax;
+    return this.batchesInFlight.size < countMax && this.replyBudget.hasCapacity(mayBeLarge);
+  }
+
+  private async serveBatch(
+    request: BatchRequest & ExactId,
+    mayBeLarge: boolean,
+    reservation: CallReservation | undefined,
+  ): Promise<void> {
     const { replyBudget, sink } = this;
     replyBudget.begin(mayBeLarge);
-    const reply = await this.executeBatch(request);
+    const reply = await this.executeBatch(request, reservation);
     const results = this.fitResultsToReplyLimit(reply.results ?? [], request);
     const bytes = sumValueBytes(results);
     replyBudget.end(mayBeLarge, bytes);
@@ -107,7 +123,10 @@ export class BatchPipeline {
     return bytes <= bytesMax ? results : fitResultsToLimit(results, { bytes, bytesMax });
   }
 
-  private executeBatch(request: BatchRequest): Promise<BatchReply> {
+  private executeBatch(
+    request: BatchRequest,
+    reservation: CallReservation | undefined,
+  ): Promise<BatchReply> {
     const { clock, limits, deadlines } = this.environment;
     return new Promise((resolve) => {
       const timeoutMs = request.timeoutMs || undefined;
@@ -119,6 +138,7 @@ export class BatchPipeline {
       const failAll = (error: KvError): void => {
         call.answer(failAllOperations(request, error));
       };
+      call.reservation = reservation;
       call.onExpire = failAll;
       deadlines.add(call);
       try {
@@ -141,12 +161,12 @@ export class BatchPipeline {
   }
 }
 
-function sumValueBytes(results: readonly OperationResultMessage[]): number {
-  return results.reduce((sum, result) => sum + countValueBytes(result), 0);
-}
-
-function returnsValue({ get, put, delete: remove }: OperationMessage): boolean {
-  return Boolean(get) || put?.returnPrevious === true || remove?.returnPrevious === true;
+function estimateBatchBytes({ operations = [] }: BatchRequest): number {
+  let bytes = operations.length * operationOverheadBytes;
+  for (const operation of operations)
+    bytes +=
+      (unwrapOperation(operation)?.request.key.length ?? 0) + (operation.put?.value?.length ?? 0);
+  return bytes;
 }
 
 function failAllOperations(request: BatchRequest, error: KvError): BatchReply {
@@ -159,6 +179,7 @@ class PipelineCall implements CallContext, DeadlineWaiter {
   readonly forwarded = false;
   /** The caller's permissions, or undefined if the caller is unrestricted. */
   access: UserPermissions | undefined;
+  reservation: CallReservation | undefined;
   ended = false;
   mayHaveApplied = false;
   /** Called with the deadline error if the batch times out. */

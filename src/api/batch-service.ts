@@ -21,7 +21,7 @@ import { growsData, readsLeaseMembers } from '../shard/apply/write-slot.js';
 import type { ReplyBudget } from '../shard/shard.js';
 import { mergePosition, type SlotPosition } from '../shard/slot-position.js';
 import { slotOf, type Slot } from '../slots/slot.js';
-import { BatchPipeline } from './batch-pipeline.js';
+import { BatchPipeline, operationOverheadBytes } from './batch-pipeline.js';
 import { authorizeOperation } from '../router/rpc-permissions.js';
 import {
   overLimitError,
@@ -101,6 +101,7 @@ export class BatchService {
       done(invalid(`malformed protobuf: ${messageOf(error)}`), undefined);
       return;
     }
+    call.reservation?.grow((request.operations?.length ?? 0) * operationOverheadBytes);
     const bytesMax = getReplyBytesMax(request.header, this.options.limits);
     this.executeBatch(
       request,
@@ -150,6 +151,8 @@ export class BatchService {
         ),
         undefined,
       );
+    } else if (call.reservation?.isRefused === true) {
+      reject(call.reservation.createError(), undefined);
     } else {
       const { dispatch, limits, onBatch } = this.options;
       const record = call.forwarded ? undefined : onBatch?.();
@@ -258,7 +261,7 @@ class BatchExecution {
     this.isMerged = request.merged === true;
     this.operations = request.operations ?? [];
     const bytesMax = getReplyBytesMax(request.header, limits);
-    this.readBudget = { bytesMax, bytes: 0 };
+    this.readBudget = { bytesMax, bytes: 0, reservation: call.reservation };
     this.writeBudget = { bytesMax, bytes: 0 };
     this.call = call;
     this.onReply = done;

@@ -28,7 +28,9 @@ import type { Dispatch, Done } from '../router/dispatch.js';
 import type { ApiLimits } from '../config/limits.js';
 import { toKvError } from '../wire/status.js';
 import { parseReadLevel } from '../router/read-level.js';
-import { fitResultsToLimit, getReplyBytesMax } from './reply-size.js';
+import { fitResultsToLimit, getReplyBytesMax, returnsValue } from './reply-size.js';
+import { deadlineError } from './endpoints/unary-call.js';
+import { assumedValueBytes, type TxnAdmission } from './txn-admission.js';
 import { decodeToken, buildReplyToken } from '../router/session-token.js';
 import type { CallContext, UnaryDone, UnaryMethod, UnaryMethods } from '../router/unary.js';
 import type { WriteKind, WriteBody } from '../wire/operations.js';
@@ -83,10 +85,16 @@ const writeRpcs: Readonly<Record<WriteKind, RpcMethod<WriteBody['request'], obje
 export class KvService {
   readonly unaryMethods: UnaryMethods;
   private readonly dispatch: Dispatch;
+  private readonly txnAdmission: TxnAdmission | undefined;
   private readonly limits: ApiLimits;
 
-  constructor(options: { readonly dispatch: Dispatch; readonly limits: ApiLimits }) {
+  constructor(options: {
+    readonly dispatch: Dispatch;
+    readonly limits: ApiLimits;
+    readonly txnAdmission?: TxnAdmission;
+  }) {
     this.dispatch = options.dispatch;
+    this.txnAdmission = options.txnAdmission;
     this.limits = options.limits;
     const guarded = (method: UnaryMethod): UnaryMethod => catchErrors(method.bind(this));
     this.unaryMethods = new Map([
@@ -164,28 +172,55 @@ export class KvService {
     const [key = noKey] = listWriteKeys(operation);
     const bytesMax = getReplyBytesMax(request.header, this.limits);
     call.replyBudget = { bytesMax, bytes: 0 };
-    this.dispatchWrite(
-      call,
-      {
-        header: request.header,
-        write: { operation, session: parseSession(request.session) },
-        key,
-        reply: (result, header) => {
-          const { succeeded, results, revision } = expectKind(result, 'transaction');
-          const messages = results.map((each) => toResultMessage(each, undefined));
-          const reply = { header, succeeded, results: messages, revision };
-          const encoded = rpc.txn.reply.encode(reply);
-          const bytes = encoded.length;
-          return bytes <= bytesMax
-            ? encoded
-            : rpc.txn.reply.encode({
-                ...reply,
-                results: fitResultsToLimit(messages, { bytes, bytesMax }),
-              });
-        },
+    const writeCall: WriteCall = {
+      header: request.header,
+      write: { operation, session: parseSession(request.session) },
+      key,
+      reply: (result, header) => {
+        const { succeeded, results, revision } = expectKind(result, 'transaction');
+        const messages = results.map((each) => toResultMessage(each, undefined));
+        const reply = { header, succeeded, results: messages, revision };
+        const encoded = rpc.txn.reply.encode(reply);
+        const bytes = encoded.length;
+        return bytes <= bytesMax
+          ? encoded
+          : rpc.txn.reply.encode({
+              ...reply,
+              results: fitResultsToLimit(messages, { bytes, bytesMax }),
+            });
       },
-      done,
-    );
+    };
+    const valueCount = [...(request.then ?? []), ...(request.else ?? [])].filter(
+      returnsValue,
+    ).length;
+    this.dispatchTxn(call, writeCall, Math.min(valueCount * assumedValueBytes, bytesMax), done);
+  }
+
+  /** Dispatches a transaction as soon as the node has memory for `valueBytes` of values. */
+  private dispatchTxn(
+    call: CallContext,
+    writeCall: WriteCall,
+    valueBytes: number,
+    done: UnaryDone,
+  ): void {
+    const { reservation } = call;
+    if (valueBytes === 0 || reservation === undefined || this.txnAdmission === undefined) {
+      this.dispatchWrite(call, writeCall, done);
+      return;
+    }
+    this.txnAdmission.add(valueBytes, (endTurn) => {
+      const finish: UnaryDone = (error, reply) => {
+        done(error, reply);
+        endTurn();
+      };
+      try {
+        if (call.ended) throw deadlineError(false);
+        reservation.requireRoom();
+        this.dispatchWrite(call, writeCall, finish);
+      } catch (error) {
+        finish(toKvError(error), undefined);
+      }
+    });
   }
 
   private handleGrant(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {

@@ -2,7 +2,11 @@
  * Limits the size of batch and transaction replies, by replacing the values that do not fit with
  * errors.
  */
-import type { OperationResultMessage, RequestHeader } from '../../proto/messages.js';
+import type {
+  OperationMessage,
+  OperationResultMessage,
+  RequestHeader,
+} from '../../proto/messages.js';
 import type { ApiLimits } from '../config/limits.js';
 import { valueOmittedError } from '../router/outcomes.js';
 import type { ValueOrigin } from '../shard/apply/command.js';
@@ -28,6 +32,14 @@ export function countValueBytes(result: OperationResultMessage): number {
   const body = unwrapResult(result);
   const record = body && getResultRecord(body);
   return record ? record.value.length + (record.lease?.key.length ?? 0) : 0;
+}
+
+export function returnsValue({ get, put, delete: remove }: OperationMessage): boolean {
+  return Boolean(get) || put?.returnPrevious === true || remove?.returnPrevious === true;
+}
+
+export function sumValueBytes(results: readonly OperationResultMessage[]): number {
+  return results.reduce((sum, result) => sum + countValueBytes(result), 0);
 }
 
 /**

@@ -18,6 +18,7 @@ import { parseReadLevel } from '../router/read-level.js';
 import { decodeToken, buildReplyToken, filterPositions } from '../router/session-token.js';
 import { toKvError } from '../wire/status.js';
 import { deadlineError } from './endpoints/unary-call.js';
+import type { CallMemory } from '../router/call-memory.js';
 import type { CallContext, UnaryMethod } from '../router/unary.js';
 import { rpc } from '../wire/rpc.js';
 import { readRequestOptions } from './request-header.js';
@@ -33,6 +34,7 @@ export interface ScanServiceOptions {
   readonly limits: ApiLimits;
   readonly clock: Clock;
   readonly deadlines: Deadlines;
+  readonly memory?: CallMemory;
 }
 
 export class ScanService {
@@ -87,7 +89,23 @@ export class ScanService {
    * Rejects with KvError.
    */
   async scan(request: ScanRequest, sink: ReplySink<ScanReply>): Promise<void> {
-    let page = this.parseFirstPage(request);
+    const page = this.parseFirstPage(request);
+    // A scan holds one page at a time, both as records and encoded.
+    const reservation = this.options.memory?.reserve(2 * page.bytesMax);
+    try {
+      reservation?.requireRoom();
+      await this.streamPages(page, request, sink);
+    } finally {
+      reservation?.release();
+    }
+  }
+
+  private async streamPages(
+    first: Omit<ScanPageRequest, 'lengthMax'>,
+    request: ScanRequest,
+    sink: ReplySink<ScanReply>,
+  ): Promise<void> {
+    let page = first;
     let left = request.limit ?? 0;
     while (!sink.ended) {
       checkReadPermission(request, sink.access());

@@ -249,9 +249,9 @@ const configSchema = z
       .default(10_000)
       .describe('maximum number of operations in a batch or transaction'),
     uncommittedMib: integerOption(1, 4096)
-      .default(64)
+      .optional()
       .describe(
-        'limit on the uncommitted log of a group, above which its leader rejects writes, in MiB',
+        'limit on the uncommitted log of a group, above which its leader rejects writes, in MiB (default: a 32nd of --memory-mib, at most 64)',
       ),
     // The maximum stays below 30 s, after which a supervisor kills an instance that has not
     // stopped.

@@ -38,6 +38,8 @@ export interface ApiLimits {
   readonly streamsMax: number;
   /** The maximum number of Topology.Watch streams on this node. */
   readonly watchersMax: number;
+  /** The memory for replies that watchers have left unread for longer than a heartbeat interval. */
+  readonly unreadWatchBytesMax: number;
   /** The timeout of a request that has no deadline. */
   readonly timeoutMsDefault: number;
   /** Longer request timeouts are capped at this value. */
@@ -78,6 +80,7 @@ export const defaultLimits: ApiLimits = {
   largeReplyBytesMax: 40 * MiB,
   streamsMax: 1024,
   watchersMax: 1000,
+  unreadWatchBytesMax: 128 * MiB,
   timeoutMsDefault: 10_000,
   timeoutMsMax: 120_000,
 };

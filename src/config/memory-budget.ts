@@ -22,6 +22,7 @@ export interface CacheSizes {
 
 export interface MemoryOptions extends CacheSizes {
   readonly memoryMib: number;
+  readonly uncommittedMib: number;
   readonly requestBytesMax: number;
 }
 
@@ -35,17 +36,15 @@ export interface MemoryBudget {
   readonly redisOutputBytes: number;
   /** Partially received gRPC requests. */
   readonly grpcInputBytes: number;
-  /** The gRPC requests that are running. */
-  readonly grpcRunningBytes: number;
-  /** Replies that gRPC clients have not yet read. */
-  readonly grpcOutputBytes: number;
+  /** The gRPC calls that are running, and the replies that their clients have not yet read. */
+  readonly grpcCallBytes: number;
   /** Events that watchers have not yet read. */
   readonly watchOutputBytes: number;
   /** Committed log entries that stay in memory for the apply loop and for followers. */
   readonly entryCacheBytes: number;
-  /** Writes that this node has accepted as a leader, and has not yet applied. */
+  /** Log entries that are not yet committed and durable. */
   readonly proposalBytes: number;
-  /** Messages that wait to be sent to other nodes. */
+  /** Log entries that are on their way to followers. */
   readonly peerOutputBytes: number;
 }
 
@@ -88,11 +87,10 @@ export function divideMemory(options: MemoryOptions): MemoryBudget {
     redisRunningBytes: take(2),
     redisOutputBytes: take(1),
     grpcInputBytes: take(1),
-    grpcRunningBytes: take(1.5),
-    grpcOutputBytes: take(1),
-    watchOutputBytes: take(0.5),
+    grpcCallBytes: take(2.5),
+    watchOutputBytes: take(1) / 2,
     entryCacheBytes: take(1),
-    proposalBytes: take(1),
+    proposalBytes: Math.max(take(1), options.uncommittedMib * MiB),
     peerOutputBytes: take(1),
   };
 }

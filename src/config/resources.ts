@@ -19,6 +19,7 @@ const cgroupCpuQuotaFile = '/sys/fs/cgroup/cpu.max';
 const machineMemoryFraction = 1 / 2;
 /** A node takes this much of a small machine, even if that is more than `machineMemoryFraction`. */
 const defaultMemoryMibMin = 1024;
+const localMemoryMibMax = 2048;
 /** `--engine-memory-mib auto` takes this part of a node's memory. */
 const autoEngineMemoryFraction = 1 / 4;
 /**
@@ -43,6 +44,7 @@ export interface Resources {
 /** The server options whose defaults follow the machine. */
 export interface SizingOptions extends CacheSizes {
   readonly memoryMib: number;
+  readonly uncommittedMib: number;
   readonly engineThreads: number;
   readonly diskReserveMib: number;
 }
@@ -54,6 +56,7 @@ interface GivenOptions {
   readonly memoryMib?: number | undefined;
   readonly watchHistoryMib?: number | undefined;
   readonly redisTrackingMib?: number | undefined;
+  readonly uncommittedMib?: number | undefined;
   readonly engineThreads?: number | undefined;
   readonly diskReserveMib?: number | undefined;
 }
@@ -150,6 +153,7 @@ export function resolveSizingOptions(given: GivenOptions, machine: Resources): S
   const {
     watchHistoryMib = defaults.watchHistoryMib,
     redisTrackingMib = defaults.redisTrackingMib,
+    uncommittedMib = clamp(Math.floor(memoryMib / 32), 16, 64),
     engineThreads = clamp(share.cores, defaultEngineThreadsMin, defaultEngineThreadsMax),
     // A compaction writes its output before it deletes its input, and both grow with the memtables.
     diskReserveMib = clamp(engineMemoryMib, ...defaultDiskReserveMibRange),
@@ -159,8 +163,26 @@ export function resolveSizingOptions(given: GivenOptions, machine: Resources): S
     engineMemoryMib,
     watchHistoryMib,
     redisTrackingMib,
+    uncommittedMib,
     engineThreads,
     diskReserveMib,
+  };
+}
+
+/**
+ * Returns the environment variables that size `count` nodes for development and tests, where they
+ * share the machine with each other and with an application.
+ */
+export function sizeLocalNodes(count: number, machine: Resources): Record<string, string> {
+  const caches = chooseCacheSizes(0);
+  const memoryMib = clamp(
+    Math.floor((machine.memoryMib * machineMemoryFraction) / count),
+    computeMemoryMibMin(caches),
+    localMemoryMibMax,
+  );
+  return {
+    QUORATE_MEMORY_MIB: String(memoryMib),
+    QUORATE_ENGINE_MEMORY_MIB: String(caches.engineMemoryMib),
   };
 }
 

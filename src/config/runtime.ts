@@ -17,6 +17,12 @@ const v8Flags = [
 ];
 
 /**
+ * The environment in which a node should start. With it, glibc returns large buffers to the system
+ * when they are freed. A running process cannot change this.
+ */
+export const allocatorVariables = { MALLOC_MMAP_THRESHOLD_: '262144' } as const;
+
+/**
  * Applies the V8 flags to the whole process, except flags that were set explicitly on the Node.js
  * command line.
  */

@@ -35,6 +35,7 @@ import type { DriverDependencies, GroupContext } from './group-context.js';
 import type { Group, GroupStats, HashAt, ProposeOutcome, ReplicaHash } from './group.js';
 import { WriteBarrier } from './write-barrier.js';
 import { GroupTicker } from './group-ticker.js';
+import { ReplicaMemory } from './log-memory.js';
 import { ReplicaNodes } from './replica-nodes.js';
 import { Proposals, getRejectionReason } from './proposals.js';
 import { Reads, type ReadCallback } from './reads.js';
@@ -84,6 +85,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   /** Tracks the followers that are being rebuilt from a snapshot. */
   readonly catchUps: CatchUpTracker = new CatchUpTracker(this);
   private readonly throttle: ProposalThrottle;
+  private readonly memory: ReplicaMemory;
   private wasLeader = false;
   private writeBarrier: WriteBarrier | undefined;
   closed = false;
@@ -107,6 +109,11 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.ticker = new GroupTicker({ ...options, node: this.node });
     this.replicaNodes = new ReplicaNodes(this.node);
     this.throttle = new ProposalThrottle(dependencies, options.raft.uncommittedBytesMax);
+    this.memory = new ReplicaMemory(
+      dependencies.memory,
+      this.node,
+      () => (this.throttle.barrier?.deferredBytes ?? 0) + (this.writeBarrier?.deferredBytes ?? 0),
+    );
     this.snapshots = new Snapshots(this);
     this.hashes = new StateHashes(this);
     this.applier = new Applier(this, options.state.appliedIndex, this.hashes);
@@ -174,13 +181,15 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       reject('closed');
     } else if (this.pendingCommandCount >= this.dependencies.limits.proposalsMax) {
       reject('overloaded');
+    } else if (this.isLeader && !this.memory.admitProposal(payload.length)) {
+      reject('overloaded');
     } else if (pause !== undefined) {
       const propose = (): void => {
         this.propose(payload, done, reserveResult);
       };
       if (!pause.defer(propose, payload.length)) reject('overloaded');
     } else {
-      // Copy a payload that is a slice of a larger buffer. The Raft core caches 16 MiB of entries
+      // Copy a payload that is a slice of a larger buffer. The Raft core counts cached entries
       // by payload size, and a slice would retain its whole buffer.
       const verdict = this.node.propose(copyIfShared(payload));
       if (verdict.kind === 'appended') {
@@ -189,6 +198,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
         this.throttle.recordAppendedBytes(payload.length);
         this.dependencies.wake();
       } else {
+        this.memory.update();
         reject(getRejectionReason(verdict));
       }
     }
@@ -340,7 +350,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     if (isReply && isCurrent && this.isPausedLearner(message.from, from)) return;
     this.ticker.onMessage();
     this.replicaNodes.recordReplicaNode(message.from, from);
-    this.node.step(message, generation);
+    this.node.step(this.memory.admitMessage(message), generation);
     const { lostAcknowledgedIndex } = this.node;
     if (lostAcknowledgedIndex > 0)
       this.reportFatal(
@@ -384,7 +394,9 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     try {
       this.runEndOfTickCallbacks();
       this.reads.requestReadIndexes();
+      this.memory.limitInflight();
       while (this.node.hasReady()) this.handleReady(this.node.ready());
+      this.memory.update();
       this.handleLeadershipChange();
       this.reads.onApplied(this.applier.appliedIndex);
     } catch (error) {
@@ -393,6 +405,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   close(): void {
+    if (!this.closed) this.memory.close();
     this.closed = true;
     // The replica's keys may be deleted next, so reads and scans in flight must fail, not see
     // partial data.
@@ -463,15 +476,15 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   private fetchLogEntries(fetch: Fetch): void {
-    const { log } = this.dependencies;
+    const { log, memory } = this.dependencies;
+    const { from, last, bytesMax } = fetch;
     this.runInBackground(
-      log
-        .read({ group: this.id, from: fetch.from, last: fetch.last, bytesMax: fetch.bytesMax })
-        .then((entries) => {
-          // The role or the log may have changed during the read; the core validates the result.
-          if (!this.closed) this.node.entriesFetched(fetch, entries);
-          this.dependencies.wake();
-        }),
+      memory.runRead(async () => {
+        const entries = await log.read({ group: this.id, from, last, bytesMax });
+        // The role or the log may have changed during the read; the core validates the result.
+        if (!this.closed) this.node.entriesFetched(fetch, entries);
+        this.dependencies.wake();
+      }),
     );
   }
 

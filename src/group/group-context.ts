@@ -19,6 +19,7 @@ import type { Transport } from '../transport/transport.js';
 import type { BulkRateLimit } from './bulk-rate-limit.js';
 import type { CatchUpTracker } from './catch-ups.js';
 import type { ClockRange } from './clock-range.js';
+import type { LogMemory } from './log-memory.js';
 import type { ReplicaNodes } from './replica-nodes.js';
 import type { ResultBudget, StateMachine } from './state-machine.js';
 import type { WriteThrottle } from './write-throttle.js';
@@ -33,6 +34,8 @@ export interface DriverDependencies {
   /** Writes a line to the node's diagnostic log. */
   readonly logLine: Log;
   readonly limits: GroupLimits;
+  /** Bounds the log entries that all groups together keep in memory. */
+  readonly memory: LogMemory;
   /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
   /** The node's rate limit for snapshots, state hashes and backups. */

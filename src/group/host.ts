@@ -28,6 +28,7 @@ import { BulkRateLimit } from './bulk-rate-limit.js';
 import { Driver } from './driver.js';
 import type { DriverDependencies, GroupLimits } from './group-context.js';
 import type { Group } from './group.js';
+import { LogMemory, type LogMemoryLimits } from './log-memory.js';
 import { recoverReplica, assertNoEngineState } from './recover.js';
 import { clearRemovedReplicas } from './removed-replicas.js';
 import type { StateMachine } from './state-machine.js';
@@ -44,6 +45,8 @@ export interface HostOptions {
   readonly tickMs: number;
   readonly raft: RaftSettings;
   readonly limits: GroupLimits;
+  /** The memory for the log entries of all groups together. There is no limit by default. */
+  readonly memory?: LogMemoryLimits | undefined;
   /** The rate limit of snapshots, state hashes and backups together. There is none by default. */
   readonly bulkBytesPerSecond?: number;
   /** Writes a line to the node's diagnostic log. */
@@ -115,6 +118,7 @@ export class Host {
   /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
   readonly bulkRate: BulkRateLimit;
+  readonly memory: LogMemory;
   private readonly options: HostOptions;
   private readonly groups = new Map<GroupId, HostedGroup>();
   private readonly groupsWithPendingWork = new Set<HostedGroup>();
@@ -133,6 +137,7 @@ export class Host {
 
   constructor(options: HostOptions) {
     this.options = options;
+    this.memory = new LogMemory(options.memory);
     this.throttle = new WriteThrottle(options.engine, options.clock);
     this.bulkRate = new BulkRateLimit(options.bulkBytesPerSecond ?? Infinity, options.clock);
     this.readContextPrefix = options.readContexts ?? randomBytes(8).toString('hex');
@@ -261,7 +266,7 @@ export class Host {
     return [...this.groups.values()];
   }
 
-  /** Returns the longest proposal queue and read queue among all groups, with their limits. */
+  /** Returns the longest proposal queue and read queue among all groups, and the memory of their logs. */
   queues(): readonly { queue: string; length: number; limit: number }[] {
     const { proposalsMax, readsMax } = this.options.limits;
     let [proposals, reads] = [0, 0];
@@ -273,6 +278,7 @@ export class Host {
     return [
       { queue: 'shard_proposals', length: proposals, limit: proposalsMax },
       { queue: 'shard_reads', length: reads, limit: readsMax },
+      ...this.memory.listQueues(),
     ];
   }
 
@@ -357,6 +363,7 @@ export class Host {
       logLine,
       limits,
       wake,
+      memory: this.memory,
       throttle: this.throttle,
       bulkRate: this.bulkRate,
       isNearDiskReserve: () => this.isNearDiskReserve(),

@@ -11,7 +11,7 @@ export class WriteBarrier {
   readonly applied: Promise<boolean>;
   private resolveApplied: (isApplied: boolean) => void = () => undefined;
   private readonly deferredCommands: (() => void)[] = [];
-  private deferredBytes = 0;
+  deferredBytes = 0;
   private readonly deferredBytesMax: number;
   private readonly onEnd: () => void;
   private hasEnded = false;

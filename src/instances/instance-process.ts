@@ -4,6 +4,7 @@
  */
 import { fork, type ChildProcess } from 'node:child_process';
 import type { Config } from '../config/config.js';
+import { allocatorVariables } from '../config/runtime.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
@@ -112,7 +113,7 @@ export class InstanceProcess {
     const startedMs = clock.monotonicMs();
     // The arguments only label the process in `ps`; the options are passed in the environment.
     const child = fork(program, ['instance', String(instance)], {
-      env: { ...process.env, [optionsVariable]: JSON.stringify(config()) },
+      env: { ...allocatorVariables, ...process.env, [optionsVariable]: JSON.stringify(config()) },
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
     });
     this.child = child;

@@ -5,6 +5,7 @@
 import { statfsSync } from 'node:fs';
 import { buildOperatorReply } from '../api/admin-service.js';
 import { Caller } from '../auth/access.js';
+import { MiB } from '../bytes.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
 import {
   ClientListener,
@@ -107,6 +108,7 @@ export class ClientPort {
         limits,
         clock,
         deadlines,
+        memory: services.callMemory,
         accessControl,
         cluster: () => formatClusterIdentity(components.view.topology),
       },
@@ -191,6 +193,7 @@ export class ClientPort {
     const { components, status, services } = this.options;
     const { infrastructure, disk } = components;
     const { tls } = infrastructure;
+    const { callMemory } = services;
     const { historyRing } = components.shards;
     const watching = (): number => this.grpc?.health.watcherCount ?? 0;
     const problems = new LatestValue(components.clock, () => this.gatherProblems());
@@ -203,6 +206,7 @@ export class ClientPort {
           { queue: 'health_watchers', length: watching(), limit: watchersMax },
           { queue: 'key_watchers', length: services.watches.watcherCount, limit: keyWatchersMax },
           { queue: 'unfinished_request_bytes', length: bytes, limit: bytesMax },
+          { queue: 'grpc_call_bytes', length: callMemory.bytes, limit: callMemory.bytesMax },
           ...services.views.listQueues(),
         ];
       },
@@ -225,7 +229,7 @@ export class ClientPort {
         migration_failed_timestamp_seconds: () => status.lastMigrationFailureMs / 1000,
         slots_in_migration: () => status.slotsInMigration,
         watch_history_bytes: () => historyRing.end - historyRing.start,
-        memory_limit_bytes: () => components.config.memoryMib * 2 ** 20,
+        memory_limit_bytes: () => components.config.memoryMib * MiB,
         plain_connections: () => tls.plainConnections,
         exposed_without_tls: () => Number(tls.isExposed),
         certificate_days_left: () => tls.daysLeft,

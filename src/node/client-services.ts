@@ -4,6 +4,9 @@
  */
 import { groupId } from '../../raft/index.js';
 import { BatchService } from '../api/batch-service.js';
+import { TxnAdmission } from '../api/txn-admission.js';
+import { DenialLog } from '../auth/denial-log.js';
+import { CallMemory } from '../router/call-memory.js';
 import { Deadlines } from '../router/deadlines.js';
 import { Dispatch, type OwnerHint, type Route } from '../router/dispatch.js';
 import type { StreamMethods } from '../api/endpoints/stream-methods.js';
@@ -57,6 +60,7 @@ export interface ClientServicesOptions {
 export class ClientServices {
   readonly limits: ApiLimits;
   readonly deadlines: Deadlines;
+  readonly callMemory: CallMemory;
   readonly unaryMethods: UnaryMethods;
   readonly streamMethods: StreamMethods;
   /** Routes each request to the local or remote shard that owns its key. */
@@ -82,16 +86,14 @@ export class ClientServices {
     const { clock } = components;
     const limits = buildApiLimits(components.config);
     const deadlines = new Deadlines(clock);
+    const memory = (this.callMemory = createCallMemory(components));
     const dispatch = this.createDispatch();
-    const kv = new KvService({ dispatch, limits });
-    const batches = new BatchService({
-      dispatch,
-      limits,
-      clock,
-      deadlines,
-      onBatch: () => components.infrastructure.meters.startBatch(),
-    });
-    const scans = new ScanService({ dispatch, limits, clock, deadlines });
+    const txnAdmission = new TxnAdmission(memory.bytesMax / 2, clock);
+    const kv = new KvService({ dispatch, limits, txnAdmission });
+    const terms = { dispatch, limits, clock, deadlines, memory };
+    const { meters } = components.infrastructure;
+    const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
+    const scans = new ScanService(terms);
     const clusterLevel = (): number => decodeClusterLevel(components.view.topology.level);
     const relay = this.createRelay(clusterLevel);
     const messages = new PubSubBroker(relay.send.bind(relay), relay.waitForRoom.bind(relay));
@@ -297,10 +299,20 @@ function createWatchService(
   });
 }
 
+function createCallMemory({ config, clock, log }: NodeComponents): CallMemory {
+  const disconnects = new DenialLog(log, clock);
+  return new CallMemory(divideMemory(config).grpcCallBytes, clock, (reason) => {
+    disconnects.add('', `disconnected a client that does not read: ${reason}`);
+  });
+}
+
 function buildApiLimits(config: Config): ApiLimits {
   const { keyBytesMax, valueBytesMax, requestBytesMax, batchLengthMax } = config;
+  const { grpcInputBytes, watchOutputBytes } = divideMemory(config);
   return {
     ...defaultLimits,
+    unfinishedBytesMax: grpcInputBytes,
+    unreadWatchBytesMax: watchOutputBytes,
     keyBytesMax,
     valueBytesMax,
     requestBytesMax,

@@ -15,6 +15,7 @@ import { rememberFounders, resolveMembership, type Membership } from './join.js'
 import { emptySeedRecord } from './seeds/report.js';
 import { readSeedRecord } from './seeds/seed-file.js';
 import { stepBytesMax } from '../config/limits.js';
+import { divideMemory } from '../config/memory-budget.js';
 import { NodeLink } from '../router/node-link.js';
 import { sampleGroupMetrics } from '../cluster/group-metrics.js';
 import { parseAddress, type Address } from '../config/address.js';
@@ -114,7 +115,8 @@ async function openStorage(
         mustExist: hasData || identity.hasKnownPeers,
         ...segmentSizes(config),
         aheadBytesMax: 256 * KiB,
-        tailBytesMax: 4 * MiB,
+        // Every group preloads this much at once. It reads the rest from disk as it applies it.
+        tailBytesMax: 64 * KiB,
         onFailure: options.onFatal,
         onWrite: (bytes) => meters.startLogWrite(bytes),
       },
@@ -234,6 +236,7 @@ export async function openInfrastructure(options: SecuredOptions): Promise<NodeI
     tickMs: config.tickMs,
     raft: buildRaftSettings(config),
     limits: buildHostLimits(config),
+    memory: divideMemory(config),
     bulkBytesPerSecond: config.bulkMibPerSecond * MiB,
     logLine: log,
     seed: platform.randomSeed(),

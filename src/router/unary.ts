@@ -6,6 +6,7 @@ import type { UserPermissions, AccessControl } from '../auth/access.js';
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { ReplyBudget } from '../shard/shard.js';
+import type { CallMemory, CallReservation } from './call-memory.js';
 import type { Deadlines } from './deadlines.js';
 import type { ApiLimits } from '../config/limits.js';
 
@@ -14,6 +15,8 @@ export interface RpcEnvironment {
   readonly limits: ApiLimits;
   readonly clock: Clock;
   readonly deadlines: Deadlines;
+  /** Bounds the memory of all calls. It is absent for calls that another node has admitted. */
+  readonly memory?: CallMemory | undefined;
   /** Returns this node's cluster identity. It is empty or absent before bootstrap. */
   readonly cluster?: () => string;
   /** Undefined if access control is disabled. */
@@ -43,6 +46,8 @@ export interface CallContext {
   replyBudget?: ReplyBudget;
   /** True if independent callers share the reply, so that a blocked slot must not delay it (D243). */
   isMerged?: boolean;
+  /** The call's part of the node's memory, if it is counted. */
+  readonly reservation?: CallReservation | undefined;
 }
 
 export type UnaryDone = (error: KvError | undefined, reply: Uint8Array | undefined) => void;

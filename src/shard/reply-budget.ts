@@ -1,9 +1,22 @@
+import type { KvError } from '../errors.js';
+
+/** One request's part of the memory that all requests of a node share. */
+export interface MemoryReservation {
+  /** True while the node has no memory for more of this request. */
+  readonly isRefused: boolean;
+  grow(bytes: number): void;
+  /** Returns the error that tells the client why it is refused. */
+  createError(): KvError;
+}
+
 /** Limits the total size of the values in the reply to one read or write request. */
 export interface ReplyBudget {
   /** The number of value bytes that the caller accepts. */
   readonly bytesMax: number;
   /** The number of value bytes reserved so far. */
   bytes: number;
+  /** If set, a read counts its values here, and fails its remaining keys when that is refused. */
+  readonly reservation?: MemoryReservation | undefined;
 }
 
 /**

@@ -278,6 +278,7 @@ export class ShardReads {
       lookup.bytes = value?.length ?? 0;
       lookup.fetch = fetch;
       if (lookup.budget !== undefined) lookup.budget.bytes += lookup.bytes;
+      lookup.budget?.reservation?.grow(lookup.bytes);
     }
     return hadLocks || hasLocks;
   }
@@ -297,7 +298,7 @@ export class ShardReads {
       const error =
         checkOwnershipAfterRead(this.machine, lookup) ??
         (lookup.lock === 'waiting' ? undefined : lookup.lock) ??
-        (isOmitted ? replyFullError(budget.bytes, budget.bytesMax) : undefined) ??
+        (isOmitted ? explainOmission(budget) : undefined) ??
         (lookup.visible?.kv?.type ? wrongTypeError(lookup.visible.kv.type) : undefined);
       if (error === undefined) continue;
       (refused ??= new Map()).set(n, error);
@@ -325,6 +326,12 @@ export class ShardReads {
       });
     }
   }
+}
+
+function explainOmission({ bytes, bytesMax, reservation }: ReplyBudget): KvError {
+  return reservation?.isRefused === true
+    ? reservation.createError()
+    : replyFullError(bytes, bytesMax);
 }
 
 /**
@@ -366,6 +373,7 @@ function releaseBudget(lookup: KeyLookup): void {
 /** Returns true if the key has not been fetched yet and the reply still has capacity. */
 function needsFetch({ visible, budget, lock }: KeyLookup): boolean {
   if (visible !== undefined || lock !== undefined) return false;
+  if (budget?.reservation?.isRefused === true) return false;
   return budget === undefined || budget.bytes < budget.bytesMax;
 }
 

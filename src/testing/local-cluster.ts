@@ -12,6 +12,7 @@ import type { StatusReply, TopologyReply } from '../../proto/messages.js';
 import { QuorateClient } from '../client/index.js';
 import { checkPlatform } from '../config/host-platform.js';
 import { decodeClusterLevel, supportedClusterLevel } from '../config/level.js';
+import { allocatorVariables } from '../config/runtime.js';
 import { slotCount } from '../slots/slot.js';
 import {
   buildRedisVariables,
@@ -160,6 +161,7 @@ export class LocalCluster {
     const child = this.processes.start(id, {
       argv: prefix.length === 0 ? server : [...prefix, 'env', ...assignments, ...server],
       env: {
+        ...allocatorVariables,
         ...process.env,
         ...clearedCliVariables,
         ...environment,

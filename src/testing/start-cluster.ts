@@ -4,6 +4,7 @@ import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { z } from 'zod';
 import { parseArgument } from './arguments.js';
+import { detectResources, sizeLocalNodes } from '../config/resources.js';
 import { LocalCluster } from './local-cluster.js';
 import { LoopbackNetwork } from './network/loopback.js';
 import { TestCluster } from './test-cluster.js';
@@ -63,7 +64,7 @@ export async function startCluster(options: StartClusterOptions = {}): Promise<T
     startMsMax: timeoutMs,
     // The test runner's own Node.js options (--test, --inspect, --eval) would break the nodes.
     execArguments: [],
-    environment: unsetQuorateVariables(),
+    environment: { ...unsetQuorateVariables(), ...sizeLocalNodes(nodes, detectResources()) },
   });
   return new TestCluster(launcher, network);
 }

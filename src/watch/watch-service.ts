@@ -25,8 +25,6 @@ export const keyWatchersMax = 10_000;
 const heartbeatIntervalMs = 5000;
 /** Heartbeats are sent to this many groups of watchers in turn, to keep the event loop responsive. */
 const heartbeatGroups = 20;
-/** Limits the memory of replies that clients have left unread for longer than a heartbeat interval. */
-const unreadBytesMax = 128 * MiB;
 
 export interface WatchServiceOptions extends ReplicaReaderOptions {
   readonly limits: ApiLimits;
@@ -175,10 +173,11 @@ export class WatchService {
     const stalled = [...this.watchers.keys()]
       .filter(({ stalledSinceMs = Infinity }) => stalledSinceMs <= beforeMs)
       .sort((a, b) => (b.stalledSinceMs ?? 0) - (a.stalledSinceMs ?? 0));
+    const { unreadWatchBytesMax } = this.options.limits;
     let bytes = 0;
     for (const watcher of stalled) {
       bytes += watcher.lastReplyBytes;
-      if (bytes > unreadBytesMax) watcher.fail(slowClientError());
+      if (bytes > unreadWatchBytesMax) watcher.fail(slowClientError(unreadWatchBytesMax));
     }
   }
 }
@@ -198,7 +197,7 @@ function stoppingError(): KvError {
   return unavailableError('the node is shutting down: resume the watch on another node');
 }
 
-function slowClientError(): KvError {
+function slowClientError(unreadBytesMax: number): KvError {
   return new KvError(
     `the unread replies of this node's watches exceed ${unreadBytesMax / MiB} MiB: ` +
       'resume the watch, and read its replies as they arrive',

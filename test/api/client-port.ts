@@ -10,6 +10,7 @@ import {
 } from 'node:http2';
 import type { AccessControl } from '../../src/auth/access.js';
 import { ClientListener } from '../../src/api/endpoints/client-listener.js';
+import type { CallMemory } from '../../src/router/call-memory.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { GrpcEndpoint } from '../../src/api/endpoints/relay/grpc-endpoint.js';
 import { createGrpcServer, type AdminMethods } from '../../src/api/endpoints/relay/grpc-server.js';
@@ -37,12 +38,13 @@ export async function openPort(options: {
   readonly streamMethods?: Partial<StreamMethods>;
   readonly limits?: Partial<ApiLimits>;
   readonly clock?: Clock;
+  readonly memory?: CallMemory;
   /** Cluster name that callers must use. */
   readonly cluster?: () => string;
   readonly accessControl?: AccessControl;
   readonly adminMethods?: AdminMethods;
 }): Promise<TestPort> {
-  const { kind, unaryMethods, clock = systemClock } = options;
+  const { kind, unaryMethods, memory, clock = systemClock } = options;
   const limits = { ...defaultLimits, ...options.limits };
   const deadlines = new Deadlines(clock);
   const access = options.accessControl && { accessControl: options.accessControl };
@@ -68,7 +70,7 @@ export async function openPort(options: {
   const listener = await open({
     host: '127.0.0.1',
     port: 0,
-    terms: { limits, clock, deadlines, cluster: options.cluster ?? (() => ''), ...access },
+    terms: { limits, clock, deadlines, memory, cluster: options.cluster ?? (() => ''), ...access },
     unaryMethods,
     pipeline: options.streamMethods?.pipeline,
     watchKeys: options.streamMethods?.watchKeys,

@@ -41,7 +41,8 @@ describe('--memory-mib', () => {
     for (let memoryMib = 1024; memoryMib < 100_000; memoryMib += 97)
       for (const engineMemoryMib of [undefined, 'auto', 64]) {
         const config = load(machine, { memoryMib, engineMemoryMib });
-        expect(computeMemoryMibMin(config) + sumBufferMib(config)).to.be.at.most(memoryMib);
+        // The minimum already includes 64 MiB of buffers.
+        expect(computeMemoryMibMin(config) - 64 + sumBufferMib(config)).to.be.at.most(memoryMib);
       }
   });
 

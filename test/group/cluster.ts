@@ -8,6 +8,7 @@ import { MemoryEngine, RaftLog, type RecoveredGroup } from '../../storage/index.
 import type { GroupLimits } from '../../src/group/group-context.js';
 import type { Group, ProposeOutcome, ReadOutcome } from '../../src/group/group.js';
 import { Host, type RaftSettings } from '../../src/group/host.js';
+import type { LogMemoryLimits } from '../../src/group/log-memory.js';
 import { MemoryNetwork, type MemoryTransport } from '../../src/transport/memory-transport.js';
 import {
   randomFrom,
@@ -50,6 +51,7 @@ export interface ClusterOptions {
   readonly groups?: number;
   readonly raft?: Partial<RaftSettings>;
   readonly limits?: Partial<GroupLimits>;
+  readonly memory?: LogMemoryLimits;
   readonly seed?: number;
 }
 
@@ -107,6 +109,7 @@ export class ClusterNode {
       tickMs,
       raft: { ...quickRaft, ...options.raft },
       limits: { ...smallLimits, ...options.limits },
+      memory: options.memory,
       bulkBytesPerSecond: options.bulkBytesPerSecond ?? Infinity,
       logLine: () => undefined,
       seed: cluster.random(),

@@ -6,7 +6,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { RaftInvariantError } from '../../raft/index.js';
 import type { Entry, EntryId } from '../../raft/index.js';
-import { RaftLog } from '../../raft/log.js';
+import { entryBytes, RaftLog } from '../../raft/log.js';
 import { entry, voters } from './support/lone-member.js';
 
 const share = fc.double({ min: 0, max: 1, noNaN: true });
@@ -155,6 +155,13 @@ describe('the Raft log in memory', () => {
     expect(log.entries(from, log.lastIndex, Infinity)).to.deep.equal(
       model.entries.slice(from - 1 - model.base),
     );
+    const cached = model.entries.filter(({ index }) => index >= from);
+    const sumBytes = (entries: Entry[]): number =>
+      entries.reduce((sum, each) => sum + entryBytes(each), 0);
+    expect(log.pinnedBytes).to.equal(
+      sumBytes(cached.filter(({ index }) => index > log.applicableIndex)),
+    );
+    expect(log.pinnedBytes + log.evictableBytes).to.equal(sumBytes(cached));
     if (log.lastEvictedIndex >= log.firstIndex) {
       expect(log.entries(log.lastEvictedIndex, log.lastIndex, 1)).to.equal('belowWindow');
       expect(log.lastEvictedIndex, 'only what is durable leaves memory').to.be.at.most(

@@ -4,6 +4,8 @@
 import { expect } from 'chai';
 import { MiB } from '../../src/bytes.js';
 import { MemoryEngine } from '../../storage/index.js';
+import { CallMemory } from '../../src/router/call-memory.js';
+import { ManualClock } from '../support/manual-clock.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { ReadResult } from '../../src/shard/shard.js';
 import { keysAwaitingEngineMax } from '../../src/shard/shard-reads.js';
@@ -110,6 +112,18 @@ describe('a read of many large values', () => {
     await served.settle();
     expect(next.error.code).to.equal('KV_TOO_LARGE');
     expect(engine.bytes).to.equal(before);
+  });
+
+  it("stops when other calls have filled the node's memory, and reports the other keys as overloaded", async () => {
+    const { served, engine } = await filled();
+    const memory = new CallMemory(8 * MiB, new ManualClock(), () => undefined);
+    memory.reserve(8 * MiB);
+    const replyBudget = { bytesMax: 40 * MiB, bytes: 0, reservation: memory.reserve(0) };
+    const call = Object.assign(new Call<ReadResult>(), { replyBudget });
+    served.shard.read(keys.map(bytes), linearizable, call, call.done);
+    await served.settle();
+    expect(engine.bytes).to.be.within(valueBytes, 2 * MiB);
+    expect(call.result.keyErrors.get(keys.length - 1)).to.include({ code: 'KV_OVERLOADED' });
   });
 
   it('does not count values that it does not return against the size limit of the reply', async () => {

@@ -49,8 +49,8 @@ persistence:
   # Defaults to the cluster's default class. Every write waits for an fsync, so choose SSDs.
   storageClassName: ''
 
-# A node uses about one core. A CPU limit would stall it and cause elections. The storage engine
-# takes a quarter of the memory limit.
+# A node uses about one core. A CPU limit would stall it and cause elections. A node sizes all
+# its caches and buffers from the memory limit.
 resources:
   requests:
     cpu: 1

@@ -7,11 +7,13 @@ import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { UserPermissions } from '../../auth/access.js';
 import { KiB } from '../../bytes.js';
 import { KvError, messageOf } from '../../errors.js';
+import { UnreadReplies } from '../../router/call-memory.js';
 import type { DeadlineWaiter } from '../../router/deadlines.js';
 import type { RpcEnvironment } from '../../router/unary.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { frameMessage } from '../../wire/grpc-frame.js';
 import { toKvError } from '../../wire/status.js';
+import { ErrorCode } from '../http2/frames.js';
 import { encodeHeaderBlock } from '../http2/hpack-encoder.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { acceptedEncodings } from './compression.js';
@@ -34,7 +36,8 @@ const responseHeaders = [
 
 /**
  * `send` applies backpressure when at least this many replies are queued (the same number as in
- * grpc-js) and their total size exceeds `queuedBytesMax`.
+ * grpc-js) and their total size exceeds `queuedBytesMax`. While the node's memory is contended, the
+ * size alone decides.
  */
 const queuedRepliesMax = 16;
 const queuedBytesMax = 32 * KiB;
@@ -71,10 +74,25 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
    * While backpressure applies, a promise that resolves once the client has read enough replies.
    */
   private drained: Promise<void> | undefined;
+  private resolveDrained: (() => void) | undefined;
+  private readonly unread: UnreadReplies;
 
   constructor(options: PipelineStreamOptions) {
     this.options = options;
     this.access = options.access;
+    const { stream, terms } = options;
+    this.unread = new UnreadReplies(terms.memory, {
+      flushedBytes: () => this.replyBytes - stream.bodyBytes,
+      // A status would queue behind the unread replies, and only a reset frees their memory.
+      disconnect: () => {
+        stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
+        this.onAborted();
+      },
+    });
+    stream.onDrain = () => {
+      this.unread.set(0);
+      this.endBackpressure();
+    };
   }
 
   /** Runs the Pipeline handler. Never rejects, because any error becomes the call's gRPC status. */
@@ -101,6 +119,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   }
 
   onAborted(): void {
+    this.unread.set(0);
     this.markEnded(statusCodes.CANCELLED);
   }
 
@@ -109,14 +128,17 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   }
 
   send(reply: BatchReply): Promise<void> {
-    const { stream } = this.options;
+    const { stream, terms } = this.options;
     if (this.ended) return Promise.resolve();
     if (this.replyBytes === 0) stream.sendHeaders(encodeHeaderBlock(responseHeaders));
     const framed = frameMessage(encodeBatchReply(reply));
     this.replyBytes += framed.length;
     stream.sendBody(framed);
-    if (stream.body.length >= queuedRepliesMax && stream.bodyBytes > queuedBytesMax)
-      this.drained ??= this.waitForClientToRead();
+    if (stream.bodyBytes > queuedBytesMax) {
+      this.unread.set(stream.bodyBytes);
+      if (stream.body.length >= queuedRepliesMax || terms.memory?.isContended === true)
+        this.drained ??= this.waitForClientToRead();
+    }
     return this.drained ?? Promise.resolve();
   }
 
@@ -153,15 +175,17 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   }
 
   private waitForClientToRead(): Promise<void> {
-    const { stream, terms } = this.options;
     return new Promise((resolve, reject) => {
       this.startReadTimeout(reject);
-      stream.onDrain = () => {
-        if (this.readTimeout !== undefined) terms.deadlines.remove(this.readTimeout);
-        this.drained = undefined;
-        resolve();
-      };
+      this.resolveDrained = resolve;
     });
+  }
+
+  private endBackpressure(): void {
+    if (this.drained === undefined) return;
+    if (this.readTimeout !== undefined) this.options.terms.deadlines.remove(this.readTimeout);
+    this.drained = undefined;
+    this.resolveDrained?.();
   }
 
   /**
@@ -199,7 +223,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
     this.options.recordStatus(statusCodes[code] ?? 'UNKNOWN');
     this.queue.clear();
     this.options.budget.release(this);
-    this.options.stream.onDrain?.();
+    this.endBackpressure();
     this.wakeRequestLoop?.();
     return true;
   }

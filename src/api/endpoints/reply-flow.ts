@@ -5,6 +5,7 @@
  * example, a client that stops reading 1 MiB values soon has its further gets queued instead of
  * executed.
  */
+import { UnreadReplies, type CallMemory, type ReplyReader } from '../../router/call-memory.js';
 import type { DeadlineWaiter } from '../../router/deadlines.js';
 import type { RpcEnvironment } from '../../router/unary.js';
 
@@ -22,11 +23,8 @@ const initialRunningCallsMax = 32;
 const smallReplyFactor = 4;
 /** The weight of the latest reply in the exponential moving average of reply sizes. */
 const latestReplyWeight = 1 / 8;
-
-export interface ReplyBudgetLimits {
-  /** No further call that returns values starts while this many reply bytes are unread. */
-  readonly unreadBytesMax: number;
-}
+/** While the node's memory is contended, a connection gets this part of `unreadBytesMax`. */
+const contendedFraction = 1 / 16;
 
 /**
  * Tracks a connection's unread reply bytes, and estimates the size of the replies that running
@@ -37,8 +35,12 @@ export class ReplyBudget {
   private runningLargeCalls = 0;
   private averageReplyBytes: number;
   private readonly bytesMax: number;
+  private readonly memory: CallMemory | undefined;
+  /** This connection's part of `CallMemory.expectedBytes`. */
+  private expectedBytes = 0;
 
-  constructor({ unreadBytesMax }: ReplyBudgetLimits) {
+  constructor({ limits: { unreadBytesMax }, memory }: RpcEnvironment) {
+    this.memory = memory;
     this.bytesMax = unreadBytesMax;
     this.averageReplyBytes = unreadBytesMax / initialRunningCallsMax;
   }
@@ -54,11 +56,19 @@ export class ReplyBudget {
   hasCapacity(mayBeLarge: boolean): boolean {
     if (!mayBeLarge) return this.unreadBytes < smallReplyFactor * this.bytesMax;
     const replyBytes = Math.max(this.averageReplyBytes, this.bytesMax / runningCallsMax);
-    return this.unreadBytes + this.runningLargeCalls * replyBytes < this.bytesMax;
+    const bytesMax = this.bytesMax * (this.memory?.isContended === true ? contendedFraction : 1);
+    return this.unreadBytes + this.runningLargeCalls * replyBytes < bytesMax;
   }
 
   begin(mayBeLarge: boolean): void {
-    if (mayBeLarge) this.runningLargeCalls += 1;
+    if (mayBeLarge) this.countLargeCalls(1);
+  }
+
+  private countLargeCalls(change: 1 | -1): void {
+    this.runningLargeCalls += change;
+    const expectedBytes = Math.ceil(this.runningLargeCalls * this.averageReplyBytes);
+    if (this.memory !== undefined) this.memory.expectedBytes += expectedBytes - this.expectedBytes;
+    this.expectedBytes = expectedBytes;
   }
 
   /**
@@ -66,7 +76,7 @@ export class ReplyBudget {
    * undefined if it has no reply.
    */
   end(mayBeLarge: boolean, bytes: number | undefined): void {
-    if (mayBeLarge) this.runningLargeCalls -= 1;
+    if (mayBeLarge) this.countLargeCalls(-1);
     if (bytes === undefined) return;
     this.unreadBytes += bytes;
     if (mayBeLarge) this.averageReplyBytes += (bytes - this.averageReplyBytes) * latestReplyWeight;
@@ -85,14 +95,6 @@ export interface ThrottledCall {
   run(): void;
 }
 
-/** The connection on which the client reads its replies. */
-export interface ClientConnection {
-  /** Returns the total number of bytes sent to the client on this connection. */
-  readonly flushedBytes: () => number;
-  /** Closes the connection and tells the client the reason. */
-  readonly disconnect: (reason: string) => void;
-}
-
 export class ReplyFlowControl {
   /** The limits and services that all RPCs share. */
   readonly terms: RpcEnvironment;
@@ -102,8 +104,9 @@ export class ReplyFlowControl {
    */
   isFromNode = false;
   /** Undefined for a peer connection, which has its own liveness check. */
-  private readonly connection: ClientConnection | undefined;
+  private readonly connection: ReplyReader | undefined;
   private readonly budget: ReplyBudget;
+  private readonly unread: UnreadReplies | undefined;
   /**
    * The waiting calls in arrival order. There are two queues, so that calls with small replies do
    * not wait behind those with large ones. Most connections never need them.
@@ -112,10 +115,11 @@ export class ReplyFlowControl {
   private isRunScheduled = false;
   private readTimeout: DeadlineWaiter | undefined;
 
-  constructor(terms: RpcEnvironment, connection: ClientConnection | undefined) {
+  constructor(terms: RpcEnvironment, connection: ReplyReader | undefined) {
     this.terms = terms;
     this.connection = connection;
-    this.budget = new ReplyBudget(terms.limits);
+    this.budget = new ReplyBudget(terms);
+    this.unread = connection && new UnreadReplies(terms.memory, connection);
   }
 
   /** Runs the call now, or as soon as there is capacity for its reply. */
@@ -138,6 +142,7 @@ export class ReplyFlowControl {
       return;
     }
     this.budget.end(call.mayBeLarge, bytes);
+    this.countUnreadBytes();
     if (this.budget.isFull) this.startReadTimeout();
     this.scheduleWaitingCalls();
   }
@@ -145,11 +150,16 @@ export class ReplyFlowControl {
   /** Records that reply bytes have been sent or discarded, which may let waiting calls start. */
   releaseBytes(bytes: number): void {
     this.budget.releaseBytes(bytes);
+    this.countUnreadBytes();
     if (this.readTimeout !== undefined && !this.budget.isFull) {
       this.terms.deadlines.remove(this.readTimeout);
       this.readTimeout = undefined;
     }
     this.scheduleWaitingCalls();
+  }
+
+  private countUnreadBytes(): void {
+    this.unread?.set(this.isFromNode ? 0 : this.budget.unreadBytes);
   }
 
   private findQueue({ mayBeLarge }: ThrottledCall): Set<ThrottledCall> | undefined {

@@ -68,7 +68,7 @@ export class RequestBudget {
     this.bytes += bytes;
     if (this.bytes <= this.bytesMax) return;
     const error = overloadedError(
-      `unfinished requests hold ${this.bytes} bytes on this node, the limit is ${this.bytesMax}: send fewer large requests at once`,
+      `unfinished requests hold ${this.bytes} bytes on this node, the limit is ${this.bytesMax}: send fewer large requests at once, or raise --memory-mib`,
     );
     for (const [oldest, { sinceMs }] of this.unfinishedRequests) {
       const evicted = now - sinceMs >= stalledAfterMs ? oldest : call;

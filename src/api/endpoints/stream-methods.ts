@@ -42,7 +42,13 @@ export interface ReplySink<T> {
   access(): UserPermissions | undefined;
 }
 
-export type PipelineSink = Omit<ReplySink<BatchReply>, 'flush'>;
+export interface PipelineSink extends Omit<ReplySink<BatchReply>, 'flush'> {
+  /**
+   * Calls `done` once the replies that are queued now are written, or the call has ended. It is absent
+   * if the sink itself counts its queue against the node's memory.
+   */
+  whenWritten?(done: () => void): void;
+}
 
 /** The handlers of the streaming RPCs. They reject with KvError. */
 export interface StreamMethods {

@@ -6,6 +6,7 @@
  */
 import type { UserPermissions } from '../../auth/access.js';
 import { KvError } from '../../errors.js';
+import type { CallReservation } from '../../router/call-memory.js';
 import type { DeadlineWaiter } from '../../router/deadlines.js';
 import { acceptedEncodings, decompress } from './compression.js';
 import {
@@ -17,6 +18,7 @@ import {
 import type { ApiLimits } from '../../config/limits.js';
 import type { ThrottledCall, ReplyFlowControl } from './reply-flow.js';
 import { uncountedBytesMax, type Evictable, type RequestBudget } from './request-budget.js';
+import { rpc } from '../../wire/rpc.js';
 import { toStatusTrailers, toKvError } from '../../wire/status.js';
 import { stepMigrationPath, type CallContext, type UnaryMethod } from '../../router/unary.js';
 
@@ -137,6 +139,8 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   mayHaveApplied = false;
   /** True if the call returns values, so that its reply may be large. */
   mayBeLarge = false;
+  reservation: CallReservation | undefined;
+  private path = '';
   /** The complete request message, once it has been received. */
   private request: Uint8Array | undefined;
   /** The size of the reply while it is waiting to be sent. */
@@ -167,6 +171,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   begin(head: UnaryCallHeaders): void {
     const { clock, limits, deadlines } = this.replyFlow.terms;
     this.mayBeLarge = largeReplyPaths.has(head.path);
+    this.path = head.path;
     this.access = head.access;
     this.reauthorize = head.reauthorize;
     this.forwarded = head.forwarded && head.access === undefined;
@@ -239,6 +244,10 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
       this.fail(toKvError(error));
       return;
     }
+    // The first node has admitted a forwarded call, and a refused renewal could end a healthy lease.
+    if (!this.forwarded && this.path !== rpc.renew.path)
+      this.reservation = this.replyFlow.terms.memory?.reserve(request.length);
+    if (this.failIfRefused()) return;
     this.request = request;
     this.replyFlow.begin(this);
   }
@@ -248,11 +257,26 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
    * reply.
    */
   run(): void {
-    if (this.request === undefined) return;
+    if (this.request === undefined || this.failIfRefused()) return;
     this.method(this.request, this, (error, reply) => {
       if (error !== undefined) this.fail(error);
-      else if (reply !== undefined && this.markEnded(reply.length)) this.responder.reply(reply);
+      else if (reply !== undefined) this.reply(reply);
     });
+  }
+
+  private reply(message: Uint8Array): void {
+    // Only the reply to a read may be dropped, because the client can ask for it again.
+    if (this.mayBeLarge && (this.path === rpc.get.path || this.path === rpc.scanPage.path)) {
+      this.reservation?.grow(message.length);
+      if (this.failIfRefused()) return;
+    }
+    if (this.markEnded(message.length)) this.responder.reply(message);
+  }
+
+  private failIfRefused(): boolean {
+    if (this.reservation?.isRefused !== true) return false;
+    this.fail(this.reservation.createError());
+    return true;
   }
 
   /** Called by the deadline timer when the call's deadline has passed. */
@@ -300,6 +324,9 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
     this.replyFlow.terms.deadlines.remove(this);
     this.unreadBytes = replyBytes ?? 0;
     if (this.request !== undefined) this.replyFlow.end(this, replyBytes);
+    // The call lives on until the client has read the reply, and must not keep its request that long.
+    this.request = undefined;
+    this.reservation?.release();
     return true;
   }
 }

@@ -23,7 +23,8 @@ import {
 } from './secure.js';
 import { parseInteger } from '../options.js';
 import { formatBytes } from '../output.js';
-import { detectResources, resolveSizingOptions } from '../../config/resources.js';
+import { chooseCacheSizes } from '../../config/memory-budget.js';
+import { detectResources, resolveSizingOptions, sizeLocalNodes } from '../../config/resources.js';
 import { databaseCount } from '../../slots/databases.js';
 import { messageOf } from '../../errors.js';
 
@@ -89,6 +90,7 @@ async function runDev(flags: DevFlags): Promise<void> {
     ...size,
     directory,
     redis: true,
+    environment: { ...sizeLocalNodes(size.nodes, detectResources()), ...process.env },
     firstRedis: readRedisAddresses(process.env),
     flags: {
       'redis-flush': 'true',
@@ -196,7 +198,8 @@ export function suggestStartupFix(
       'Perhaps `quorate dev` already runs here: use that one, or start a second one with ' +
       '--data and --port'
     );
-  const diskReserveBytes = resolveSizingOptions({}, detectResources()).diskReserveMib * 2 ** 20;
+  const diskReserveBytes =
+    resolveSizingOptions(chooseCacheSizes(0), detectResources()).diskReserveMib * 2 ** 20;
   return freeBytes < diskReserveBytes
     ? `Only ${formatBytes(freeBytes)} are free in ${directory}, and nodes reject writes below ` +
         `${formatBytes(diskReserveBytes)}: free some space, or choose another directory with --data`

@@ -10,6 +10,7 @@ import type { Server } from '@grpc/grpc-js';
 import { copyBytes, KiB, MiB } from '../../../bytes.js';
 import { KvError, messageOf } from '../../../errors.js';
 import { isPublicRpc } from '../../../router/rpc-permissions.js';
+import { UnreadReplies, type CallMemory } from '../../../router/call-memory.js';
 import { forwardedHeader } from '../../../router/unary.js';
 import { parseTimeoutMs } from '../../../wire/grpc-frame.js';
 import { identityHeader } from '../auth-interceptor.js';
@@ -58,6 +59,8 @@ const timeoutHoursMax = 24 * 24;
  * connection can open a thousand new calls per tick.
  */
 export const publicStreamsMax = 2048;
+/** A relay whose client does not read holds about this much: the upstream window, and the next reply. */
+export const pausedRelayBytes = 2 * MiB;
 
 export interface GrpcEndpointOptions extends Pick<GrpcServer, 'server' | 'publicServer'> {
   /**
@@ -119,6 +122,7 @@ export class GrpcEndpoint {
     });
     relayRequest(stream, upstream, request);
     relayResponse(upstream, stream);
+    countUnreadReplies(upstream, stream, limits.terms.memory);
     relayClose(upstream, stream);
   }
 
@@ -220,6 +224,30 @@ function relayResponse(upstream: ClientHttp2Stream, stream: ServerHttp2Stream): 
   });
   upstream.on('trailers', (received) => {
     trailers = received;
+  });
+}
+
+/** Counts the stream against the node's memory while it waits for its client. */
+function countUnreadReplies(
+  upstream: ClientHttp2Stream,
+  stream: ServerHttp2Stream,
+  memory: CallMemory | undefined,
+): void {
+  let relayedBytes = 0;
+  const unread = new UnreadReplies(memory, {
+    flushedBytes: () => relayedBytes,
+    // Unlike `close`, this does not wait for the queued replies.
+    disconnect: (reason) => stream.destroy(new Error(reason)),
+  });
+  const update = (): void => {
+    unread.set(stream.writableNeedDrain ? pausedRelayBytes : 0);
+  };
+  stream.on('drain', update).on('close', update);
+  upstream.on('response', () => {
+    upstream.on('data', ({ length }: Buffer) => {
+      relayedBytes += length;
+      update();
+    });
   });
 }
 

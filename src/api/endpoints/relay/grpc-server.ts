@@ -196,11 +196,11 @@ function createKvImplementation(options: GrpcServerOptions): UntypedServiceImple
   const { streamMethods } = options;
   const implementation: UntypedServiceImplementation = {
     Scan: (call: ServerWritableStream<ScanRequest, ScanReply>) => {
-      const sink = new StreamSink<ScanReply>(call, options, scanUnreadMsMax);
+      const sink = new PageSink<ScanReply>(call, options, scanUnreadMsMax);
       void finishStream(call, streamMethods.scan(call.request, sink));
     },
     Range: (call: ServerWritableStream<RangeRequest, RangeReply>) => {
-      const sink = new StreamSink<RangeReply>(call, options, scanUnreadMsMax);
+      const sink = new PageSink<RangeReply>(call, options, scanUnreadMsMax);
       void finishStream(call, streamMethods.range(call.request, sink));
     },
     Watch: (call: ServerWritableStream<KeyWatchRequest, Uint8Array>) => {
@@ -360,6 +360,9 @@ function createAdminImplementation(options: GrpcServerOptions): UntypedServiceIm
 
 type ReplyStream<T> = ServerWritableStream<object, T> | ServerDuplexStream<object, T>;
 
+const replyWrittenEvent = 'replyWritten';
+const progressEvents = [replyWrittenEvent, 'cancelled', 'error'];
+
 class StreamSink<T extends object> implements ReplySink<T> {
   ended = false;
   readonly access: () => UserPermissions | undefined;
@@ -376,6 +379,8 @@ class StreamSink<T extends object> implements ReplySink<T> {
     this.deadlines = options.deadlines;
     this.clock = options.clock;
     this.access = createAccessCheck(stream.metadata, options);
+    // Each batch that waits for the client adds a listener.
+    stream.setMaxListeners(0);
     stream.on('cancelled', () => {
       this.ended = true;
     });
@@ -391,7 +396,20 @@ class StreamSink<T extends object> implements ReplySink<T> {
 
   private readonly onReplyWritten = (): void => {
     this.repliesWritten += 1;
+    this.stream.emit(replyWrittenEvent);
   };
+
+  whenWritten(done: () => void): void {
+    const { stream } = this;
+    const count = this.repliesWritten + stream.writableLength;
+    const check = (): void => {
+      if (!this.ended && this.repliesWritten < count) return;
+      for (const event of progressEvents) stream.off(event, check);
+      done();
+    };
+    for (const event of progressEvents) stream.on(event, check);
+    check();
+  }
 
   flush(reply: T): Promise<void> {
     if (this.ended) return Promise.resolve();
@@ -428,6 +446,13 @@ class StreamSink<T extends object> implements ReplySink<T> {
       this.stream.once('cancelled', settle);
       begin(settle);
     });
+  }
+}
+
+/** Writes one page at a time, because grpc-js would queue sixteen of any size. */
+class PageSink<T extends object> extends StreamSink<T> {
+  override send(page: T): Promise<void> {
+    return this.flush(page);
   }
 }
 

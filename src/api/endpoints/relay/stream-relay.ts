@@ -9,7 +9,8 @@ import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js'
 import { type FragmentBudget } from '../fragment-budget.js';
 import { copyBytes } from '../../../bytes.js';
 import type { KvError } from '../../../errors.js';
-import type { GrpcEndpoint } from './grpc-endpoint.js';
+import { UnreadReplies } from '../../../router/call-memory.js';
+import { pausedRelayBytes, type GrpcEndpoint } from './grpc-endpoint.js';
 import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
 import { buildErrorResponseHeaders } from '../unary-call.js';
 
@@ -40,6 +41,8 @@ export class StreamRelay implements StreamConsumer {
   private readonly onStatus: (status: string | undefined) => void;
   /** The cost that this relay has charged to the connection's fragment budget. */
   private chargedBytes = 0;
+  private readonly unread: UnreadReplies;
+  private relayedBytes = 0;
   private headersSent = false;
   /** True once the whole response body has been relayed. */
   private bodyEnded = false;
@@ -66,6 +69,13 @@ export class StreamRelay implements StreamConsumer {
     });
     this.fragmentBudget = options.fragments;
     this.onStatus = options.onStatus;
+    this.unread = new UnreadReplies(options.limits.terms.memory, {
+      flushedBytes: () => this.relayedBytes - this.stream.bodyBytes,
+      disconnect: () => {
+        this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
+        this.onAborted();
+      },
+    });
     this.registerStreamHandlers();
   }
 
@@ -93,6 +103,7 @@ export class StreamRelay implements StreamConsumer {
   }
 
   onAborted(): void {
+    this.unread.set(0);
     this.request.close();
     this.endpoint.cancel(this.upstream);
     // Release the budget now. The upstream stream may take several ticks to close, and other calls
@@ -142,6 +153,7 @@ export class StreamRelay implements StreamConsumer {
       this.onUpstreamClosed();
     });
     stream.onDrain = () => {
+      this.unread.set(0);
       upstream.resume();
     };
   }
@@ -156,7 +168,10 @@ export class StreamRelay implements StreamConsumer {
     this.stream.sendHeaders(encodeHeaderBlock(toHeaderFields(headers)));
     this.upstream.on('data', (bytes: Buffer) => {
       this.stream.sendBody(bytes);
-      if (this.stream.bodyBytes > queuedBytesMax) this.upstream.pause();
+      this.relayedBytes += bytes.length;
+      if (this.stream.bodyBytes <= queuedBytesMax) return;
+      this.upstream.pause();
+      this.unread.set(pausedRelayBytes);
     });
     this.upstream.on('end', () => {
       this.bodyEnded = true;

@@ -1,0 +1,106 @@
+/** Clients that ask a node for far more than its memory at once, and may never read the replies. */
+import { connect as connectHttp2 } from 'node:http2';
+import { connect as connectTcp } from 'node:net';
+import { frameMessage } from '../../../src/wire/grpc-frame.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import type { LocalNode } from '../../../src/testing/local-cluster.js';
+
+export const greedyClientsProgram = import.meta.filename;
+const connections = 200;
+const prefix = Buffer.from('large/');
+export const largeKeys: readonly Buffer[] = Array.from({ length: 32 }, (_, n) =>
+  Buffer.from(`large/${n}`),
+);
+export const largeValue = Buffer.alloc(500_000, 'value');
+
+/** Opens one connection, and sends all its requests. */
+type GreedyClient = (node: LocalNode) => void;
+type Reading = 'reads' | 'never reads';
+
+/** `calls` has the encoded messages of each call. */
+function createGrpcClient(
+  path: string,
+  calls: readonly (readonly Uint8Array[])[],
+  reading: Reading,
+): GreedyClient {
+  const bodies = calls.map((messages) => Buffer.concat(messages.map((each) => frameMessage(each))));
+  return ({ clientAddress }) => {
+    const settings = { initialWindowSize: reading === 'reads' ? 1_000_000 : 0 };
+    const session = connectHttp2(`http://${clientAddress}`, { settings, maxSessionMemory: 100 });
+    session.on('error', ignoreDisconnect);
+    const headers = { ':method': 'POST', ':path': path, 'content-type': 'application/grpc' };
+    for (const body of bodies)
+      session.request(headers).on('error', ignoreDisconnect).resume().end(body);
+  };
+}
+
+function createRedisClient(
+  commands: readonly (readonly (Buffer | string)[])[],
+  reading: Reading,
+): GreedyClient {
+  const encodeWord = (word: Buffer | string): string => `$${word.length}\r\n${word.toString()}\r\n`;
+  const pipeline = Buffer.from(
+    commands.map((words) => `*${words.length}\r\n${words.map(encodeWord).join('')}`).join(''),
+  );
+  return ({ redisPlainAddress }) => {
+    const { hostname, port } = new URL(`redis://${redisPlainAddress}`);
+    const socket = connectTcp(Number(port), hostname).on('error', ignoreDisconnect);
+    if (reading === 'reads') socket.resume();
+    socket.write(pipeline);
+  };
+}
+
+function ignoreDisconnect(): void {
+  // Disconnecting these clients is one of the node's correct answers.
+}
+
+export function createGreedyClients(): Readonly<Record<string, GreedyClient>> {
+  const puts = largeKeys.map((key) => ({ key, value: largeValue }));
+  const gets = largeKeys.map((key) => [rpc.get.request.encode({ key })]);
+  const operations = largeKeys.map((key) => ({ get: { key } }));
+  // A client that sends a map version, as the client library does, gets replies of up to 40 MiB.
+  const header = { mapVersion: 1 };
+  const readAll = rpc.batch.request.encode({ header, operations });
+  const txn = rpc.txn.request.encode({ then: operations.slice(0, 8) });
+  const scan = rpc.scanPage.request.encode({ prefix });
+  const watch = rpc.watch.request.encode({ key: prefix, prefix: true, current: true });
+  const repeat = <T>(item: T): T[] => largeKeys.map(() => item);
+  const redisGets = largeKeys.map((key) => ['GET', key]);
+  return {
+    'grpc-put': createGrpcClient(
+      rpc.put.path,
+      puts.map((put) => [rpc.put.request.encode(put)]),
+      'reads',
+    ),
+    'grpc-pipeline-put': createGrpcClient(
+      rpc.pipeline.path,
+      [puts.map((put) => rpc.batch.request.encode({ operations: [{ put }] }))],
+      'reads',
+    ),
+    'grpc-get': createGrpcClient(rpc.get.path, gets, 'reads'),
+    'grpc-get-unread': createGrpcClient(rpc.get.path, gets, 'never reads'),
+    'grpc-pipeline-unread': createGrpcClient(rpc.pipeline.path, [repeat(readAll)], 'never reads'),
+    'grpc-txn-unread': createGrpcClient(rpc.txn.path, repeat([txn]), 'never reads'),
+    'grpc-scan-unread': createGrpcClient('/quorate.v1.KV/Scan', repeat([scan]), 'never reads'),
+    'grpc-range-unread': createGrpcClient(
+      rpc.range.path,
+      repeat([rpc.range.request.encode({ prefix })]),
+      'never reads',
+    ),
+    'grpc-watch-unread': createGrpcClient(rpc.watch.path, repeat([watch]), 'never reads'),
+    'redis-set': createRedisClient(
+      largeKeys.map((key) => ['SET', key, largeValue]),
+      'reads',
+    ),
+    'redis-get': createRedisClient(redisGets, 'reads'),
+    'redis-get-unread': createRedisClient(redisGets, 'never reads'),
+  };
+}
+
+// The clients run in a process of their own, so that they do not delay the bystander's client.
+if (process.argv[1] === greedyClientsProgram) {
+  const [name = '', node = ''] = process.argv.slice(2);
+  const connect = createGreedyClients()[name];
+  for (let n = 0; n < connections; n++) connect?.(JSON.parse(node) as LocalNode);
+  process.on('disconnect', () => process.exit()).send?.('started');
+}
