@@ -253,15 +253,18 @@ export class KvStore<V> {
     checkOptions(options, updateRules, usage);
     const { attemptsMax = defaultUpdateAttempts, ttlMs, lease, ...requestOptions } = options;
     const keepsLifetime = ttlMs === undefined && lease === undefined;
+    let keptLease = lease;
     for (let attempt = 1; attempt <= attemptsMax; attempt++) {
       // Exponential backoff with full jitter keeps competing clients from colliding again.
       if (attempt > 1) await sleep(Math.random() * Math.min(2 ** attempt, updateBackoffMsMax));
       const { kv } = await this.read(key, { ...requestOptions, level: 'linearizable' }, usage);
       const value = await compute(kv ? this.decodeEntry(key, kv).value : undefined);
       const ifRevision = kv?.revision ?? 0;
+      // If the key vanishes with its lease after a conflict, the next attempt must not make it permanent.
+      if (kv && keepsLifetime) keptLease = kv.lease ?? undefined;
       const { applied } = await (kv && keepsLifetime
         ? this.replaceValue(key, kv, value, requestOptions)
-        : this.put(key, value, { ...requestOptions, ttlMs, lease, ifRevision }));
+        : this.put(key, value, { ...requestOptions, ttlMs, lease: keptLease, ifRevision }));
       if (applied) return value;
     }
     throw new KvError(

@@ -224,6 +224,23 @@ describe('leases in a cluster', function () {
     }
   });
 
+  it('does not make a leased key permanent if it vanishes between two attempts of an update', async () => {
+    const kv = connect({ endpoints: running.cluster.endpoints, timeoutMs: 20_000 });
+    try {
+      const lease = await kv.lease('{retried}lease', { ttlMs: hourMs });
+      await kv.put('{retried}0', 'v', { lease: lease.id });
+      const update = kv.update('{retried}0', async (old) => {
+        if (old === undefined) await lease.revoke();
+        else await kv.delete('{retried}0');
+        return 'late';
+      });
+      expect(await errorOf(update)).to.include({ code: 'KV_LEASE_GONE' });
+      expect(await kv.get('{retried}0')).to.equal(undefined);
+    } finally {
+      kv.close();
+    }
+  });
+
   it('grants under a random key by default, and warns of a key that looks like a TTL', async () => {
     const grants = await Promise.all([
       quorate.expect('lease grant --ttl 1h', 0, /^lease\/\w+@\d+\ngranted for 3600000 ms\n$/),
