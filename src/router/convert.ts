@@ -64,11 +64,11 @@ export function overLimitError(
   });
 }
 
-/** Throws KvError for an empty or oversized key. */
 export function isValidKey({ length }: Uint8Array, limits: ApiLimits): boolean {
   return length > 0 && length <= limits.keyBytesMax;
 }
 
+/** Throws KvError for an empty or oversized key. */
 export function checkKey(key: Uint8Array, limits: ApiLimits): void {
   if (key.length === 0) throw invalid('key is empty: a key has at least 1 byte');
   if (key.length > limits.keyBytesMax) {

@@ -90,6 +90,29 @@ describe('shard codecs', () => {
     expect(other.writes[0]?.operationBytes).to.not.deep.equal(first);
   });
 
+  it('D21: keep every combination of the marks that a leader adds, outside the bytes of the operation', () => {
+    const plain = write(put('k', 'v'), session(1, 5));
+    for (const sessionMark of [{}, { opensSessionBuffer: true }, { keepsLargeResult: true }])
+      for (const namesLeases of [false, true])
+        for (const ttlMs of [0, 19]) {
+          const marks = {
+            opensSessionBuffer: false,
+            keepsLargeResult: false,
+            namesLeases,
+            ...sessionMark,
+          };
+          const marked = { ...plain, ...marks, ...(ttlMs > 0 && { convertedTtlMs: ttlMs }) };
+          const command = decodeCommand(encodeWrites([marked, plain], 1));
+          if (command.kind !== 'writes') throw new Error(command.kind);
+          const [first, second] = command.writes;
+          expect(first).to.deep.equal({
+            ...second,
+            ...marks,
+            operation: { ...plain.operation, ttlMs },
+          });
+        }
+  });
+
   it('round-trip every result and stored record', () => {
     fc.assert(
       fc.property(anyResult, (result) => {

@@ -3,8 +3,8 @@
  * payload of the Raft entry on the wire and on every disk. Integers are big-endian.
  *
  *   command     = version u8, kind u8, log time u64, body
- *   writes (1)    count u32, then each: session u8 (0 none, 1 plain, 2 opens the session buffer;
- *                 +128 if its values name their leases),
+ *   writes (1)    count u32, then each: [64 u8, converted ttl u64], session u8 (0 none, 1 plain, 2 opens
+ *                 the session buffer, 3 keeps a large result; +128 if its values name their leases),
  *                 [client id 16, sequence u64, first unacknowledged u64, not after u64], operation
  *   expire (2)    count u32, then each: slot u16, due u64, kind u8 (1 key, 2 session, 3 garbage,
  *                 5 element), revision u64, key

@@ -9,7 +9,7 @@
  *   round        = shard u64, generation u64, term u64, counter u64
  *   part         = slot u16, change number u64, list of (key, revision u64), list of changes
  *   change       = list of (cause u8, has ordinal u8, [ordinal u16], mutation), list of receipts,
- *                  has session result u8, [session, hash u32, length u32, result]
+ *                  session result u8 (0 none, 1 plain, 2 kept whole), [session, hash u32, length u32, result]
  *
  * Mutations and receipts are as in optimistic-commit.ts, and a session is as in command-codec.ts.
  */
