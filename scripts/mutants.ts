@@ -74,6 +74,8 @@ function parseSliceOption(text: string): { readonly share: number; readonly of: 
 }
 
 function chooseMutants(): readonly Mutant[] {
+  // Only the rotation needs the git history.
+  if (process.env['ROTATE'] !== '1') return allMutants;
   const log = ['log', `-${recentCommits}`, '--format=', '--name-only', 'src', 'raft', 'storage'];
   const changedFiles = execFileSync('git', log, { cwd: projectRoot, encoding: 'utf8' }).split('\n');
   const listNames = (isChanged: boolean): readonly string[] =>

@@ -26,16 +26,21 @@ export function isGroupRunning(group: number): boolean {
 
 /** In a container without an init process, orphans are never reaped, and stay in their group as zombies. */
 function hasOnlyZombies(group: number): boolean {
-  const members = readdirSync('/proc')
-    .filter((name) => /^\d+$/.test(name))
-    .map(readProcess)
-    .filter((member) => member?.group === group);
-  return members.length > 0 && members.every((member) => member?.isZombie);
+  const pids = readdirSync('/proc').map(Number).filter(Number.isInteger);
+  let hasZombie = false;
+  // This is polled, so it starts near the group's id, where it usually finds a running member at once.
+  for (const pid of pids.toSorted((a, b) => Math.abs(a - group) - Math.abs(b - group))) {
+    const member = readProcess(pid);
+    if (member?.group !== group) continue;
+    if (!member.isZombie) return false;
+    hasZombie = true;
+  }
+  return hasZombie;
 }
 
 /** Returns undefined if the process has gone, or is hidden from this user. */
 function readProcess(
-  pid: string,
+  pid: number,
 ): { readonly group: number; readonly isZombie: boolean } | undefined {
   let stat: string;
   try {

@@ -8,6 +8,7 @@
  * whether the key has existed since that position (rule D67). Each slot has its own history, so
  * a WATCH of several slots is split.
  */
+import { checkKey } from '../../router/convert.js';
 import { toMapKey } from '../../shard/values/packed.js';
 import { toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
@@ -313,6 +314,8 @@ async function readWatchedRevisions(
 ): Promise<readonly [Reply, readonly WatchedSlot[]]> {
   let slots: readonly WatchedSlot[] = [];
   const run = async (): Promise<Reply> => {
+    // The connection keeps its watched keys, so their length is limited as well as their number.
+    for (const key of argv.slice(1)) if (key.length > 0) checkKey(key, context.store.limits);
     slots = await Promise.all(splitWatch(argv, context).map((part) => watchSlot(part, context)));
     return ok;
   };

@@ -33,6 +33,8 @@ for (const [kind, key, refusal] of [
           [],
           1,
         ]);
+        // Otherwise one connection could keep 10,000 keys of 1 MiB each.
+        expect(await client.ask(`WATCH ${key}`)).to.match(key === '' ? /^OK$/ : refusal);
       } finally {
         await redis.close();
       }
