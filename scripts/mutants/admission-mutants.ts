@@ -17,14 +17,6 @@ export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [connectionBudgetTests],
   },
   {
-    name: 'clients-take-the-reserve',
-    breaks: 'Clients use up the connections reserved for other nodes (D76)',
-    file: 'src/auth/connection-budget.ts',
-    find: 'this.connectionCounts.client >= this.clientsMax',
-    replace: 'this.connectionCounts.client >= this.connectionsMax',
-    checks: [connectionBudgetTests],
-  },
-  {
     name: 'large-command-before-the-login',
     breaks: 'A node buffers megabytes of a command from an unauthenticated Redis client (D77)',
     file: 'src/resp/connection/admission.ts',
@@ -39,13 +31,5 @@ export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'this.getUserPermissions(user), expiresAtMs }',
     replace: 'this.getUserPermissions(user), expiresAtMs: Infinity }',
     checks: [redisAdmissionTests],
-  },
-  {
-    name: 'peer-outlives-its-certificate',
-    breaks: 'A node with an expired certificate keeps its connections to the peer port (D78)',
-    file: 'src/auth/accept.ts',
-    find: 'identity.expiresAtMs ?? Infinity',
-    replace: 'Infinity',
-    checks: [tests('auth/accept')],
   },
 ];

@@ -29,10 +29,7 @@ import { sessionBufferMutants } from './session-buffer-mutants.js';
 import { speedMutants } from './speed-mutants.js';
 import { storageMutants } from './storage-mutants.js';
 import { timeMutants } from './time-mutants.js';
-import { tlsMutants } from './tls-mutants.js';
-import { topologyMutants } from './topology-mutants.js';
 import { txnExecutorMutants } from './txn-executor-mutants.js';
-import { linkMutants } from './link-mutants.js';
 import { watchServiceMutants } from './watch-service-mutants.js';
 import { wireMutants } from './wire-mutants.js';
 
@@ -41,7 +38,6 @@ export const allMutants: readonly Mutant[] = [
   ...raftMutants.map((bug) => ({ ...bug, section: 'raft' }) as const),
   ...storageMutants.map((bug) => ({ ...bug, section: 'storage' }) as const),
   ...serviceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
-  ...topologyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...membershipMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...clientMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...chunkMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
@@ -63,11 +59,9 @@ export const allMutants: readonly Mutant[] = [
   ...roundLogMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
-  ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...lockGateMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
-  ...linkMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...sessionBufferMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

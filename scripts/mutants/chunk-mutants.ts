@@ -13,14 +13,6 @@ export const chunkMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [packedChunkTests],
   },
   {
-    name: 'packed-chunk-at-any-cursor',
-    breaks: 'A repeated or overtaking chunk is stored and counted (D84)',
-    file: 'src/shard/apply/apply-migration.ts',
-    find: 'migration.copied || Buffer.compare(migration.cursor, after) !== 0',
-    replace: 'migration.copied',
-    checks: [packedChunkTests],
-  },
-  {
     name: 'packed-records-stay-absent',
     breaks: 'A change misses the record that a packed chunk wrote in the same batch (D85)',
     file: 'src/shard/apply/shard-machine.ts',

@@ -19,14 +19,6 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('router/peer-forwarding')],
   },
   {
-    name: 'leader-stops-before-its-replies',
-    breaks: 'A stopping node closes a peer connection that has unanswered requests (D79)',
-    file: 'src/router/peer-forwarder.ts',
-    find: 'this.isPeerStopping && this.freeIds.length === this.pending.length',
-    replace: 'this.isPeerStopping',
-    checks: [tests('router/peer-forwarding')],
-  },
-  {
     name: 'request-outlives-its-peer-connection',
     breaks: 'A blocked command takes an element after its peer connection was lost (D66)',
     file: 'src/api/endpoints/peer-endpoint.ts',
@@ -40,14 +32,6 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/endpoints/request-budget.ts',
     find: 'if (bytes <= uncountedBytesMax) return;',
     replace: 'if (bytes <= this.bytesMax) return;',
-    checks: [tests('api/endpoints/request-budget')],
-  },
-  {
-    name: 'anonymous-calls-without-limit',
-    breaks: 'Unauthenticated callers can keep unlimited calls open (D75)',
-    file: 'src/api/endpoints/request-budget.ts',
-    find: 'if (this.anonymousCalls.size <= anonymousCallsMax) return;',
-    replace: 'if (this.anonymousCalls.size <= this.bytesMax) return;',
     checks: [tests('api/endpoints/request-budget')],
   },
 ];

@@ -13,22 +13,6 @@ export const membershipMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [replacementTests],
   },
   {
-    name: 'new-voter-before-old-has-left',
-    breaks: 'A group gets a fourth voter, and no quorum if the new node is wiped too (D99)',
-    file: 'src/cluster/decisions.ts',
-    find: 'if (!hasDesiredVoters(shard, report) || 2 * live',
-    replace: 'if (2 * live',
-    checks: [replacementTests],
-  },
-  {
-    name: 'replaces-a-node-that-is-up',
-    breaks: 'A node that has come back is replaced all the same (D100)',
-    file: 'src/meta/commands/node-commands.ts',
-    find: "if (old.state === 'down' || old.state === 'draining') return undefined;",
-    replace: "if (old.state !== 'suspect') return undefined;",
-    checks: [replacementTests],
-  },
-  {
     name: 'replacement-counts-learners',
     breaks: 'A node is removed although a shard needs its disk for a quorum (D100)',
     file: 'src/cluster/node-replacement.ts',

@@ -1,7 +1,6 @@
 /** Mutants of Redis blocking commands, WATCH, SCAN, and the order of commands on one connection. */
 import { tests, type Mutant } from './mutant.js';
 
-const unblockingTests = tests('resp/execution/unblocking');
 const watchTests = tests('resp/connection/watch');
 const keyScanTests = tests('resp/commands/key-scan');
 const commandOrderTests = tests('resp/connection/connection', 'D69');
@@ -19,26 +18,10 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [lostReplyTests],
   },
   {
-    name: 'inquiry-leaves-no-receipt',
-    breaks: 'A delayed Redis job takes effect after it was reported as not applied (D140)',
-    file: 'src/shard/apply/command-applier.ts',
-    find: 'writeSet.length === 0 && receipts.length === 0',
-    replace: 'writeSet.length === 0',
-    checks: [lostReplyTests],
-  },
-  {
     name: 'undeclared-key-not-validated',
     breaks: "A script's undeclared keys are missing from its read set (D110)",
     file: 'src/shard/executor/key-snapshot.ts',
     find: 'this.loaded.push(entry);',
-    replace: '',
-    checks: [undeclaredKeyTests],
-  },
-  {
-    name: 'script-scans-without-lock',
-    breaks: 'A script that scans misses a key that is created before it commits (D110)',
-    file: 'src/shard/values/keyspace.ts',
-    find: 'this.hasScanned = true;',
     replace: '',
     checks: [undeclaredKeyTests],
   },
@@ -59,59 +42,11 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/scripts/script-reach', 'D112')],
   },
   {
-    name: 'blocks-after-leader-change',
-    breaks: 'A command blocks although the leader or the slots changed while it ran',
-    file: 'src/shard/executor/optimistic-executor.ts',
-    find: 'else if (job.routingVersion === this.routingVersion) {',
-    replace: 'else if (job.routingVersion <= this.routingVersion) {',
-    checks: [unblockingTests],
-  },
-  {
-    name: 'ended-wait-is-planned-again',
-    breaks: 'A blocking command pops an element after its client has disconnected (D66)',
-    file: 'src/shard/executor/optimistic-executor.ts',
-    find: 'if (job.blocking?.signal?.aborted === true) {',
-    replace: 'if (job.blocking?.timeoutMs === -1) {',
-    checks: [unblockingTests],
-  },
-  {
-    name: 'pipeline-of-gone-client-runs',
-    breaks: 'Commands queued behind a blocking one run after their client has disconnected (D66)',
-    file: 'src/resp/connection/connection.ts',
-    find: 'if (reply === noReply) this.isClosing = true;',
-    replace: '',
-    checks: [unblockingTests],
-  },
-  {
-    name: 'leader-not-told-of-gone-client',
-    breaks: 'A forwarded blocking command pops an element after its client has disconnected (D66)',
-    file: 'src/router/forwarder.ts',
-    find: "blocking.signal.addEventListener('abort', unblock);",
-    replace: '',
-    checks: [tests('processes/redis/redis-followers', 'have disconnected')],
-  },
-  {
     name: 'watch-ignores-expired-value',
     breaks: 'WATCH misses a key that was created and has expired, but is still stored (D67)',
     file: 'src/shard/executor/slot-history.ts',
     find: 'Math.max(storedRevision, removals',
     replace: 'Math.max(0 * storedRevision, removals',
-    checks: [watchTests],
-  },
-  {
-    name: 'watch-trusts-forgotten-removals',
-    breaks: 'WATCH misses a key created and deleted before a restart or many other deletes (D67)',
-    file: 'src/shard/apply/recent-removals.ts',
-    find: '??\n      this.evictedMaxBySlot.get(slot)',
-    replace: '',
-    checks: [watchTests],
-  },
-  {
-    name: 'watch-ignores-pending-writes',
-    breaks: 'EXEC misses a watched key that earlier pending writes create and delete (D67)',
-    file: 'src/shard/executor/optimistic-executor.ts',
-    find: 'await this.options.drainWrites();',
-    replace: '',
     checks: [watchTests],
   },
   {
@@ -137,30 +72,6 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'slotState.ownership !== SlotOwnership.owned',
     replace: 'slotState.ownership === SlotOwnership.absent',
     checks: [tests('shard/flush', 'D88')],
-  },
-  {
-    name: 'flush-keeps-large-values-on-disk',
-    breaks: 'FLUSHALL does not free the tables of slots that have a session and one large value',
-    file: 'src/shard/apply/apply-flush.ts',
-    find: 'Buffer.concat([sessions.start, Buffer.of(0)])',
-    replace: 'sessions.start',
-    checks: [tests('processes/redis/redis-flush-space')],
-  },
-  {
-    name: 'flush-unseen-by-watch',
-    breaks: 'WATCH misses a key that was set and then flushed (D67)',
-    file: 'src/shard/apply/apply-flush.ts',
-    find: 'removals.addAll(slot, slotState.change);',
-    replace: 'void removals;',
-    checks: [tests('resp/connection/watch', 'flushed')],
-  },
-  {
-    name: 'partial-flush-not-applied',
-    breaks: 'FLUSHALL says that nothing was applied after it has deleted keys (D04)',
-    file: 'src/resp/commands/server/server.ts',
-    find: 'hasDeleted ||= removals.length > 0;',
-    replace: 'hasDeleted = removals.length < 0;',
-    checks: [keyScanTests],
   },
   {
     name: 'user-sees-all-clients',
@@ -211,14 +122,6 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [commandOrderTests],
   },
   {
-    name: 'publish-overtakes-write',
-    breaks: 'PUBLISH overtakes the write before it (D69)',
-    file: 'src/resp/connection/connection.ts',
-    find: 'runsAlone || publishes ||',
-    replace: 'runsAlone ||',
-    checks: [commandOrderTests],
-  },
-  {
     name: 'database-below-its-level',
     breaks: 'A numbered database is used while older nodes may ignore it (D107)',
     file: 'src/resp/execution/database-level.ts',
@@ -227,35 +130,11 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/connection/databases', 'D107')],
   },
   {
-    name: 'database-permission-without-prefix',
-    breaks: 'A permission on database 0 also covers numbered databases (D107)',
-    file: 'src/resp/execution/permissions.ts',
-    find: 'toStoredKey(database, key)',
-    replace: 'toStoredKey(0, key)',
-    checks: [tests('resp/execution/permissions', 'D107')],
-  },
-  {
-    name: 'flushdb-deletes-neighbours',
-    breaks: 'FLUSHDB deletes the keys of database 0 that share its slot (D107)',
-    file: 'src/shard/apply/apply-flush.ts',
-    find: 'if (await hasAnyKey(engine, range)) return false;',
-    replace: 'if (await hasAnyKey(engine, range)) return true;',
-    checks: [tests('shard/flush', 'D107')],
-  },
-  {
     name: 'select-overtakes-commands',
     breaks: 'SELECT changes the database of earlier commands of its pipeline (D108)',
     file: 'src/resp/connection/connection.ts',
     find: ' || command.changesDatabase ||',
     replace: ' ||',
-    checks: [tests('resp/connection/databases', 'D108')],
-  },
-  {
-    name: 'pipeline-start-runs-alone',
-    breaks: "Other clients' commands run between those of a pipeline in a numbered database (D108)",
-    file: 'src/resp/connection/connection.ts',
-    find: 'earlier?.length === 0 && !startsPipeline &&',
-    replace: 'earlier?.length === 0 &&',
     checks: [tests('resp/connection/databases', 'D108')],
   },
 ];

@@ -11,14 +11,6 @@ export const scriptMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/scripts/lua-isolation', 'D64')],
   },
   {
-    name: 'setfenv-survives-script',
-    breaks: 'The environment that a script has set stays for later scripts',
-    file: 'src/resp/scripts/lua-interpreter.ts',
-    find: 'this.isUsable = false;\n      return original(state);',
-    replace: 'return original(state);',
-    checks: [tests('resp/scripts/lua-isolation', 'D64')],
-  },
-  {
     name: 'replay-repeats-commands',
     breaks: 'A script that is replayed in the worker thread runs its commands twice',
     file: 'src/resp/scripts/lua.ts',

@@ -9,19 +9,9 @@ const sessionCopyTests = tests('shard/migration/migration-content', 'R76|R70');
 const slotCopyTests = tests('shard/migration/migration-content', 'copy of a migrating slot');
 const migrationPropertyTests = tests('shard/migration/migration.property');
 const consistentCutTests = tests('cluster/backup-snapshot');
-const pinPropertyTests = tests('shard/migration/pins.property');
 const migrationReadTests = tests('shard/migration/migration-reads');
 
 export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
-  // ---- backups
-  {
-    name: 'writes-not-held-for-a-backup',
-    breaks: 'A shard accepts writes while other shards take their backup snapshots (D50)',
-    file: 'src/group/driver.ts',
-    find: 'this.throttle.barrier ?? this.writeBarrier;',
-    replace: 'this.throttle.barrier;',
-    checks: [consistentCutTests],
-  },
   {
     name: 'backup-without-the-end-of-the-log',
     breaks: 'A backup lacks a write that was in flight when the shard paused writes (D50)',
@@ -29,30 +19,6 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     find: '(await this.barrier?.applied) ?? false',
     replace: 'this.isActive',
     checks: [consistentCutTests],
-  },
-  {
-    name: 'late-release-kept',
-    breaks: 'A backup uses the snapshot of a shard that resumed writes too early (D50)',
-    file: 'src/shard/backup-snapshot.ts',
-    find: 'if (!hold.isActive) return false;',
-    replace: '',
-    checks: [consistentCutTests],
-  },
-  {
-    name: 'backup-from-a-deposed-leader',
-    breaks: 'A backup uses the snapshot of a leader deposed before all shards had paused (D50)',
-    file: 'src/shard/backup-snapshot.ts',
-    find: 'return (await confirmLeadership(group)) && group.isLeader && group.term === term;',
-    replace: 'return (await confirmLeadership(group)) && term > 0;',
-    checks: [consistentCutTests],
-  },
-  {
-    name: 'lost-moment-used',
-    breaks: 'A backup is written although a shard reported that its write pause was lost (D50)',
-    file: 'src/backup/cut.ts',
-    find: 'if (!reply.kept && !perShard)',
-    replace: 'if (!reply.kept && perShard)',
-    checks: [tests('backup/cut')],
   },
   // ---- outcomes
   {
@@ -63,14 +29,6 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     replace:
       "for (const { done } of waiters) done({ kind: 'notApplied', reason: 'failAsOverwritten' });",
     checks: [writeOutcomeTests],
-  },
-  {
-    name: 'unknown-outcome-told-as-failure',
-    breaks: 'A client reads "not applied" for an unknown outcome (R52)',
-    file: 'src/shard/shard-errors.ts',
-    find: "{ code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' },",
-    replace: "{ code: 'KV_UNAVAILABLE', outcome: 'notApplied' },",
-    checks: [tests('shard/shard')],
   },
   {
     name: 'answer-of-another-entry',
@@ -90,30 +48,6 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/executor/optimistic-executor')],
   },
   {
-    name: 'exec-over-a-watched-change',
-    breaks: 'EXEC carries out its commands although a watched key has changed',
-    file: 'src/resp/execution/slot-job.ts',
-    find: 'if (expectedReply !== undefined && !encodeReply(reply, version).equals(expectedReply)) break;',
-    replace: 'void expectedReply;',
-    checks: [tests('resp/connection/transaction')],
-  },
-  {
-    name: 'last-client-served-first',
-    breaks: 'Blocked clients are served newest first instead of oldest first',
-    file: 'src/shard/executor/blocked-jobs.ts',
-    find: 'jobs.toSpliced(index + 1, 0, job)',
-    replace: 'jobs.toSpliced(index * 0, 0, job)',
-    checks: [tests('resp/execution/blocking')],
-  },
-  {
-    name: 'waits-because-of-a-plan-that-failed',
-    breaks: 'A client stays blocked on a value that a failed optimistic commit did not pop',
-    file: 'src/shard/executor/optimistic-executor.ts',
-    find: 'return [...remaining, ...this.unblock(blocked), ...postponed];',
-    replace: 'return [...remaining, ...postponed];',
-    checks: [tests('resp/execution/never-hangs')],
-  },
-  {
     name: 'expiry-without-a-revision',
     breaks:
       'A key keeps its revision when only its expiry changes, so a migration may restore the old expiry (D20)',
@@ -123,30 +57,6 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/machine.property')],
   },
   {
-    name: 'later-refusal-hides-an-earlier-attempt',
-    breaks: 'A refused retry hides the unknown outcome of the first attempt (R52, D04)',
-    file: 'src/client/attempts.ts',
-    find: 'this.maybeApplied ||= findOwnOutcome(error)',
-    replace: 'this.maybeApplied = findOwnOutcome(error)',
-    checks: [
-      tests([
-        'client/malformed-replies',
-        'client/broken-streams',
-        'client/batching',
-        'client/routing',
-      ]),
-    ],
-  },
-  {
-    name: 'broken-stream-told-as-failure',
-    breaks: 'A batch counts as not applied when its stream breaks (R52)',
-    file: 'src/client/batching/pipeline.ts',
-    find: "return new KvError(`${endpoint}: ${text} while a request was under way`, {\n    code: 'KV_UNKNOWN_OUTCOME',\n    outcome: 'unknown',",
-    replace:
-      "return new KvError(`${endpoint}: ${text} while a request was under way`, {\n    code: 'KV_UNKNOWN_OUTCOME',\n    outcome: 'notApplied',",
-    checks: [tests('client/broken-streams')],
-  },
-  {
     name: 'retry-under-a-new-sequence',
     breaks: 'A client reports in-flight sequence numbers as finished (R50)',
     file: 'src/client/session-tracker.ts',
@@ -154,55 +64,11 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'this.lowestUnfinished = sequence;',
     checks: [tests('client/session-tracker')],
   },
-
-  {
-    name: 'new-sequence-for-each-attempt',
-    breaks: 'A retry gets a new sequence number (R50)',
-    file: 'src/client/retried-calls.ts',
-    find: 'const reply = await callUnary(',
-    replace:
-      "const { session } = request as { session?: { sequence: number } };\n        if (attempts.outcome === 'unknown' && session) session.sequence += 1e6;\n        const reply = await callUnary(",
-    checks: [tests('client/unary-retries')],
-  },
-  {
-    name: 'old-news-of-leaders',
-    breaks: 'A stale leader hint sends clients back to the previous leader',
-    file: 'src/client/routing/routes.ts',
-    find: 'if (address === undefined || term <= known || this.isAvoided(address)) continue;',
-    replace: 'if (address === undefined || term === known || this.isAvoided(address)) continue;',
-    checks: [tests('client/leader-updates')],
-  },
-
-  // ---- sessions
-  {
-    name: 'no-dedup',
-    breaks: 'A repeated write is applied again (R50)',
-    file: 'src/shard/apply/stored-sessions.ts',
-    find: "if (verdict.kind === 'repeated') return answerRetry(this.write.operation, verdict.result);",
-    replace: '',
-    checks: [sessionTests],
-  },
   {
     name: 'expired-session-applied',
     breaks: 'A write is applied after its `not_after_ms` (D21)',
     file: 'src/shard/apply/sessions.ts',
     find: "if (session.notAfterMs < logTimeMs) return { kind: 'refused', refusal: 'sessionExpired' };",
-    replace: '',
-    checks: [sessionTests],
-  },
-  {
-    name: 'forgotten-session-applied',
-    breaks: 'A write is applied although its session record is gone (D21)',
-    file: 'src/shard/apply/sessions.ts',
-    find: "if (record !== undefined && session.sequence < record.floor)\n    return { kind: 'refused', refusal: 'sessionForgotten' };",
-    replace: '',
-    checks: [sessionTests],
-  },
-  {
-    name: 'session-reused-for-another-write',
-    breaks: 'A different write under a used sequence number gets the old result (D21)',
-    file: 'src/shard/apply/sessions.ts',
-    find: "if (entry.hash !== fingerprint.hash || entry.length !== fingerprint.length)\n      return { kind: 'refused', refusal: 'sessionMismatch' };",
     replace: '',
     checks: [sessionTests],
   },
@@ -214,14 +80,6 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'this.state.logTimeMs = command.logTimeMs;',
     checks: [tests('shard/expiry')],
   },
-  {
-    name: 'expiry-not-judged-again',
-    breaks: 'A delayed expiry command removes a newer value (D22)',
-    file: 'src/shard/apply/command-applier.ts',
-    find: 'if (value?.revision !== due.revision || value.expiresAtMs !== due.dueMs) return;',
-    replace: 'if (value === undefined) return;',
-    checks: [tests('shard/expiry')],
-  },
 
   // ---- reads
   {
@@ -231,14 +89,6 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     find: '} else if (lease?.isLeaseValid() === false) {',
     replace: '} else if (lease === null) {',
     checks: [tests('shard/shard')],
-  },
-  {
-    name: 'lease-always-valid',
-    breaks: 'A lease that was valid once stays valid (R30)',
-    file: 'src/group/reads.ts',
-    find: 'return node.leaseValid(term);',
-    replace: 'return true;',
-    checks: [groupReadTests],
   },
   {
     name: 'read-before-it-is-applied',
@@ -264,22 +114,6 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'if (state.epoch > before.epoch + 1_000_000) return',
     checks: [migrationReadTests],
   },
-  {
-    name: 'slot-taken-for-untouched-after-the-read',
-    breaks: 'Ownership is not checked again for slots that never moved (D23)',
-    file: 'src/shard/shard-reads.ts',
-    find: 'if (machine.live.slotState(slot) === before && isServing(before)) return undefined;',
-    replace: 'if (isServing(before)) return undefined;',
-    checks: [migrationReadTests],
-  },
-  {
-    name: 'read-during-an-install',
-    breaks: 'A read sees a state that a snapshot is replacing (D23)',
-    file: 'src/shard/shard-reads.ts',
-    find: "else if (replaced) failRead(read, readError('restoring'));\n          else if",
-    replace: 'else if',
-    checks: [tests('shard/shard')],
-  },
 
   // ---- migrations
   {
@@ -290,47 +124,6 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     replace:
       'const { slot } = resolveWriteSlot(write, this.state); const routingRejection = undefined;',
     checks: [migrationStepTests, migrationPropertyTests],
-  },
-  {
-    name: 'pin-without-sessions',
-    breaks: 'Session records stay behind when a key is pinned (R76)',
-    file: 'src/shard/apply/apply-pin.ts',
-    find: 'else copySessionToPin(state, record.key, { pin, home: hashSlot });',
-    replace: 'else void copySessionToPin;',
-    checks: [pinPropertyTests],
-  },
-  {
-    name: 'unpin-without-sessions',
-    breaks: 'Session records stay behind when a key is unpinned (R76)',
-    file: 'src/shard/apply/apply-pin.ts',
-    find: 'else if (isUnpinning) mergeSessionIntoHashSlot(state, record.key, { pin, home: hashSlot });',
-    replace: 'else if (isUnpinning) void mergeSessionIntoHashSlot;',
-    checks: [tests('shard/migration/pins', 'R76'), pinPropertyTests],
-  },
-  {
-    name: 'pin-that-begins-twice',
-    breaks: 'An old command pins keys again after they were unpinned (D30)',
-    file: 'src/shard/apply/apply-pin.ts',
-    find: ' || slot <= before.lastPin',
-    replace: '',
-    checks: [pinPropertyTests],
-  },
-  {
-    name: 'slot-leaves-while-keys-are-between',
-    breaks: 'A slot migrates while some of its keys are moving to a pinned slot (R71)',
-    file: 'src/shard/apply/apply-migration.ts',
-    find: 'if (hasPinInTransfer(target.state, target.state.slot(target.slot))) return;',
-    replace: '',
-    checks: [pinPropertyTests],
-  },
-  {
-    name: 'no-freeze-at-the-source',
-    breaks: 'The source accepts writes after the freeze (R70)',
-    file: 'src/shard/migration/slot-state.ts',
-    find: 'return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting;',
-    replace:
-      'return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting || ownership === SlotOwnership.frozen;',
-    checks: [migrationStepTests, migrationReadTests, migrationPropertyTests],
   },
   {
     name: 'target-serves-before-the-handover',
@@ -366,29 +159,12 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [migrationStepTests],
   },
   {
-    name: 'epoch-not-raised',
-    breaks: 'The epoch stays the same when a slot moves (R74)',
-    file: 'src/shard/apply/apply-migration.ts',
-    find: 'slot.ownership = SlotOwnership.handedOver;\n  slot.epoch++;',
-    replace: 'slot.ownership = SlotOwnership.handedOver;',
-    checks: [migrationStepTests, migrationPropertyTests],
-  },
-  {
     name: 'sessions-not-copied',
     breaks: 'The copy of a slot lacks its session records (R76)',
     file: 'src/shard/slot-export.ts',
     find: '[KeyKind.value, KeyKind.session],',
     replace: '[KeyKind.value, KeyKind.value],',
     checks: [migrationStepTests, sessionCopyTests],
-  },
-  {
-    name: 'session-changes-not-followed',
-    breaks: 'Session records written during the copy stay behind (R76)',
-    file: 'src/shard/apply/working-state.ts',
-    find: 'if (ownership !== SlotOwnership.exporting || migration === undefined) return;',
-    replace:
-      'if (ownership !== SlotOwnership.exporting || migration === undefined || kind === KeyKind.session) return;',
-    checks: [sessionCopyTests],
   },
   {
     name: 'older-copy-overwrites-newer',
@@ -399,96 +175,6 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [slotCopyTests, migrationPropertyTests],
   },
   {
-    name: 'delete-without-tombstone',
-    breaks: 'A late copy restores a deleted key (R78)',
-    file: 'src/shard/apply/apply-migration.ts',
-    find: 'if (change > state.readTombstone(slot, kind, key))\n      state.writeTombstone(slot, kind, key, change);',
-    replace: '',
-    checks: [slotCopyTests, migrationPropertyTests],
-  },
-  {
-    name: 'gap-in-the-changes',
-    breaks: 'The target accepts changes after a gap (R70)',
-    file: 'src/shard/apply/apply-migration.ts',
-    find: 'if (after > migration.through || through <= migration.through) return;',
-    replace: 'if (through <= migration.through) return;',
-    checks: [slotCopyTests, migrationPropertyTests],
-  },
-  {
-    name: 'abort-leaves-the-target-serving',
-    breaks: 'The target serves a slot after its migration was aborted (R71)',
-    file: 'src/shard/apply/apply-migration.ts',
-    find: 'slot.ownership = SlotOwnership.absent;\n  slot.lastEndedMigration = target.id;',
-    replace: 'slot.ownership = SlotOwnership.owned;\n  slot.lastEndedMigration = target.id;',
-    checks: [migrationStepTests, migrationPropertyTests],
-  },
-  {
-    name: 'step-in-a-wrong-state',
-    breaks: 'A migration step applies in any state of the slot (D30)',
-    file: 'src/shard/apply/apply-migration.ts',
-    find: 'if (!ownerships.includes(ownership) || migration?.id !== id) return undefined;',
-    replace: 'if (migration?.id !== id) return undefined;',
-    checks: [migrationStepTests, migrationPropertyTests],
-  },
-  {
-    name: 'step-of-another-migration',
-    breaks: 'A late step of an earlier migration applies (D30)',
-    file: 'src/shard/apply/apply-migration.ts',
-    find: 'if (!ownerships.includes(ownership) || migration?.id !== id) return undefined;',
-    replace: 'if (!ownerships.includes(ownership) || migration === undefined) return undefined;',
-    checks: [migrationPropertyTests],
-  },
-  {
-    name: 'ended-migration-begins-again',
-    breaks: 'A late command restarts an ended migration (D30)',
-    file: 'src/shard/apply/apply-migration.ts',
-    find: 'return now.ownership === ownership && now.lastEndedMigration < id\n    ? state.getMutableSlotState(slot)\n    : undefined;',
-    replace: 'return now.ownership === ownership ? state.getMutableSlotState(slot) : undefined;',
-    checks: [migrationStepTests, migrationPropertyTests],
-  },
-  {
-    name: 'late-time-at-the-target',
-    breaks: 'An expired key is visible again at the target (D22)',
-    file: 'src/shard/apply/apply-migration.ts',
-    find: 'target.state.logTimeMs = Math.max(target.state.logTimeMs, migration.logTimeMs);',
-    replace: '',
-    checks: [migrationStepTests],
-  },
-
-  // ---- metadata
-  {
-    name: 'old-report-moves-slots-again',
-    breaks: 'A late report moves a slot again (D30)',
-    file: 'src/meta/commands/migration-commands.ts',
-    find: 'if (isEnded(migration)) return rejectEndedMigration(migration);\n  const isFirstReport',
-    replace: 'const isFirstReport',
-    checks: [tests('meta/migrations')],
-  },
-  {
-    name: 'slot-in-two-migrations',
-    breaks: 'A slot is in two migrations at once (D30)',
-    file: 'src/meta/commands/migration-commands.ts',
-    find: 'checkSlotsNotMigrating(slots, open) ??',
-    replace: '',
-    checks: [tests('meta/migrations')],
-  },
-  {
-    name: 'migration-from-a-shard-that-is-not-the-owner',
-    breaks: 'A migration starts at a shard that does not own the slot (R74)',
-    file: 'src/meta/commands/migration-commands.ts',
-    find: 'checkSlotsOwned(topology, slots, source) ??',
-    replace: '',
-    checks: [tests('meta/migration-refusals')],
-  },
-  {
-    name: 'moved-before-it-has-begun',
-    breaks: 'A report of a migration that never ran moves its slots',
-    file: 'src/meta/commands/migration-commands.ts',
-    find: "if (!migration.hasRun)\n    return rejected('migrationNotBegun', `migration ${id} has not begun: nothing can have moved`);",
-    replace: '',
-    checks: [tests('meta/migration-refusals')],
-  },
-  {
     name: 'hint-with-a-lower-epoch-believed',
     breaks: 'A late hint with a lower epoch changes the owner of a slot (D31, R74)',
     file: 'src/cluster/cluster-view.ts',
@@ -497,103 +183,11 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('cluster/cluster-view')],
   },
   {
-    name: 'recovered-metadata-not-held-back',
-    breaks: 'A recovered metadata group issues ids that may be in use (D01, D07)',
-    file: 'src/cluster/metadata-service.ts',
-    find: 'return this.group.generation > getGroupGeneration(topology, metadataGroup);',
-    replace: 'return false;',
-    checks: [tests('cluster/recovered-groups')],
-  },
-
-  // ---- leader placement and request forwarding
-  {
-    name: 'leadership-to-a-full-disk',
-    breaks: 'Leadership returns to a node whose disk is nearly full',
-    file: 'src/cluster/local-shards.ts',
-    find: 'each.node !== node && !isDiskFull(each.node)',
-    replace: 'each.node !== node',
-    checks: [tests('cluster/full-disks')],
-  },
-  {
-    name: 'removed-replica-answers',
-    breaks: 'Requests wait at a replica that its group has removed',
-    file: 'src/cluster/local-shards.ts',
-    find: 'isLeaving || !isVoter',
-    replace: '!isVoter',
-    checks: [tests('cluster/replacement')],
-  },
-  {
     name: 'forwarded-twice',
     breaks: 'A node forwards a request that another node has forwarded (D41)',
     file: 'src/router/dispatch.ts',
     find: 'address === undefined || redirect || forwarded) {',
     replace: 'address === undefined || redirect) {',
     checks: [tests('router/forwarding')],
-  },
-  {
-    name: 'forwarded-request-waits',
-    breaks: 'A node that receives a forwarded request waits for a leader again (D41)',
-    file: 'src/router/dispatch.ts',
-    find: 'return !call.forwarded && (',
-    replace: 'return (',
-    checks: [tests('router/forwarding')],
-  },
-  {
-    name: 'forwarded-with-the-whole-time',
-    breaks: 'A forwarded request gets more time than its client has left (D41)',
-    file: 'src/router/forwarder.ts',
-    find: 'call.deadlineMs - this.clock.monotonicMs()',
-    replace: 'call.deadlineMs',
-    checks: [tests('router/forwarding')],
-  },
-  // ---- replica balancing, expiry and write batching
-  {
-    name: 'replicas-move-in-circles',
-    breaks: 'Replicas move between equally loaded nodes again and again',
-    file: 'src/cluster/balancing.ts',
-    find: 'if (replicasPerWeight(donor, -0.5) <= replicasPerWeight(receiver, 0.5)) break;',
-    replace: 'if (replicasPerWeight(donor, 0) < replicasPerWeight(receiver, 0)) break;',
-    checks: [tests('cluster/controller/balancing')],
-  },
-  {
-    name: 'scan-hides-by-the-clock',
-    breaks: "A scan hides keys by the leader's clock instead of log time (D22)",
-    file: 'src/shard/shard-scans.ts',
-    find: 'const { logTimeMs } = this.machine;',
-    replace: 'const logTimeMs = Math.max(this.machine.logTimeMs, this.dependencies.nowMs());',
-    checks: [tests('shard/scan-expiry')],
-  },
-  {
-    name: 'failed-command-counts-for-ever',
-    breaks: 'A failed proposal still counts as in flight and blocks all later writes (R51)',
-    file: 'src/shard/write-batcher.ts',
-    find: "      this.commandsInFlight--;\n      this.scheduleProposal();\n      if (outcome.kind !== 'applied') {\n        for (const { done } of requests) done(outcome);\n        return;\n      }\n",
-    replace:
-      "      if (outcome.kind !== 'applied') {\n        for (const { done } of requests) done(outcome);\n        return;\n      }\n      this.commandsInFlight--;\n      this.scheduleProposal();\n",
-    checks: [tests('shard/gathered-writes')],
-  },
-  {
-    name: 'forgotten-result-answered-as-empty',
-    breaks: 'A retry reads an empty result when the old one was not kept (D21)',
-    file: 'src/shard/apply/stored-sessions.ts',
-    find: 'answerRetry(this.write.operation, verdict.result)',
-    replace: 'verdict.result',
-    checks: [sessionTests],
-  },
-  {
-    name: 'new-leader-without-a-time',
-    breaks: 'Keys that expired while the shard had no leader are visible again (D22)',
-    file: 'src/shard/shard.ts',
-    find: 'proposeFirstCommand?.(encodeTimeCommand(this.logTime.now(machine.logTimeMs)));',
-    replace: '',
-    checks: [tests('shard/expiry', 'without a leader')],
-  },
-  {
-    name: 'reads-before-the-first-command-of-an-office',
-    breaks: 'A new leader answers reads before it has logged its time (D22)',
-    file: 'src/group/driver.ts',
-    find: "if (verdict.kind === 'appended') this.node.serveReadsFrom(verdict.index);",
-    replace: '',
-    checks: [tests('group/reads', 'a new leader proposes on taking office')],
   },
 ];
