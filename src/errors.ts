@@ -99,6 +99,8 @@ export interface KvErrorFields {
   readonly cause?: unknown;
 }
 
+const kvErrorBrand = Symbol.for('quorate.KvError');
+
 /**
  * An error with a machine-readable code and outcome. The message is for people, and names the
  * problem, the limit and the remedy.
@@ -108,6 +110,20 @@ export class KvError extends Error {
   readonly code: ErrorCode;
   readonly outcome: Outcome;
   readonly fields: KvErrorFields;
+
+  // Each bundle, such as `quorate/testing`, has its own copy of this class, and `instanceof` accepts
+  // the errors of all copies. Subclasses keep the ordinary check.
+  static {
+    Object.defineProperty(this.prototype, kvErrorBrand, { value: true });
+    Object.defineProperty(this, Symbol.hasInstance, {
+      value(this: { readonly prototype: object }, value: unknown): boolean {
+        if (typeof value !== 'object' || value === null) return false;
+        return Object.hasOwn(this.prototype, kvErrorBrand)
+          ? kvErrorBrand in value
+          : Object.prototype.isPrototypeOf.call(this.prototype, value);
+      },
+    });
+  }
 
   constructor(message: string, fields: KvErrorFields) {
     super(message, { cause: fields.cause });
