@@ -1,6 +1,8 @@
 /**
  * Moves a position past the log entries that do not concern a watch, and stops before the first one
  * that does. A long listing thus stays within the history, however much is written to other keys.
+ *
+ * It also stops at a change of a key that is not listed yet, because the open view has the old value.
  */
 import type { WatchPosition } from './resume-token.js';
 import type { Subscriber, Track } from './shard-feed.js';
@@ -26,7 +28,8 @@ export class QuietPosition {
   advance(): void {
     for (const track of this.moving) {
       const { page } = track;
-      const [entry] = page?.entries ?? [];
+      // A page that is shared with other watchers may begin before this track's index.
+      const entry = page?.entries[page.delivered];
       if (entry !== undefined) {
         track.index = entry.index - 1;
         this.stop(track);

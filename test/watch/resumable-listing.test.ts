@@ -155,6 +155,29 @@ for (const node of [1, 3])
       expect(await finish(sink)).to.equal('b=0 reset b=1 c=0 d=0 synced');
     });
 
+    it('W2: resets each time that the history loses a change of a key that is not listed yet', async () => {
+      const sink = await stall();
+      for (const put of ['c=1', 'c=2']) {
+        write(one, put);
+        await cluster.run(2000);
+        for (const replica of one.replicas) replica.forget();
+        sink.resume(2);
+        await cluster.run(1000);
+        views.clear();
+      }
+      expect(await finish(sink)).to.equal('b=0 reset b=0 reset b=0 c=2 d=0 synced');
+    });
+
+    it('W1: repeats no earlier change if it shares a read with a watch that is behind', async () => {
+      const behind = cluster.open(node);
+      await cluster.run();
+      behind.watch?.cancel();
+      write(one, 'b=1');
+      write(one, 'b=2');
+      cluster.open(node, { resumeToken: behind.token });
+      expect(await finish(await stall())).to.equal('b=2 c=0 d=0 synced');
+    });
+
     it('fails if no view can be read', async () => {
       const read = (): Promise<never> => Promise.reject(viewLostError('its node has failed'));
       cluster.list = (position) => ({ position, read, close: () => undefined });
