@@ -31,11 +31,8 @@ describe('the leased keys that a dump omits', () => {
     return kvs.filter(await createLeasedKeyTest(client, Buffer.of())).map(({ key }) => String(key));
   }
 
-  it('are those that name a lease, and those of locks', async () => {
-    expect(await listOmitted(6)).to.deep.equal(['app:lock/{a}/1', 'named']);
-  });
-
-  it('include those that a lease lists at cluster level 5', async () => {
-    expect(await listOmitted(5)).to.deep.equal(['app:lock/{a}/1', 'listed', 'named']);
-  });
+  for (const level of [5, 6])
+    it(`are those that a lease lists, that name one, or that belong to a lock, at cluster level ${level}`, async () => {
+      expect(await listOmitted(level)).to.deep.equal(['app:lock/{a}/1', 'listed', 'named']);
+    });
 });

@@ -186,8 +186,10 @@ describe('a data directory written by a release and opened by the current code',
         withRecordedDirectory(
           release,
           { wallMs: ({ recordedMs }) => recordedMs },
-          async ({ cluster }) => {
+          async (opened) => {
+            const { cluster } = opened;
             await cluster.upgrade();
+            await expectDump(opened);
             await withRedis(cluster, async (redis) => {
               for (const database of recordedDatabases) {
                 await redis.select(database);

@@ -1,7 +1,8 @@
 /**
  * Recognizes the leased keys of a scan, which `kv dump` omits because loading them would make them permanent.
  *
- * From cluster level 6 a key names its lease. At level 5 only the lease lists its keys, so the leases are read first.
+ * From cluster level 6 a key names its lease. A key that was attached at level 5 does not, even after
+ * the upgrade. Only its lease lists it, so the leases are read first.
  */
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
@@ -14,12 +15,13 @@ export async function createLeasedKeyTest(
   prefix: Uint8Array,
 ): Promise<(kv: KeyValueMessage) => boolean> {
   const listed = new Set<string>();
-  if ((await client.topology()).level === leaseLevel)
+  const { level = 0 } = await client.topology();
+  if (level >= leaseLevel)
     for await (const { keys } of listLeases(client, prefix))
       for (const key of keys) listed.add(toName(key));
   return ({ key, type, lease }) => {
     if (type !== 'lease') return (listed.size > 0 && listed.delete(toName(key))) || Boolean(lease);
-    // A lock may be newer than that list, or older than level 6. Its lease precedes its key in the scan.
+    // A lock may be newer than that list. Its lease precedes its key in the scan.
     const [, lock, id] = /^(.*lock\/\{[^}]+\})\.lease(\/.+)$/s.exec(toName(key)) ?? [];
     if (lock !== undefined) listed.add(`${lock}${id}`);
     return false;
