@@ -171,6 +171,8 @@ export class RaftLog {
     }
     this.lastIndex = index - 1;
     this.firstCachedIndex = Math.min(this.firstCachedIndex, index);
+    // After a restart, the count may have skipped uncommitted entries that are only on disk.
+    this.countedIndex = Math.min(this.countedIndex, index - 1);
     this.persistedIndex = Math.min(this.persistedIndex, index - 1);
     this.nextIndexToPersist = Math.min(this.nextIndexToPersist, index);
     this.persistingLastIndex = Math.min(this.persistingLastIndex, index - 1);

@@ -193,6 +193,24 @@ describe('the Raft log in memory', () => {
     );
   });
 
+  it('counts the entries that replace ones which a restart left on disk', () => {
+    const termRuns = [
+      { from: 0, term: 0 },
+      { from: 1, term: 1 },
+    ];
+    const log = new RaftLog(
+      { firstIndex: 1, lastIndex: 3, termRuns, tail: [], commitIndex: 1, appliedIndex: 1 },
+      1000,
+    );
+    expect(log.pinnedBytes).to.equal(0);
+    log.append([entry(2, 2), entry(3, 2)]);
+    log.takeUnpersisted();
+    log.markPersisted({ index: 3, term: 2 });
+    log.commitTo(3);
+    log.evictUpTo(3);
+    expect([log.pinnedBytes, log.evictableBytes]).to.deep.equal([0, 0]);
+  });
+
   it('R05: never truncates committed entries, nor compacts unapplied ones', () => {
     const log = emptyLog(1000);
     log.append([entry(1, 1), entry(2, 1)]);
