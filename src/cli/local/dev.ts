@@ -86,11 +86,12 @@ async function runDev(flags: DevFlags): Promise<void> {
   if (plainDatabase !== undefined)
     parseInteger('--redis-plain-database', plainDatabase, 0, databaseCount - 1);
   const network = flags.faults === true ? new LoopbackNetwork() : undefined;
+  const memoryDefaults = Object.entries(sizeLocalNodes(size.nodes, detectResources()));
   const cluster = await LocalCluster.start({
     ...size,
     directory,
     redis: true,
-    environment: { ...sizeLocalNodes(size.nodes, detectResources()), ...process.env },
+    environment: Object.fromEntries(memoryDefaults.filter(([name]) => !process.env[name])),
     firstRedis: readRedisAddresses(process.env),
     flags: {
       'redis-flush': 'true',

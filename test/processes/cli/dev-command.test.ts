@@ -118,7 +118,12 @@ describe('quorate dev (runs a local development cluster)', function () {
     const port = await findFreeBasePort(2);
     const [chosen = 0] = await freePorts(1);
     const args = ['dev', '--nodes', '2', '--shards', '1', '--data', directory, '--port', `${port}`];
-    const env = { ...process.env, QUORATE_REDIS_PLAIN_ADDRESS: `127.0.0.1:${chosen}` };
+    const env = {
+      ...process.env,
+      QUORATE_REDIS_PLAIN_ADDRESS: `127.0.0.1:${chosen}`,
+      // This variable is meant for the CLI. A node that read it would not start.
+      QUORATE_TLS: join(directory, 'missing'),
+    };
     const child = spawn(process.execPath, [quorate, ...args], { env });
     const closed = once(child, 'close');
     try {
