@@ -175,6 +175,26 @@ describe('the memory budget of Redis connections', () => {
     expect(await replies).to.deep.equal([null, null]);
   });
 
+  for (const bytes of [50 * KiB, 160 * KiB])
+    it(`gives a pipeline its turn although writes of ${bytes} bytes have overtaken it`, async () => {
+      await listen(16 * MiB);
+      const others = times(Math.ceil(MiB / bytes), connect);
+      await Promise.all(others.map((each) => each.ask('GET missing')));
+      hold((key) => key === 'slow');
+      const releaseOthers = release;
+      const holdOthers = store.hold;
+      hold((key) => key.startsWith('first'));
+      for (const each of times(2, connect)) void each.askAll(times(4, (n) => `GET first${n}`));
+      await waitUntil('the share is full', () => store.running === 8);
+      store.hold = holdOthers;
+      for (const each of others) void each.ask(`SET slow ${'v'.repeat(bytes)}`);
+      await waitUntil('the writes have started', () => store.running === 8 + others.length);
+      const replies = connect().askAll(['GET a', 'GET b']);
+      release();
+      release = releaseOthers;
+      expect(await replies).to.deep.equal([null, null]);
+    });
+
   it('charges a large message once for all subscribers', async () => {
     await listen(MiB);
     const subscribers = times(30, connect);

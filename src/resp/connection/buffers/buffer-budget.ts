@@ -18,6 +18,12 @@ import type { Log } from '../../../observe/log.js';
 const needs = ['startOne', 'start', 'complete', 'readAhead'] as const;
 export type Need = (typeof needs)[number];
 
+/**
+ * How a connection's running commands were admitted: through one of two queues, or without waiting.
+ * Each queue waits only for its own commands, so that those which overtake it cannot starve it.
+ */
+export type Lane = 'start' | 'startOne' | 'exempt';
+
 export interface BudgetUser {
   /** The memory that closing the connection would free. */
   readonly heldBytes: number;
@@ -60,6 +66,7 @@ export class BufferBudget {
   private readonly ceilingBytes: number;
   private inputBytes = 0;
   private runningBytes = 0;
+  private readonly laneBytes: Record<Lane, number> = { start: 0, startOne: 0, exempt: 0 };
   private outputBytes = 0;
   private readonly users = new Set<BudgetUser>();
   private readonly completing = new Set<BudgetUser>();
@@ -104,11 +111,11 @@ export class BufferBudget {
   hasRoom(need: Need): boolean {
     switch (need) {
       case 'startOne':
-        return this.runningBytes < 2 * this.runningBytesMax;
+        return this.laneBytes.startOne < this.runningBytesMax;
       case 'start':
         // If input alone fills the budget, only starting its commands can free it.
         return (
-          this.runningBytes < this.runningBytesMax && (!this.isFull || this.acceptsUnreadReplies)
+          this.laneBytes.start < this.runningBytesMax && (!this.isFull || this.acceptsUnreadReplies)
         );
       case 'complete':
         return this.hasRoom('readAhead') || this.completing.size < completingMax;
@@ -128,9 +135,15 @@ export class BufferBudget {
   }
 
   /** Adds to the usage. Negative amounts release memory. */
-  charge(inputBytes: number, runningBytes: number, outputBytes: number): void {
+  charge(
+    inputBytes: number,
+    runningBytes: number,
+    outputBytes: number,
+    lane: Lane = 'exempt',
+  ): void {
     this.inputBytes += inputBytes;
     this.runningBytes += runningBytes;
+    this.laneBytes[lane] += runningBytes;
     this.outputBytes += outputBytes;
     if (inputBytes < 0 || runningBytes < 0 || outputBytes < 0) this.scheduleWake();
     if (this.isFull) this.startSweeps();

@@ -12,7 +12,13 @@ import { redisFlowCounts } from '../../../observe/keyspace-counts.js';
 import { formatEndpoint } from '../client-registry.js';
 import { stallTimeoutMs, type ConnectionLimits } from '../limits.js';
 import { ReplyQueue } from '../reply-queue.js';
-import { allowanceBytes, type BudgetUser, type BufferBudget, type Need } from './buffer-budget.js';
+import {
+  allowanceBytes,
+  type BudgetUser,
+  type BufferBudget,
+  type Lane,
+  type Need,
+} from './buffer-budget.js';
 import { CommandInput } from './command-input.js';
 import { ReplyEstimate, unknownValueBytes } from './reply-estimate.js';
 
@@ -54,6 +60,7 @@ export class FlowControl implements BudgetUser {
   private readonly estimate = new ReplyEstimate();
   private readonly charged = { input: 0, running: 0, output: 0 };
   private readonly running = { commands: 0, argumentBytes: 0, replyBytes: 0, isOverdue: false };
+  private lane: Lane = 'start';
   private answeredCount = 0;
   /** What the budget is granting during the current call. */
   private granted: Need | undefined;
@@ -112,17 +119,26 @@ export class FlowControl implements BudgetUser {
       return false;
     if (this.socket.writableNeedDrain && (isContended || !budget.acceptsUnreadReplies))
       return false;
-    if (!isContended || started > 0 || this.granted === 'start') return true;
+    if (!isContended || this.granted === 'start') return this.enterLane('start');
+    if (started > 0) return true;
     const isSingle = input.hasOneCommand && this.running.commands === 0;
     const bytes =
       this.runningBytes +
       this.connection.transaction.memoryBytes +
       input.nextCommandBytes +
       this.estimate.predict(isSingle ? 1 : turnCommandsMin);
-    if (bytes <= allowanceBytes && (isSingle || !budget.isFull)) return true;
-    return this.request(
-      isSingle && bytes <= allowanceBytes + unknownValueBytes ? 'startOne' : 'start',
-    );
+    if (bytes <= allowanceBytes && (isSingle || !budget.isFull)) return this.enterLane('exempt');
+    const need = isSingle && bytes <= allowanceBytes + unknownValueBytes ? 'startOne' : 'start';
+    return this.request(need) && this.enterLane(need);
+  }
+
+  /** Moves the charge for the running commands to the lane that has admitted the next one. */
+  private enterLane(lane: Lane): true {
+    if (lane === this.lane) return true;
+    this.budget.charge(0, -this.charged.running, 0, this.lane);
+    this.budget.charge(0, this.charged.running, 0, lane);
+    this.lane = lane;
+    return true;
   }
 
   /** Reserves memory for a command whose reply may hold `values` values. Returns their expected size. */
@@ -214,7 +230,7 @@ export class FlowControl implements BudgetUser {
     charged.input = input;
     charged.running = running;
     charged.output = output;
-    budget.charge(input - oldInput, running - oldRunning, output - oldOutput);
+    budget.charge(input - oldInput, running - oldRunning, output - oldOutput, this.lane);
     if (!socket.destroyed && this.heldBytes > allowanceBytes) budget.enforceCeiling();
   }
 
