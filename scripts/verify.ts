@@ -3,7 +3,7 @@
  * and the simulations. It prints one result line per part (command), and finally `N passed, N
  * failed`.
  */
-import { mkdirSync, writeFileSync } from 'node:fs';
+import { appendFileSync, mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Command, InvalidArgumentError } from 'commander';
 import { projectRoot } from './project-root.js';
@@ -25,10 +25,13 @@ const totalTestCounts = { passed: 0, failed: 0, skipped: 0 };
  */
 async function runPart({ name, command, environment }: TierPart, isLive: boolean): Promise<void> {
   const begunAt = performance.now();
-  const show = (text: string): unknown => process.stdout.write(text);
-  const { code, output } = await runProgram(command, environment, isLive ? show : undefined);
+  const logFile = join(logDirectory, `${name}.log`);
   mkdirSync(logDirectory, { recursive: true });
-  writeFileSync(join(logDirectory, `${name}.log`), output);
+  writeFileSync(logFile, '');
+  const { code, output } = await runProgram(command, environment, (text) => {
+    appendFileSync(logFile, text);
+    if (isLive) process.stdout.write(text);
+  });
   const lines = output.trimEnd().split('\n');
   const last = lines.at(-1) ?? '';
   const [, passed = Number(code === 0), failed = 0, skipped = 0] =
