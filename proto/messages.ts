@@ -462,10 +462,10 @@ export interface ShardFiguresReply {
   exports: ExportFigures[];
   databases?: DatabaseFigures[];
   usage?: Optional<ShardUsage>;
-  expiring?: ExpiringFigures[];
+  expiring?: ExpiringFiguresMessage[];
 }
 
-export interface ExpiringFigures extends DatabaseFigures {
+export interface ExpiringFiguresMessage extends DatabaseFigures {
   meanTtlMs: number;
 }
 
