@@ -462,10 +462,12 @@ export interface ShardFiguresReply {
   exports: ExportFigures[];
   databases?: DatabaseFigures[];
   usage?: Optional<ShardUsage>;
-  expiring?: ExpiringFiguresMessage[];
+  expiring?: ExpiringFigures[];
 }
 
-export interface ExpiringFiguresMessage extends DatabaseFigures {
+export interface ExpiringFigures {
+  database: number;
+  keys: number;
   meanTtlMs: number;
 }
 

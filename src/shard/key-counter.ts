@@ -5,7 +5,7 @@
  * The totals of the keys with a TTL are not stored. After a restart, the first request rebuilds them
  * from the expiry indexes, in the background and while writes continue.
  */
-import type { ExpiringFiguresMessage, ShardFiguresReply } from '../../proto/messages.js';
+import type { ExpiringFigures, ShardFiguresReply } from '../../proto/messages.js';
 import { KeyKind, kindRange } from '../../storage/index.js';
 import { KiB } from '../bytes.js';
 import { messageOf } from '../errors.js';
@@ -60,7 +60,7 @@ export class KeyCounter {
     return { keys, databases, expiring: withExpiring ? this.sumExpiring(unserved) : [] };
   }
 
-  private sumExpiring(unserved: readonly Slot[]): ExpiringFiguresMessage[] {
+  private sumExpiring(unserved: readonly Slot[]): ExpiringFigures[] {
     const { machine, nowMs } = this.options;
     const { expiringKeys } = machine;
     const sums = expiringKeys.sumWithout([
