@@ -94,6 +94,44 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
   ],
 ];
 
+/**
+ * The integration tests that take turns in CI. Each needs over half a minute on a slow machine. The main
+ * test of a feature, such as `cluster/leases`, stays off this list however long it takes.
+ */
+export const slowIntegrationFiles: readonly string[] = [
+  'backup/backup',
+  'backup/streams',
+  'cli/bench-command',
+  'cli/dev-command',
+  'cli/operator-commands',
+  'cli/user-input',
+  'cli/walkthrough',
+  'client/client-batches',
+  'client/every-value',
+  'client/range',
+  'cluster/catch-up',
+  'cluster/failover',
+  'cluster/membership',
+  'cluster/metadata-group',
+  'cluster/nodes',
+  'cluster/seeds',
+  'cluster/sharded',
+  'migration/kills',
+  'migration/large-changes',
+  'migration/large-slots',
+  'migration/migration',
+  'migration/quorum',
+  'migration/replicas',
+  'migration/unary',
+  'node/bad-input',
+  'node/dashboard-api',
+  'node/directory-parts',
+  'node/instances',
+  'redis/redis-flush-space',
+  'security/anonymous-clients',
+  'security/moving-to-tls',
+].map((name) => `processes/${name}`);
+
 const tierPatterns = tierAssignments.flatMap(([tier, names]) =>
   names.map((name) => ({ tier, name })),
 );
@@ -123,12 +161,12 @@ export function listFilesInTier(tier: FileTier): readonly string[] {
 
 /** Reports each file that has no tier, and each pattern that matches no file. */
 export function findTierProblems(files: readonly string[]): readonly string[] {
-  const unused = tierPatterns.filter(
-    ({ name }) => !files.some((file) => matchesPattern(name, file)),
+  const unused = [...tierPatterns.map(({ name }) => name), ...slowIntegrationFiles].filter(
+    (name) => !files.some((file) => matchesPattern(name, file)),
   );
   return [
     ...files.filter((file) => findPatternIndex(file) < 0).map((file) => `${file} has no tier`),
-    ...unused.map(({ name }) => `${name} matches no test file`),
+    ...unused.map((name) => `${name} matches no test file`),
   ];
 }
 

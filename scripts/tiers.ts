@@ -4,7 +4,12 @@
  */
 import { smokeFaults } from '../jepsen/smoke.js';
 import { hasTurn, rotate } from './rotation.js';
-import { toCompiledPath, filterBySource, listFilesInTier } from './test-files.js';
+import {
+  toCompiledPath,
+  filterBySource,
+  listFilesInTier,
+  slowIntegrationFiles,
+} from './test-files.js';
 
 /** One command of a test tier, such as a mocha run or a static check. */
 export interface TierPart {
@@ -74,6 +79,15 @@ const filesUsingRedisServer = filterBySource(
   /redis-server/,
 );
 
+const rotatedFiles = rotate(
+  'slow integration tests',
+  slowIntegrationFiles,
+  Math.ceil(slowIntegrationFiles.length / 4),
+);
+const integrationFiles = listFilesInTier('integration').filter(
+  (file) => !slowIntegrationFiles.includes(file) || rotatedFiles.includes(file),
+);
+
 const workloads = [...smokeFaults.keys()];
 const jepsenParts = [...workloads.slice(0, 2), ...rotate('workloads', workloads.slice(2))].map(
   (name) => defineScriptPart(`jepsen-${name}`, 'jepsen/jepsen', '--smoke', '--workload', name),
@@ -105,8 +119,6 @@ export const tiers = {
       ],
     ],
   ],
-  integration: [[[defineMochaPart('integration', listFilesInTier('integration'))]]],
-  browser: [[[defineMochaPart('browser', listFilesInTier('browser'))]]],
   compat: [
     [[defineMochaPart('compat', listFilesInTier('compat'))]],
     [
@@ -131,6 +143,8 @@ export const tiers = {
     ],
     [[defineScriptPart('node-versions', 'scripts/node-versions')]],
   ],
+  integration: [[[defineMochaPart('integration', integrationFiles)]]],
+  browser: [[[defineMochaPart('browser', listFilesInTier('browser'))]]],
   faults: [
     [jepsenParts],
     // The soak test runs alone, because it needs a constant load throughout.

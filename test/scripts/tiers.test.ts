@@ -3,7 +3,12 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { runProgram, type ProcessResult } from '../../scripts/run-program.js';
-import { toCompiledPath, findTierProblems, listTestFiles } from '../../scripts/test-files.js';
+import {
+  toCompiledPath,
+  findTierProblems,
+  listTestFiles,
+  slowIntegrationFiles,
+} from '../../scripts/test-files.js';
 import { tiers } from '../../scripts/tiers.js';
 
 describe('the test tiers', () => {
@@ -13,7 +18,9 @@ describe('the test tiers', () => {
     const words = Object.values(tiers)
       .flat(3)
       .flatMap(({ command }) => command);
-    expect(words).to.include.members(files.map(toCompiledPath));
+    const isRotated = (file: string): boolean =>
+      process.env['ROTATE'] === '1' && slowIntegrationFiles.includes(file);
+    expect(words).to.include.members(files.filter((file) => !isRotated(file)).map(toCompiledPath));
   });
 
   it('report a test file that belongs to no tier', () => {
