@@ -28,11 +28,15 @@ interface SimArguments {
   readonly trace: boolean;
   /** Prints each seed's trace hash, which must be the same in every run. */
   readonly hashes: boolean;
-  /** Checks determinism by running each seed in two processes and comparing the results. */
+  /**
+   * Checks determinism by running each seed in two processes and comparing the results. The real
+   * clocks of the second process run fast.
+   */
   readonly twice: boolean;
 }
 
 const progressIntervalMs = 5000;
+const clockSpeedUp = 100_000;
 
 const usage = `usage: npm run sim -- [--kind ${simKinds.map(({ name }) => name).join('|')}] [--seeds N] [--seed-from S] [--minutes M]
                      [--seconds S] [--workers 1] [--failures 1] [--trace] [--hashes] [--twice]`;
@@ -195,8 +199,20 @@ async function runInWorkers(args: SimArguments, report: SimulationReport): Promi
   await Promise.all(ended);
 }
 
+/**
+ * Makes this process look as if it got almost no CPU. Simulated code that reads a real clock then
+ * takes another course in every run, and not only on an overloaded machine.
+ */
+function speedUpRealClocks(): void {
+  const readMonotonicMs = performance.now.bind(performance);
+  const originMs = Date.now() - readMonotonicMs();
+  performance.now = () => readMonotonicMs() * clockSpeedUp;
+  Date.now = () => Math.floor(originMs + performance.now());
+}
+
 async function runWorkerSeeds(args: SimArguments, share: number): Promise<void> {
   const { kind, seconds, seedFrom, seeds, workers, twice } = args;
+  if (twice && share === 1) speedUpRealClocks();
   const [first, step] = twice ? [seedFrom, 1] : [seedFrom + share, workers];
   for (let seed = first; seed < seedFrom + seeds; seed += step) {
     process.send?.(await kind.run({ seed, seconds, traceLines: 0 }));

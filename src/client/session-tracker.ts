@@ -23,10 +23,18 @@ interface LogTimeSample {
   readonly atMs: number;
 }
 
+/** The clocks that a tracker reads. The simulator passes virtual ones. */
+export interface SessionClock {
+  monotonicMs(): number;
+  wallMs(): number;
+}
+
+const realClock: SessionClock = { monotonicMs: () => performance.now(), wallMs: () => Date.now() };
+
 export class SessionTracker {
   /** Sixteen random bytes that identify this client. The id is never stored or reused. */
   private readonly clientId: Uint8Array;
-  private readonly nowMs: () => number;
+  private readonly clock: SessionClock;
   private nextSequence = 1;
   private readonly unfinishedSequences = new Set<number>();
   /**
@@ -41,9 +49,9 @@ export class SessionTracker {
   /** The log times of the shards that lag far behind `latestLogTime`, by shard id. */
   private readonly laggingShards = new Map<number, LogTimeSample>();
 
-  constructor(clientId: Uint8Array = randomBytes(16), nowMs = () => performance.now()) {
+  constructor(clientId: Uint8Array = randomBytes(16), clock = realClock) {
     this.clientId = clientId;
-    this.nowMs = nowMs;
+    this.clock = clock;
   }
 
   /**
@@ -51,7 +59,7 @@ export class SessionTracker {
    * `beginWrite` needs it for a write's deadline.
    */
   get knowsLogTime(): boolean {
-    const suspendedMs = Date.now() - this.nowMs() - this.clockOffsetMs;
+    const suspendedMs = this.clock.wallMs() - this.clock.monotonicMs() - this.clockOffsetMs;
     return this.latestLogTime.logTimeMs > 0 && suspendedMs < suspendMsMax;
   }
 
@@ -59,8 +67,8 @@ export class SessionTracker {
   recordLogTime(logTimeMs: number | undefined): void {
     if (logTimeMs === undefined || logTimeMs === 0) return;
     if (logTimeMs <= this.latestLogTime.logTimeMs && this.knowsLogTime) return;
-    this.latestLogTime = { logTimeMs, atMs: this.nowMs() };
-    this.clockOffsetMs = Date.now() - this.latestLogTime.atMs;
+    this.latestLogTime = { logTimeMs, atMs: this.clock.monotonicMs() };
+    this.clockOffsetMs = this.clock.wallMs() - this.latestLogTime.atMs;
   }
 
   /** Returns whether a shard has reported a log time beyond a write's deadline. */
@@ -73,7 +81,7 @@ export class SessionTracker {
    * shard use its own log time.
    */
   markShardLagging(shard: number, logTimeMs: number): void {
-    this.laggingShards.set(shard, { logTimeMs, atMs: this.nowMs() });
+    this.laggingShards.set(shard, { logTimeMs, atMs: this.clock.monotonicMs() });
   }
 
   /**
@@ -93,7 +101,7 @@ export class SessionTracker {
     this.unfinishedSequences.add(sequence);
     while (!this.unfinishedSequences.has(this.lowestUnfinished)) this.lowestUnfinished += 1;
     const { logTimeMs, atMs } = this.laggingShards.get(shard) ?? this.latestLogTime;
-    const serverNow = logTimeMs + (this.nowMs() - atMs);
+    const serverNow = logTimeMs + (this.clock.monotonicMs() - atMs);
     return {
       clientId: this.clientId,
       sequence,

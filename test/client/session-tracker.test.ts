@@ -47,7 +47,10 @@ describe("the client's request ids, by which servers deduplicate retried writes"
 
   it('need a new log time once the monotonic clock has missed a suspend', () => {
     let missedMs = 0;
-    const book = new SessionTracker(undefined, () => Date.now() - missedMs);
+    const book = new SessionTracker(undefined, {
+      monotonicMs: () => 0,
+      wallMs: () => missedMs,
+    });
     book.recordLogTime(1000);
     missedMs = 60_000;
     expect(book.knowsLogTime).to.equal(false);

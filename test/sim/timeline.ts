@@ -18,6 +18,15 @@ export class Timeline {
   private scheduled = 0;
   private happened = 0;
 
+  /** With `wallMs`, this makes the timeline the clock of simulated clients. */
+  monotonicMs(): number {
+    return this.now;
+  }
+
+  wallMs(): number {
+    return this.now;
+  }
+
   /** Schedules `act` to run `delayMs` from now. Negative delays count as 0. */
   after(delayMs: number, act: () => void): void {
     const event = { at: this.now + Math.max(0, delayMs), order: this.scheduled++, act };

@@ -45,7 +45,7 @@ export class TxnCalls extends ClientCalls {
       const clientId = Buffer.alloc(16, 0xfe);
       clientId.writeUInt16BE(place);
       clientId.writeUInt32BE(created++, 2);
-      return new SessionTracker(clientId, () => world.timeline.now);
+      return new SessionTracker(clientId, world.timeline);
     };
     this.sessions = this.createSessions();
   }

@@ -62,7 +62,7 @@ export class NodeClient {
   private newSessions(): SessionTracker {
     const clientId = Buffer.alloc(16, this.place);
     clientId.writeUInt32BE(this.begun++);
-    return new SessionTracker(clientId, () => this.world.timeline.now);
+    return new SessionTracker(clientId, this.world.timeline);
   }
 
   /** Runs one operation after another until the fault phase ends. */
