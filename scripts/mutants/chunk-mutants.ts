@@ -7,7 +7,7 @@ export const chunkMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'packed-chunk-after-a-change',
     breaks: 'A delayed packed chunk overwrites a newer change at the target (D84)',
-    file: 'src/shard/apply/apply-migration.ts',
+    file: 'src/shard/apply/commands/apply-migration.ts',
     find: 'found === undefined || hasImportedChanges(found.migration)',
     replace: 'found === undefined',
     checks: [packedChunkTests],

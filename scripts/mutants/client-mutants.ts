@@ -6,7 +6,7 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'rejected-write-called-applied',
     breaks:
       'A retried compare-and-set that failed against a large value is reported as applied (D62)',
-    file: 'src/shard/apply/sessions.ts',
+    file: 'src/shard/apply/sessions/sessions.ts',
     find: 'succeeded: applied, hasWritten: applied',
     replace: 'succeeded: true, hasWritten: true',
     checks: [tests('shard/sessions', 'D62')],
@@ -14,7 +14,7 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'writer-sees-the-key',
     breaks: 'A write-only user who asks for the log time also learns the revision of a key (D63)',
-    file: 'src/api/kv-service.ts',
+    file: 'src/api/services/kv-service.ts',
     find: 'mayRead ? values[0] : undefined',
     replace: 'values[0]',
     checks: [tests('processes/security/write-only', 'D63')],
@@ -38,10 +38,10 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'detached-value-names-lease',
     breaks: 'A key that EXPIRE has detached still names its lease, so dumps omit it (D202)',
-    file: 'src/shard/apply/apply-mutation.ts',
+    file: 'src/shard/apply/commands/apply-mutation.ts',
     find: ', lease: undefined }',
     replace: ' }',
-    checks: [tests('shard/leases/leased-values', 'D202')],
+    checks: [tests('shard/expiry/leases/leased-values', 'D202')],
   },
   {
     name: 'revocation-tried-once',

@@ -58,15 +58,15 @@ export const coordinatorMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'session-drops-many-results',
     breaks: 'The retry of a large transaction fails although it has committed (D242)',
-    file: 'src/shard/apply/sessions.ts',
+    file: 'src/shard/apply/sessions/sessions.ts',
     find: 'isKeptWhole || ',
     replace: '',
-    checks: [tests('shard/txn-executor/retries', 'D242')],
+    checks: [tests('shard/transactions/grpc/retries', 'D242')],
   },
   {
     name: 'merged-batch-waits-for-a-lock',
     breaks: 'A locked key delays the other callers of its batch (D243)',
-    file: 'src/shard/writes/slot-turns.ts',
+    file: 'src/shard/locks/slot-turns.ts',
     find: 'isMerged ? mergedWaitMsMax : slotWaitMsMax',
     replace: 'slotWaitMsMax',
     checks: [tests('router/merged-requests', 'D243')],

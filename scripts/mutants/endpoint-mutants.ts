@@ -5,10 +5,10 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'cancelled-from-the-client-end',
     breaks: 'Clients that cancel their calls break the streams of all others (D74)',
-    file: 'src/api/endpoints/relay/loopback-session.ts',
+    file: 'src/api/grpc/relay/loopback-session.ts',
     find: 'serverEnd.close(constants.NGHTTP2_CANCEL);',
     replace: 'stream.close(constants.NGHTTP2_CANCEL);',
-    checks: [tests('api/endpoints/relayed-calls')],
+    checks: [tests('api/grpc/relayed-calls')],
   },
   {
     name: 'lost-forward-called-not-applied',
@@ -21,7 +21,7 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'request-outlives-its-peer-connection',
     breaks: 'A blocked command takes an element after its peer connection was lost (D66)',
-    file: 'src/api/endpoints/peer-endpoint.ts',
+    file: 'src/api/grpc/peer-endpoint.ts',
     find: 'this.isAnswered || this.server.isClosed',
     replace: 'this.isAnswered',
     checks: [tests('router/peer-forwarding')],
@@ -29,9 +29,9 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'unfinished-requests-without-limit',
     breaks: 'Unfinished requests take memory without bound (D75)',
-    file: 'src/api/endpoints/request-budget.ts',
+    file: 'src/api/grpc/request-budget.ts',
     find: 'if (bytes <= uncountedBytesMax) return;',
     replace: 'if (bytes <= this.bytesMax) return;',
-    checks: [tests('api/endpoints/request-budget')],
+    checks: [tests('api/grpc/request-budget')],
   },
 ];

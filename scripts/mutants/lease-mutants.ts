@@ -1,15 +1,15 @@
 /** Mutants of leases and of `quorate recover advance`. */
 import { tests, type Mutant } from './mutant.js';
 
-const applierTests = tests('shard/leases/lease-applier');
-const timerTests = tests('shard/leases/lease-timers');
-const advanceTests = tests('shard/leases/advance');
+const applierTests = tests('shard/expiry/leases/lease-applier');
+const timerTests = tests('shard/expiry/leases/lease-timers');
+const advanceTests = tests('shard/expiry/leases/advance');
 
 export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'expiry-beats-a-renewal',
     breaks: 'A lease expires although a renewal precedes the expiry in the log (L1)',
-    file: 'src/shard/leases/lease-timers.ts',
+    file: 'src/shard/expiry/leases/lease-timers.ts',
     find: 'ifRenewal: renewal }',
     replace: 'ifRenewal: 0 * renewal }',
     checks: [timerTests],
@@ -25,7 +25,7 @@ export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'advance-during-a-migration',
     breaks: 'Advancing a migrating slot leaves a gap that its target waits for (D160)',
-    file: 'src/shard/apply/apply-advance.ts',
+    file: 'src/shard/apply/commands/apply-advance.ts',
     find: 'slotState.ownership === SlotOwnership.owned',
     replace: 'slotState.ownership !== SlotOwnership.absent',
     checks: [advanceTests],
@@ -33,7 +33,7 @@ export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'leased-put-before-the-upgrade',
     breaks: 'A put with a lease reaches an older leader, which ignores the lease (D16)',
-    file: 'src/api/kv-service.ts',
+    file: 'src/api/services/kv-service.ts',
     find: 'if (readsLeaseMembers(write.operation)) this',
     replace: "if (write.operation.kind === 'revoke') this",
     checks: [tests('api/leases')],

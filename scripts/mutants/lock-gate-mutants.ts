@@ -8,7 +8,7 @@ export const lockGateMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'range-waits-for-later-rounds',
     breaks: 'A range never opens on a busy shard (D172)',
-    file: 'src/shard/views/shard-view.ts',
+    file: 'src/shard/reads/views/shard-view.ts',
     find: 'if (machine.locks.size > 0) await',
     replace: 'while (machine.locks.size > 0) await',
     checks: [tests('shard/transactions/locked-reads', 'always locked')],
@@ -16,7 +16,7 @@ export const lockGateMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'range-expires-locked-keys',
     breaks: 'A range hides a key whose expiry a transaction removes (D173)',
-    file: 'src/shard/views/shard-view.ts',
+    file: 'src/shard/reads/views/shard-view.ts',
     find: ' ?? machine.locks.get(slot)?.preparedAtMs',
     replace: '',
     checks: [readTests],
@@ -24,7 +24,7 @@ export const lockGateMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'txn-no-drain-locks',
     breaks: 'A backup does not wait for locks (T9)',
-    file: 'src/shard/backup-snapshot.ts',
+    file: 'src/shard/export/backup-snapshot.ts',
     find: 'await this.exclusion.whenFree;',
     replace: '',
     checks: [drainTests],

@@ -17,7 +17,7 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'snapshot-sees-later-write',
     breaks: 'MGET mixes old and new values (D191)',
-    file: 'src/shard/key-check.ts',
+    file: 'src/shard/reads/key-check.ts',
     find: 'value.revision <= change && !isDue',
     replace: '!isDue',
     checks: [snapshotTests],
@@ -25,7 +25,7 @@ export const plainPortMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'one-phase-ignores-locks',
     breaks: 'MSET writes to a slot that a transaction has locked (T10)',
-    file: 'src/shard/apply/command-applier.ts',
+    file: 'src/shard/apply/commands/command-applier.ts',
     find: '(slot) => state.locks.has(slot)',
     replace: '() => false',
     checks: [onePhaseTests],

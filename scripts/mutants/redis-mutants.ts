@@ -12,7 +12,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'receipt-not-checked',
     breaks: 'A forwarded Redis job takes effect again after its reply was lost (D140)',
-    file: 'src/shard/apply/command-applier.ts',
+    file: 'src/shard/apply/commands/command-applier.ts',
     find: "if (isSettled(this.state, slot, receipt)) return 'changed';",
     replace: "if (isSettled(this.state, slot, receipt) && slot < 0) return 'changed';",
     checks: [lostReplyTests],
@@ -68,7 +68,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'flush-of-a-migrating-slot',
     breaks: 'A flush deletes keys that the target of a migration keeps (D88)',
-    file: 'src/shard/apply/apply-flush.ts',
+    file: 'src/shard/apply/commands/apply-flush.ts',
     find: 'slotState.ownership !== SlotOwnership.owned',
     replace: 'slotState.ownership === SlotOwnership.absent',
     checks: [tests('shard/flush', 'D88')],

@@ -5,7 +5,7 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'round-expires-by-coordinator',
     breaks: "A key of another shard expires by the coordinator's clock",
-    file: 'src/shard/executor/rounds/round-source.ts',
+    file: 'src/shard/transactions/redis/round-source.ts',
     find: 'stored !== undefined && isExpired(stored, slot.time.logMs)',
     replace: 'stored !== undefined && isExpired(stored, this.reader.time.logMs)',
     checks: [tests('shard/executor/redis-rounds', 'D176')],
@@ -13,7 +13,7 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'listing-omits-own-writes',
     breaks: "KEYS in a script of database 0 ignores the script's writes",
-    file: 'src/shard/executor/rounds/round-keyspace.ts',
+    file: 'src/shard/transactions/redis/round-keyspace.ts',
     find: 'keys: this.mergeOwnKeys(keys, isInPage)',
     replace: 'keys: this.mergeOwnKeys(keys, (name, key) => isInPage(name, key) && false)',
     checks: [tests('resp/execution/many-keys', 'D185')],

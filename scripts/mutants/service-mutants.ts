@@ -15,7 +15,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'backup-without-the-end-of-the-log',
     breaks: 'A backup lacks a write that was in flight when the shard paused writes (D50)',
-    file: 'src/shard/backup-snapshot.ts',
+    file: 'src/shard/export/backup-snapshot.ts',
     find: '(await this.barrier?.applied) ?? false',
     replace: 'this.isActive',
     checks: [consistentCutTests],
@@ -42,7 +42,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'run-over-a-newer-value',
     breaks: 'An optimistic commit overwrites a value that changed after it was read (D43)',
-    file: 'src/shard/apply/command-applier.ts',
+    file: 'src/shard/apply/commands/command-applier.ts',
     find: "if ((this.values.read(slot, key)?.revision ?? 0) !== revision) return 'changed';",
     replace: 'this.values.read(slot, key);',
     checks: [tests('shard/executor/optimistic-executor')],
@@ -51,7 +51,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'expiry-without-a-revision',
     breaks:
       'A key keeps its revision when only its expiry changes, so a migration may restore the old expiry (D20)',
-    file: 'src/shard/apply/apply-mutation.ts',
+    file: 'src/shard/apply/commands/apply-mutation.ts',
     find: '{ ...old, ...change, expiresAtMs,',
     replace: '{ ...old, expiresAtMs,',
     checks: [tests('shard/machine.property')],
@@ -67,7 +67,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'expired-session-applied',
     breaks: 'A write is applied after its `not_after_ms` (D21)',
-    file: 'src/shard/apply/sessions.ts',
+    file: 'src/shard/apply/sessions/sessions.ts',
     find: "if (session.notAfterMs < logTimeMs) return { kind: 'refused', refusal: 'sessionExpired' };",
     replace: '',
     checks: [sessionTests],
@@ -75,7 +75,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'log-time-goes-back',
     breaks: 'A new leader with a slow clock turns log time back (D22)',
-    file: 'src/shard/apply/command-applier.ts',
+    file: 'src/shard/apply/commands/command-applier.ts',
     find: 'this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);',
     replace: 'this.state.logTimeMs = command.logTimeMs;',
     checks: [tests('shard/expiry')],
@@ -85,7 +85,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'lease-not-checked-after-the-wait',
     breaks: 'The lease is not checked again before the reply (R30)',
-    file: 'src/shard/shard-reads.ts',
+    file: 'src/shard/reads/shard-reads.ts',
     find: '} else if (lease?.isLeaseValid() === false) {',
     replace: '} else if (lease === null) {',
     checks: [tests('shard/shard')],
@@ -109,7 +109,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'slot-not-checked-after-the-read',
     breaks: 'Ownership is not checked again after a read (D23)',
-    file: 'src/shard/shard-reads.ts',
+    file: 'src/shard/reads/shard-reads.ts',
     find: 'if (!isServing(state) || (now === slot && state.epoch !== before.epoch))\n    return',
     replace: 'if (state.epoch > before.epoch + 1_000_000) return',
     checks: [migrationReadTests],
@@ -119,7 +119,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'ownership-not-checked-in-apply',
     breaks: 'Apply accepts writes to a slot that has moved away (R75)',
-    file: 'src/shard/apply/command-applier.ts',
+    file: 'src/shard/apply/commands/command-applier.ts',
     find: 'const { slot, rejection: routingRejection } = resolveWriteSlot(write, this.state);',
     replace:
       'const { slot } = resolveWriteSlot(write, this.state); const routingRejection = undefined;',
@@ -137,7 +137,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'handover-without-the-last-changes',
     breaks: 'The target reports ready before it has the last changes (R70)',
-    file: 'src/shard/apply/apply-migration.ts',
+    file: 'src/shard/apply/commands/apply-migration.ts',
     find: 'if (found?.migration.copied !== true || found.migration.through !== change) return;',
     replace: 'if (found?.migration.copied !== true) return;',
     checks: [migrationStepTests, migrationPropertyTests],
@@ -145,7 +145,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'handover-of-another-freeze',
     breaks: 'A report from an earlier freeze completes the handover (D30)',
-    file: 'src/shard/apply/apply-migration.ts',
+    file: 'src/shard/apply/commands/apply-migration.ts',
     find: 'if (found?.slot.change !== args.change || logTimeMs !== args.logTimeMs) return undefined;',
     replace: 'if (found === undefined) return undefined;',
     checks: [migrationStepTests, migrationPropertyTests],
@@ -153,7 +153,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'contents-not-compared',
     breaks: 'The target takes over a slot although its copy differs from the source (D32)',
-    file: 'src/shard/apply/apply-migration.ts',
+    file: 'src/shard/apply/commands/apply-migration.ts',
     find: 'if (slot.keys !== args.keys || slot.checksum !== args.checksum) {',
     replace: 'if (slot.keys < 0) {',
     checks: [migrationStepTests],
@@ -161,7 +161,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'sessions-not-copied',
     breaks: 'The copy of a slot lacks its session records (R76)',
-    file: 'src/shard/slot-export.ts',
+    file: 'src/shard/export/slot-export.ts',
     find: '[KeyKind.value, KeyKind.session],',
     replace: '[KeyKind.value, KeyKind.value],',
     checks: [migrationStepTests, sessionCopyTests],
@@ -169,7 +169,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'older-copy-overwrites-newer',
     breaks: 'The copy replaces a newer record (R78)',
-    file: 'src/shard/apply/apply-migration.ts',
+    file: 'src/shard/apply/commands/apply-migration.ts',
     find: 'if (change <= known || change <= state.readTombstone(slot, kind, key)) return;',
     replace: 'if (change <= state.readTombstone(slot, kind, key)) return;',
     checks: [slotCopyTests, migrationPropertyTests],

@@ -2,7 +2,7 @@
 import { tests, type Mutant } from './mutant.js';
 
 const checks = [tests('shard/session-buffer')];
-const sessions = 'src/shard/apply/stored-sessions.ts';
+const sessions = 'src/shard/apply/sessions/stored-sessions.ts';
 
 export const sessionBufferMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -16,7 +16,7 @@ export const sessionBufferMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'buffer-expires-early',
     breaks: 'A buffered session is dropped while a retry is still allowed (R53)',
-    file: 'src/shard/apply/session-buffer.ts',
+    file: 'src/shard/apply/sessions/session-buffer.ts',
     find: 'session.lastNotAfterMs >= logTimeMs',
     replace: 'session.lastNotAfterMs > logTimeMs',
     checks,

@@ -235,7 +235,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'large-old-values-read-in-one-turn',
     breaks: 'Deleting large values blocks the event loop',
-    file: 'src/shard/apply/overlay.ts',
+    file: 'src/shard/apply/state/overlay.ts',
     find: 'await this.options.nextTick();',
     replace: '',
     checks: [tests('shard/large-values')],
@@ -243,7 +243,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'old-values-never-released',
     breaks: 'A transaction holds all old values of its keys in memory',
-    file: 'src/shard/apply/overlay.ts',
+    file: 'src/shard/apply/state/overlay.ts',
     find: 'if (this.bytesSinceEviction < this.options.keptBytesMax) return;',
     replace: 'if (this.bytesSinceEviction >= 0) return;',
     checks: [tests('shard/large-values')],

@@ -12,7 +12,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'clocks-only-at-elections',
     breaks:
       'A leader does not follow corrected clocks, so the next election ends locks early (D70)',
-    file: 'src/shard/log-time.ts',
+    file: 'src/shard/base/log-time.ts',
     find: 'this.checkClocks(readClocks());',
     replace: '',
     checks: [logTimeTests],

@@ -1,7 +1,7 @@
 /** Mutants of gRPC transactions and leases over several slots. */
 import { tests, type Mutant } from './mutant.js';
 
-const shardTests = tests('shard/txn-executor/across-shards');
+const shardTests = tests('shard/transactions/grpc/across-shards');
 
 export const txnExecutorMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -15,7 +15,7 @@ export const txnExecutorMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'token-of-the-first-slot',
     breaks: "A transaction's token omits the slots of its other keys (D175)",
-    file: 'src/shard/txn-executor/txn-executor.ts',
+    file: 'src/shard/transactions/grpc/txn-executor.ts',
     find: 'records.listPositions([...keys, ...store.changedKeys])',
     replace: 'records.listPositions(keys.slice(0, 1))',
     checks: [shardTests],

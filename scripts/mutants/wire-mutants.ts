@@ -7,10 +7,10 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'requests-outside-the-memory-limit',
     breaks: 'A burst of large gRPC requests is not counted against the memory of the node (D261)',
-    file: 'src/api/endpoints/unary-call.ts',
+    file: 'src/api/grpc/unary-call.ts',
     find: 'reserve(request.length)',
     replace: 'reserve(0)',
-    checks: [tests('api/endpoints/call-memory')],
+    checks: [tests('api/grpc/call-memory')],
   },
   {
     name: 'entry-cache-per-group',

@@ -1,7 +1,7 @@
 /** Finds the keys of a backup that are attached to a lease. */
 import { KeyKind } from '../../storage/index.js';
 import { decodeBucket, decodeLease, type Member } from '../shard/apply/leases/lease-codec.js';
-import { decodeValue } from '../shard/apply/value-codec.js';
+import { decodeValue } from '../shard/apply/codecs/value-codec.js';
 import { collectionIdBytes, decodeElement } from '../shard/values/element-codec.js';
 import { toMapKey } from '../shard/values/packed.js';
 import { decodeRecords } from './records.js';

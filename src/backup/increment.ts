@@ -1,6 +1,6 @@
 /**
  * Derives the increment of a slot: its changed records, and a tombstone for each deleted one. The
- * node's change lists (src/shard/backup-records.ts) and the slot's records in the base backup have
+ * node's change lists (src/shard/export/backup-records.ts) and the slot's records in the base backup have
  * the same order, so one pass over both finds the deleted records. The size of an increment
  * therefore depends only on the changes.
  *
@@ -9,7 +9,7 @@
  * them, and a key that moves to or from a pin keeps its old one.
  */
 import { ByteWriter } from '../bytes.js';
-import { decodeChangeList, RecordCounter, RecordCursor } from '../shard/backup-records.js';
+import { decodeChangeList, RecordCounter, RecordCursor } from '../shard/export/backup-records.js';
 import type { ManifestSlot } from './manifest.js';
 import { addTotals, areTotalsEqual, emptyTotals } from './records.js';
 import { mergedBlockBytes, RecordStream } from './slot-reader.js';

@@ -4,7 +4,11 @@
  */
 import { KeyKind } from '../../storage/index.js';
 import { slotOf } from '../slots/slot.js';
-import { getCollectionId, decodeValue, type StoredValue } from '../shard/apply/value-codec.js';
+import {
+  getCollectionId,
+  decodeValue,
+  type StoredValue,
+} from '../shard/apply/codecs/value-codec.js';
 import { readElementCount } from '../shard/values/collections.js';
 import { collectionIdBytes, decodeElement } from '../shard/values/element-codec.js';
 import { PackedReader } from '../shard/values/packed.js';

@@ -4,8 +4,8 @@
  */
 import { KeyKind } from '../../storage/index.js';
 import { ByteReader } from '../bytes.js';
-import { addChecksum } from '../shard/apply/content-checksum.js';
-import { RecordCounter, RecordCursor, type RecordTotals } from '../shard/backup-records.js';
+import { addChecksum } from '../shard/apply/codecs/content-checksum.js';
+import { RecordCounter, RecordCursor, type RecordTotals } from '../shard/export/backup-records.js';
 import { decodeRecord, type MigrationRecord } from '../shard/migration/migration-step.js';
 
 export type { RecordTotals };

@@ -20,8 +20,8 @@ import {
   SlotOwnership,
   type SlotState,
 } from '../shard/migration/slot-state.js';
-import { changeNumberGap } from '../shard/apply/apply-advance.js';
-import { RecordCursor } from '../shard/backup-records.js';
+import { changeNumberGap } from '../shard/apply/commands/apply-advance.js';
+import { RecordCursor } from '../shard/export/backup-records.js';
 import type { Slot } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';

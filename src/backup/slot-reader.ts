@@ -5,7 +5,7 @@
  * it.
  */
 import { ByteWriter, MiB } from '../bytes.js';
-import { RecordCursor } from '../shard/backup-records.js';
+import { RecordCursor } from '../shard/export/backup-records.js';
 import { listExtents, type Pack, type SlotChain } from './manifest.js';
 import { PackReader } from './packs.js';
 import type { BackupStore } from './stores/store.js';

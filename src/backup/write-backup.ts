@@ -8,7 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { crc32 } from 'node:zlib';
 import { messageOf } from '../errors.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
-import { decodeChangeList } from '../shard/backup-records.js';
+import { decodeChangeList } from '../shard/export/backup-records.js';
 import { BaseMismatch, canExtendChain, IncrementBuilder } from './increment.js';
 import type { BackupRepository } from './repository.js';
 import {

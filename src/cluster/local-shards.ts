@@ -31,7 +31,7 @@ import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
-import type { CountedMachine } from '../shard/database-keys.js';
+import type { CountedMachine } from '../shard/reads/database-keys.js';
 import { ShardMachine } from '../shard/apply/shard-machine.js';
 import { Shard } from '../shard/shard.js';
 import { findNewOwner, isServing, type SlotState } from '../shard/migration/slot-state.js';

@@ -4,7 +4,7 @@
  * recovery and user management are out of its reach.
  */
 import { z } from 'zod';
-import { buildRebalanceReply, buildRoutingReply } from '../api/admin-service.js';
+import { buildRebalanceReply, buildRoutingReply } from '../api/services/admin-service.js';
 import type { Topology } from '../meta/topology/topology.js';
 import { parseSlots } from '../overview/slot-list.js';
 import { groupMovesByOwner, rebalanceThresholdPercent } from '../overview/slot-moves.js';

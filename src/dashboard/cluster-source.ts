@@ -5,7 +5,7 @@ import type { PreviewChangeReply } from '../../proto/dashboard-messages.js';
 import type { ChangeClusterReply } from '../../proto/messages.js';
 import type { AccessControl, UserPermissions } from '../auth/access.js';
 import type { Topology } from '../meta/topology/topology.js';
-import type { ScanPosition } from '../shard/scan-cursor.js';
+import type { ScanPosition } from '../shard/reads/scan-cursor.js';
 import type { Watch, WatchSink } from '../watch/watch-types.js';
 
 export interface ClusterSource {

@@ -1,6 +1,6 @@
 /** Gathers the status of all nodes and shards, and builds the reply for the overview page. */
 import type { ShardFiguresReply, StatusReply } from '../../proto/messages.js';
-import { buildOperatorReply } from '../api/admin-service.js';
+import { buildOperatorReply } from '../api/services/admin-service.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';

@@ -14,7 +14,7 @@ import {
   encodeCursor,
   findScanStart,
   type ScanPosition,
-} from '../shard/scan-cursor.js';
+} from '../shard/reads/scan-cursor.js';
 import { parseCollectionType, type CollectionType } from '../shard/values/collection-type.js';
 import { slot as toSlot, slotCount, slotOf } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';

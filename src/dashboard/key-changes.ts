@@ -7,7 +7,7 @@ import { KeyEventKind } from '../../proto/coordination-messages.js';
 import type { UserPermissions } from '../auth/access.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
-import type { ScanPosition } from '../shard/scan-cursor.js';
+import type { ScanPosition } from '../shard/reads/scan-cursor.js';
 import type { WatchReply } from '../watch/watch-types.js';
 import { ApiError } from './api-error.js';
 import type { ClusterSource } from './cluster-source.js';

@@ -1,13 +1,13 @@
 /** The routes of the JSON API: what each one requires of the viewer, and how it is answered. */
 import { z } from 'zod';
-import { buildRoutingReply } from '../api/admin-service.js';
+import { buildRoutingReply } from '../api/services/admin-service.js';
 import { defaultNodeName } from '../auth/identity.js';
 import type { Config } from '../config/config.js';
 import { shellQuote } from '../config/shell-quote.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { buildServerArgv, newNodeDefaults } from '../overview/new-node.js';
-import { decodeCursor } from '../shard/scan-cursor.js';
+import { decodeCursor } from '../shard/reads/scan-cursor.js';
 import { rpc } from '../wire/rpc.js';
 import { actionSchema } from './action-plans.js';
 import { Actions } from './actions.js';

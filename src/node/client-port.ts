@@ -3,27 +3,23 @@
  * connects the HTTP port, which is already open, to the node's readiness and metrics.
  */
 import { statfsSync } from 'node:fs';
-import { buildOperatorReply } from '../api/admin-service.js';
+import { buildOperatorReply } from '../api/services/admin-service.js';
 import { Caller } from '../auth/access.js';
 import { MiB } from '../bytes.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
-import {
-  ClientListener,
-  toMethodLabel,
-  type ListeningPort,
-} from '../api/endpoints/client-listener.js';
-import { GrpcEndpoint } from '../api/endpoints/relay/grpc-endpoint.js';
+import { ClientListener, toMethodLabel, type ListeningPort } from '../api/grpc/client-listener.js';
+import { GrpcEndpoint } from '../api/grpc/relay/grpc-endpoint.js';
 import {
   createGrpcServer,
   type AdminMethods,
   type GrpcServer,
-} from '../api/endpoints/relay/grpc-server.js';
-import { watchersMax } from '../api/endpoints/relay/health.js';
-import { createMetricsHandler, type HttpEndpoint } from '../api/endpoints/http-endpoint.js';
-import { LeanListener } from '../api/endpoints/lean-listener.js';
-import { StoppablePipelines } from '../api/endpoints/stoppable-pipelines.js';
-import { createBackupReadHandler } from '../api/backup-call.js';
-import { createStepMigrationHandler } from '../api/migration-call.js';
+} from '../api/grpc/relay/grpc-server.js';
+import { watchersMax } from '../api/grpc/relay/health.js';
+import { createMetricsHandler, type HttpEndpoint } from '../api/grpc/http-endpoint.js';
+import { LeanListener } from '../api/grpc/lean-listener.js';
+import { StoppablePipelines } from '../api/grpc/stoppable-pipelines.js';
+import { createBackupReadHandler } from '../api/services/backup-call.js';
+import { createStepMigrationHandler } from '../api/services/migration-call.js';
 import { stepMigrationPath } from '../router/unary.js';
 import { keyWatchersMax } from '../watch/watch-service.js';
 import { rpc } from '../wire/rpc.js';

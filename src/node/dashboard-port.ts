@@ -1,11 +1,11 @@
 /** Mounts the dashboard on the HTTP port, and connects it to the node's services. */
 import type { RpcMethod } from '../../proto/definitions.js';
 import type { ChangeClusterReply } from '../../proto/messages.js';
-import type { HttpEndpoint } from '../api/endpoints/http-endpoint.js';
-import type { AdminMethods } from '../api/endpoints/relay/grpc-server.js';
-import { deadlineError } from '../api/endpoints/unary-call.js';
-import { toMethodLabel } from '../api/endpoints/client-listener.js';
-import { previewChange } from '../api/change-preview.js';
+import type { HttpEndpoint } from '../api/grpc/http-endpoint.js';
+import type { AdminMethods } from '../api/grpc/relay/grpc-server.js';
+import { deadlineError } from '../api/grpc/unary-call.js';
+import { toMethodLabel } from '../api/grpc/client-listener.js';
+import { previewChange } from '../api/services/change-preview.js';
 import type { PreviewChangeReply } from '../../proto/dashboard-messages.js';
 import type { UserPermissions } from '../auth/access.js';
 import { formatAddress, isWildcardHost } from '../config/address.js';

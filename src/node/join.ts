@@ -49,7 +49,7 @@ interface StoredState {
 /**
  * Gives the node an id if it has none. Rejects with KvError if the cluster rejects the node, or if
  * no `--join` address answers within a minute. A node that still has no topology afterwards fetches
- * it while it runs (api/topology-feed.ts).
+ * it while it runs (api/services/topology-feed.ts).
  */
 export async function resolveMembership(
   options: JoinOptions,

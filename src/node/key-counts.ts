@@ -2,7 +2,7 @@
 import { KvError } from '../errors.js';
 import { leaderWaitMs } from '../resp/execution/store.js';
 import type { LeaderCalls } from '../router/leader-calls.js';
-import type { ShardKeys } from '../shard/key-counter.js';
+import type { ShardKeys } from '../shard/reads/key-counter.js';
 import { databaseCount, getDatabasePrefix, type DatabaseSize } from '../slots/databases.js';
 import type { NodeComponents } from './components.js';
 

@@ -5,7 +5,7 @@
 import type { LocalShard } from '../cluster/local-shards.js';
 import { groupId, replicaId, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
-import type { KnownLeader } from '../api/topology-service.js';
+import type { KnownLeader } from '../api/services/topology-service.js';
 import type { MembershipReport } from '../cluster/decisions.js';
 import type { MigrationStats } from '../cluster/migration/spec.js';
 import { describeRebuild, describeRemoval } from '../cluster/node-replacement.js';
@@ -22,7 +22,7 @@ import { metadataGroup, findShard } from '../meta/topology/topology.js';
 import { runAsMicrotask } from '../observe/clock.js';
 import type { LockSample } from '../observe/lock-gauges.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
-import { skewWarningThresholdMs } from '../shard/log-time.js';
+import { skewWarningThresholdMs } from '../shard/base/log-time.js';
 import { isMigrationSource, isServing, type SlotState } from '../shard/migration/slot-state.js';
 import type { Slot } from '../slots/slot.js';
 import { sampleLocks } from '../shard/transactions/lock-sample.js';

@@ -3,17 +3,17 @@
  * storage and transport, components.ts the replicas and the cluster view, and client-port.ts the
  * listeners. This file adds the background tasks, such as the controller and the migration drivers.
  */
-import { createAdminMethods } from '../api/admin-service.js';
-import { BackupService } from '../api/backup-service.js';
+import { createAdminMethods } from '../api/services/admin-service.js';
+import { BackupService } from '../api/services/backup-service.js';
 import { ClusterAdmission } from './cluster-admission.js';
 import { LeaderCalls } from '../router/leader-calls.js';
 import { createStepSender } from '../router/migration-steps.js';
-import type { AdminMethods } from '../api/endpoints/relay/grpc-server.js';
-import { HttpEndpoint } from '../api/endpoints/http-endpoint.js';
+import type { AdminMethods } from '../api/grpc/relay/grpc-server.js';
+import { HttpEndpoint } from '../api/grpc/http-endpoint.js';
 import { defaultLimits } from '../config/limits.js';
 import { MetadataCalls } from '../router/metadata-calls.js';
-import { TopologyFeed } from '../api/topology-feed.js';
-import { TopologyService } from '../api/topology-service.js';
+import { TopologyFeed } from '../api/services/topology-feed.js';
+import { TopologyService } from '../api/services/topology-service.js';
 import { ClientPort, type ClientPortOptions } from './client-port.js';
 import { ClientServices } from './client-services.js';
 import { Controller } from '../cluster/controller.js';

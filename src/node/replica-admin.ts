@@ -22,7 +22,7 @@ import type {
 } from '../../proto/shard-call-messages.js';
 import type { ShardReplicationReply } from '../../proto/replication-messages.js';
 import type { Group } from '../group/group.js';
-import { readError } from '../shard/shard-errors.js';
+import { readError } from '../shard/base/shard-errors.js';
 import { buildShardStats } from '../router/shard-stats.js';
 import { applyStepsAtTarget } from '../router/migration-steps.js';
 import { databaseCount } from '../slots/databases.js';

@@ -10,7 +10,7 @@
 import { KiB, MiB } from '../bytes.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
-import type { MemoryReservation } from '../shard/reply-budget.js';
+import type { MemoryReservation } from '../shard/base/reply-budget.js';
 
 const [contendedFraction, evictionFraction, smallCallFraction] = [0.5, 0.75, 1.5];
 const smallCallBytesMax = 16 * KiB;

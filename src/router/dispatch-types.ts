@@ -2,8 +2,8 @@
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Write } from '../shard/apply/command.js';
-import type { KeyCheck } from '../shard/key-check.js';
-import type { ScanStart } from '../shard/scan-cursor.js';
+import type { KeyCheck } from '../shard/reads/key-check.js';
+import type { ScanStart } from '../shard/reads/scan-cursor.js';
 import type { ReadResult, ScanPage, ScanPageRequest, Job, AppliedWrites } from '../shard/shard.js';
 import type { RoundRunner } from '../shard/transactions/job.js';
 import type { Slot } from '../slots/slot.js';

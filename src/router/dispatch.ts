@@ -14,11 +14,11 @@ import {
 } from '../config/level.js';
 import { KvError, type ErrorCode } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
-import { growsData, listWriteKeys } from '../shard/apply/write-slot.js';
-import type { ScanStart } from '../shard/scan-cursor.js';
+import { growsData, listWriteKeys } from '../shard/apply/commands/write-slot.js';
+import type { ScanStart } from '../shard/reads/scan-cursor.js';
 import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
 import type { ReadResult, ScanPage } from '../shard/shard.js';
-import { diskFullError, lockedAtFollowerError } from '../shard/shard-errors.js';
+import { diskFullError, lockedAtFollowerError } from '../shard/base/shard-errors.js';
 import { RoundInterrupted } from '../shard/transactions/job.js';
 import { isPin } from '../slots/pins.js';
 import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';

@@ -21,8 +21,8 @@ import type {
   Write,
 } from '../shard/apply/command.js';
 import type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
-import type { SlotPosition } from '../shard/slot-position.js';
-import type { LeaseContents } from '../shard/txn-executor/lease-records.js';
+import type { SlotPosition } from '../shard/reads/slot-position.js';
+import type { LeaseContents } from '../shard/transactions/grpc/lease-records.js';
 import { noKey, slotOf } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';
 import type { BlockingControl } from './forwarder.js';

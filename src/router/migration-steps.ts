@@ -16,10 +16,10 @@ import {
   sourceSteps,
   type MigrationStep,
 } from '../shard/migration/migration-step.js';
-import { checkPackedChunk } from '../shard/apply/packed-import.js';
+import { checkPackedChunk } from '../shard/apply/commands/packed-import.js';
 import type { Shard } from '../shard/shard.js';
 import { decodeSlotState, encodeSlotState, type SlotState } from '../shard/migration/slot-state.js';
-import { checkRecord } from '../shard/apply/record-change.js';
+import { checkRecord } from '../shard/apply/codecs/record-change.js';
 import type { LeaderCalls } from './leader-calls.js';
 
 /**

@@ -7,9 +7,9 @@ import type {
   ValueOrigin,
   WriteResult,
 } from '../shard/apply/command.js';
-import { spansSlots } from '../shard/apply/write-slot.js';
+import { spansSlots } from '../shard/apply/commands/write-slot.js';
 import type { AppliedWrites, ReplyBudget } from '../shard/shard.js';
-import type { SlotPosition } from '../shard/slot-position.js';
+import type { SlotPosition } from '../shard/reads/slot-position.js';
 import { toRejectionError } from './rejections.js';
 
 export interface FailedOutcome {

@@ -2,9 +2,9 @@ import type { RejectionReason, ResultSummary } from '../shard/apply/command.js';
 import { transactionLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import { leaseKeyBytesMax, leaseKeysMax } from '../shard/apply/leases/lease-codec.js';
-import { resultBytesMax } from '../shard/apply/sessions.js';
+import { resultBytesMax } from '../shard/apply/sessions/sessions.js';
 import type { Slot } from '../slots/slot.js';
-import { movingRetryMs, wrongTypeText } from '../shard/shard-errors.js';
+import { movingRetryMs, wrongTypeText } from '../shard/base/shard-errors.js';
 
 /** Maps the state machine's rejections to the errors that clients see. */
 const rejectionErrors: Readonly<

@@ -4,8 +4,8 @@
  * knows its newest pins, and the keys of a lease.
  */
 import type { Write } from '../shard/apply/command.js';
-import { findLease, listChangedKeys, listWriteKeys } from '../shard/apply/write-slot.js';
-import { writeInRound } from '../shard/txn-executor/txn-executor.js';
+import { findLease, listChangedKeys, listWriteKeys } from '../shard/apply/commands/write-slot.js';
+import { writeInRound } from '../shard/transactions/grpc/txn-executor.js';
 import { slotOf, type Slot } from '../slots/slot.js';
 import type { Dispatch, Done, RoutedRequest } from './dispatch.js';
 import { buildForwardedWrites } from './forwarded-request.js';

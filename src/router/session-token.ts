@@ -7,7 +7,7 @@ import type { ReplyHeader, RequestHeader, SessionTokenMessage } from '../../prot
 import { KvError, invalid, messageOf } from '../errors.js';
 import { isPin } from '../slots/pins.js';
 import { toSlotOrPin, pinSlotMax, slotCount, type Slot } from '../slots/slot.js';
-import { mergePosition, type SlotPosition } from '../shard/slot-position.js';
+import { mergePosition, type SlotPosition } from '../shard/reads/slot-position.js';
 
 const tokenCodec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 

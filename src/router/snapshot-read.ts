@@ -7,8 +7,8 @@
  * - If all keys are in one shard that this node leads, it is the moment of one storage read of all keys.
  */
 import type { KeyValue } from '../shard/apply/command.js';
-import type { KeyCheck } from '../shard/key-check.js';
-import type { ReadResult } from '../shard/shard-reads.js';
+import type { KeyCheck } from '../shard/reads/key-check.js';
+import type { ReadResult } from '../shard/reads/shard-reads.js';
 import type { Route, ShardAccess } from './dispatch-types.js';
 import type { CallContext } from './unary.js';
 

@@ -13,7 +13,7 @@ import type { LocalShard } from '../cluster/local-shards.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { UnaryMethod } from '../router/unary.js';
-import { readError } from '../shard/shard-errors.js';
+import { readError } from '../shard/base/shard-errors.js';
 import type { EventHistory } from '../shard/watch/event-history.js';
 import { encodeEvent, type EntryEvents } from '../shard/watch/shard-event.js';
 import { toSlotOrPin } from '../slots/slot.js';

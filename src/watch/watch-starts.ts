@@ -5,7 +5,7 @@
 import { KeyEventKind, type KeyEvent } from '../../proto/coordination-messages.js';
 import type { RangeViews } from '../router/views/range-views.js';
 import type { ViewCall } from '../router/views/view-permits.js';
-import type { ViewPosition } from '../shard/views/view-position.js';
+import type { ViewPosition } from '../shard/reads/views/view-position.js';
 import {
   findPrefixSlot,
   intersectIntervals,

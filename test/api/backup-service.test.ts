@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import type { OpenViewReply, ReadViewReply } from '../../proto/backup-messages.js';
-import { BackupService } from '../../src/api/backup-service.js';
+import { BackupService } from '../../src/api/services/backup-service.js';
 import { BulkRateLimit } from '../../src/group/bulk-rate-limit.js';
-import type { BackupSnapshot } from '../../src/shard/backup-snapshot.js';
+import type { BackupSnapshot } from '../../src/shard/export/backup-snapshot.js';
 import type { Shard } from '../../src/shard/shard.js';
 import { ManualClock } from '../support/manual-clock.js';
 

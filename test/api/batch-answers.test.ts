@@ -7,7 +7,7 @@ import {
   type OperationMessage,
   type OperationResultMessage,
 } from '../../proto/messages.js';
-import { BatchService } from '../../src/api/batch-service.js';
+import { BatchService } from '../../src/api/services/batch-service.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { Dispatch, type ShardAccess } from '../../src/router/dispatch.js';
 import { Forwarder } from '../../src/router/forwarder.js';
@@ -16,7 +16,7 @@ import { systemClock } from '../../src/observe/clock.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { KvError } from '../../src/errors.js';
 import type { KeyValue, WriteResult } from '../../src/shard/apply/command.js';
-import { replyFullError } from '../../src/shard/shard-errors.js';
+import { replyFullError } from '../../src/shard/base/shard-errors.js';
 import { noWork } from './no-work.js';
 
 const requests = createCodec<BatchRequest>('quorate.v1.BatchRequest');

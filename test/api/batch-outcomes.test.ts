@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { BatchService } from '../../src/api/batch-service.js';
+import { BatchService } from '../../src/api/services/batch-service.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { Dispatch, type Route, type ShardAccess } from '../../src/router/dispatch.js';
 import { Forwarder } from '../../src/router/forwarder.js';

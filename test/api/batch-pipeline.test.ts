@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { BatchReply, BatchRequest } from '../../proto/messages.js';
-import { BatchPipeline } from '../../src/api/batch-pipeline.js';
+import { BatchPipeline } from '../../src/api/services/batch-pipeline.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { ManualClock } from '../support/manual-clock.js';

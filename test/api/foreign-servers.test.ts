@@ -3,7 +3,7 @@ import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
 import { createCodec } from '../../proto/definitions.js';
 import { OutcomeCode, type BatchReply, type BatchRequest } from '../../proto/messages.js';
-import { BatchService } from '../../src/api/batch-service.js';
+import { BatchService } from '../../src/api/services/batch-service.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { Dispatch } from '../../src/router/dispatch.js';
 import { Forwarder } from '../../src/router/forwarder.js';

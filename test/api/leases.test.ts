@@ -1,9 +1,9 @@
 /** Tests how a node checks and routes lease requests, with scripted shards. */
 import { expect } from 'chai';
 import type { RpcMethod } from '../../proto/definitions.js';
-import { BatchService } from '../../src/api/batch-service.js';
-import { KvService } from '../../src/api/kv-service.js';
-import { LeaseService } from '../../src/api/lease-service.js';
+import { BatchService } from '../../src/api/services/batch-service.js';
+import { KvService } from '../../src/api/services/kv-service.js';
+import { LeaseService } from '../../src/api/services/lease-service.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import { Deadlines } from '../../src/router/deadlines.js';

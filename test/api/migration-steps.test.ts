@@ -13,7 +13,7 @@ import {
 } from '../../src/shard/migration/migration-step.js';
 import { absentSlotState } from '../../src/shard/migration/slot-state.js';
 import { encodeElement } from '../../src/shard/values/element-codec.js';
-import { encodeValue } from '../../src/shard/apply/value-codec.js';
+import { encodeValue } from '../../src/shard/apply/codecs/value-codec.js';
 import { packScanParts } from '../shard/support/pack-scan-parts.js';
 
 const slot = 7 as Slot;

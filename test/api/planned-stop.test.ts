@@ -2,7 +2,7 @@
 import { once } from 'node:events';
 import type { ClientHttp2Session } from 'node:http2';
 import { expect } from 'chai';
-import { StoppablePipelines } from '../../src/api/endpoints/stoppable-pipelines.js';
+import { StoppablePipelines } from '../../src/api/grpc/stoppable-pipelines.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { statusToError } from '../../src/wire/status.js';
 import { ManualClock } from '../support/manual-clock.js';

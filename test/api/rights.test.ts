@@ -7,7 +7,7 @@ import {
   AuthInterceptor,
   identityHeader,
   decodeIdentity,
-} from '../../src/api/endpoints/auth-interceptor.js';
+} from '../../src/api/grpc/auth-interceptor.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 import { connectTo, endpointKinds, framed, openPort, RawCall } from './client-port.js';

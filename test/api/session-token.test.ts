@@ -4,7 +4,7 @@ import type { SessionTokenMessage, SlotPositionMessage } from '../../proto/messa
 import { decodeToken, buildReplyToken } from '../../src/router/session-token.js';
 import { KvError } from '../../src/errors.js';
 import { slot } from '../../src/slots/slot.js';
-import type { SlotPosition } from '../../src/shard/slot-position.js';
+import type { SlotPosition } from '../../src/shard/reads/slot-position.js';
 
 const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 const position = (fields: Partial<SlotPositionMessage>): SlotPositionMessage => ({

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { turnMsMax, TxnAdmission } from '../../src/api/txn-admission.js';
+import { turnMsMax, TxnAdmission } from '../../src/api/services/txn-admission.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 describe('the admission of transactions that read values', () => {

@@ -8,8 +8,8 @@ import { BackupRepository, manifestPath } from '../../src/backup/repository.js';
 import { SlotReader } from '../../src/backup/slot-reader.js';
 import { verifyBackup } from '../../src/backup/verify.js';
 import { writeBackup, type WrittenBackup } from '../../src/backup/write-backup.js';
-import { computeRecordChecksum } from '../../src/shard/apply/content-checksum.js';
-import { toFingerprint } from '../../src/shard/backup-records.js';
+import { computeRecordChecksum } from '../../src/shard/apply/codecs/content-checksum.js';
+import { toFingerprint } from '../../src/shard/export/backup-records.js';
 import type { MigrationRecord } from '../../src/shard/migration/migration-step.js';
 import { KeyKind } from '../../storage/index.js';
 import {

@@ -6,7 +6,7 @@ import { BackupRepository } from '../../src/backup/repository.js';
 import { readDumpItems } from '../../src/backup/read-items.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
-import { encodeValue } from '../../src/shard/apply/value-codec.js';
+import { encodeValue } from '../../src/shard/apply/codecs/value-codec.js';
 import type { MigrationRecord } from '../../src/shard/migration/migration-step.js';
 import { collectionIdBytes, encodeElement } from '../../src/shard/values/element-codec.js';
 import { KeyKind } from '../../storage/index.js';

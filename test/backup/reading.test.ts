@@ -12,7 +12,7 @@ import { verifyBackup } from '../../src/backup/verify.js';
 import { SnapshotReader } from '../../src/backup/snapshot-reader.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { parseBulkStrings } from '../../src/cli/kv/collection-parts.js';
-import { encodeValue } from '../../src/shard/apply/value-codec.js';
+import { encodeValue } from '../../src/shard/apply/codecs/value-codec.js';
 import { collectionIdBytes, encodeElement } from '../../src/shard/values/element-codec.js';
 import { KeyKind } from '../../storage/index.js';
 import {

@@ -8,7 +8,7 @@ import { restoreBackup } from '../../src/backup/restore.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import type { QuorateClient } from '../../src/client/index.js';
-import { decodeValue, encodeValue } from '../../src/shard/apply/value-codec.js';
+import { decodeValue, encodeValue } from '../../src/shard/apply/codecs/value-codec.js';
 import { encodeElement } from '../../src/shard/values/element-codec.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 

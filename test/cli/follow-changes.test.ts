@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { MigrationInfo, TopologyReply } from '../../proto/messages.js';
-import { buildTopologyReply } from '../../src/api/admin-service.js';
+import { buildTopologyReply } from '../../src/api/services/admin-service.js';
 import { followOperation, isDrained } from '../../src/cli/cluster/metadata-change.js';
 import type { ClientFlags } from '../../src/cli/options.js';
 import { followMigrations } from '../../src/cli/resharding/migration-progress.js';

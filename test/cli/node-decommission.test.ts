@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { buildTopologyReply } from '../../src/api/admin-service.js';
+import { buildTopologyReply } from '../../src/api/services/admin-service.js';
 import {
   findDecommissionObstacle,
   findNamedNodes,

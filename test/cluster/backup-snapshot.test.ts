@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { ByteReader } from '../../src/bytes.js';
-import type { BackupSnapshot } from '../../src/shard/backup-snapshot.js';
+import type { BackupSnapshot } from '../../src/shard/export/backup-snapshot.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from '../shard/support/command-texts.js';
 import { delayScans } from '../support/slow-engine.js';

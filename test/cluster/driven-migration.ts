@@ -9,8 +9,12 @@ import { KvError } from '../../src/errors.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { MigrationStep } from '../../src/shard/migration/migration-step.js';
-import { readPackedChunk } from '../../src/shard/packed-export.js';
-import { readChangesPart, readScanPart, type ExportSource } from '../../src/shard/slot-export.js';
+import { readPackedChunk } from '../../src/shard/export/packed-export.js';
+import {
+  readChangesPart,
+  readScanPart,
+  type ExportSource,
+} from '../../src/shard/export/slot-export.js';
 import type { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { bytes, put } from '../shard/support/command-texts.js';

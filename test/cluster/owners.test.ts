@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { groupId } from '../../raft/index.js';
 import { ownerFromSlotState } from '../../src/cluster/local-shards.js';
 import { slot } from '../../src/slots/slot.js';
-import { encodeMigrationStep } from '../../src/shard/apply/command-codec.js';
+import { encodeMigrationStep } from '../../src/shard/apply/codecs/command-codec.js';
 import {
   emptyStepArgs,
   type SlotStepKind,

@@ -6,7 +6,7 @@
 import { nodeId } from '../../raft/index.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { ReadLevel, ReadResult, AppliedWrites } from '../../src/shard/shard.js';
-import { mergePosition, type SlotPosition } from '../../src/shard/slot-position.js';
+import { mergePosition, type SlotPosition } from '../../src/shard/reads/slot-position.js';
 import { bytes, put, remove, write } from '../shard/support/command-texts.js';
 import type { ShardCluster, ShardNode } from './shard-cluster.js';
 

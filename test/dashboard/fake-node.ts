@@ -11,8 +11,8 @@ import type {
   ShardFiguresRequest,
   TopologyReply,
 } from '../../proto/messages.js';
-import { buildOperatorReply } from '../../src/api/admin-service.js';
-import { previewChange } from '../../src/api/change-preview.js';
+import { buildOperatorReply } from '../../src/api/services/admin-service.js';
+import { previewChange } from '../../src/api/services/change-preview.js';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
 import type { ClusterSource } from '../../src/dashboard/cluster-source.js';
 import { Dashboard, type DashboardOptions } from '../../src/dashboard/dashboard.js';
@@ -20,7 +20,11 @@ import { invalid, KvError } from '../../src/errors.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../src/meta/commands/schema.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
-import { decodeCursor, encodeCursor, type ScanPosition } from '../../src/shard/scan-cursor.js';
+import {
+  decodeCursor,
+  encodeCursor,
+  type ScanPosition,
+} from '../../src/shard/reads/scan-cursor.js';
 import { slot as toSlot, slotCount } from '../../src/slots/slot.js';
 import { iterateSlots } from '../../src/slots/slot-spans.js';
 import type { Watch, WatchReply, WatchSink } from '../../src/watch/watch-types.js';

@@ -10,7 +10,7 @@ import {
 } from '../../src/dashboard/key-changes.js';
 import type { KeyChanges } from '../../src/dashboard/protocol.js';
 import { KvError } from '../../src/errors.js';
-import { encodeCursor } from '../../src/shard/scan-cursor.js';
+import { encodeCursor } from '../../src/shard/reads/scan-cursor.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { rightsOf, tokenOf } from '../auth/sample-permissions.js';
 import { base64 } from '../support/dashboard-client.js';

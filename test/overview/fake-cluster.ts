@@ -1,6 +1,6 @@
 /** Builds the topology and the status replies of an imaginary cluster. */
 import type { GroupStatusMessage, StatusReply, TopologyReply } from '../../proto/messages.js';
-import { buildTopologyReply } from '../../src/api/admin-service.js';
+import { buildTopologyReply } from '../../src/api/services/admin-service.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { countSlots } from '../../src/slots/slot-spans.js';

@@ -11,7 +11,7 @@ import {
   type MetaCommand,
 } from '../../src/meta/commands/schema.js';
 import { toSlotOrPin, slot } from '../../src/slots/slot.js';
-import * as codec from '../../src/shard/apply/command-codec.js';
+import * as codec from '../../src/shard/apply/codecs/command-codec.js';
 import type {
   Compare,
   Condition,
@@ -23,7 +23,7 @@ import type {
 } from '../../src/shard/apply/command.js';
 import { type ChunkPart, type SlotStepKind } from '../../src/shard/migration/migration-step.js';
 import type { PinStep } from '../../src/shard/migration/pin-step.js';
-import { getLeaseIndexRange } from '../../src/shard/apply/expiry-index.js';
+import { getLeaseIndexRange } from '../../src/shard/apply/state/expiry-index.js';
 import {
   createLease,
   encodeBucket,
@@ -31,19 +31,19 @@ import {
   encodeLease,
   findBucket,
 } from '../../src/shard/apply/leases/lease-codec.js';
-import { encodeResult } from '../../src/shard/apply/result-codec.js';
+import { encodeResult } from '../../src/shard/apply/codecs/result-codec.js';
 import {
   encodeSlotState,
   bootstrapSlotState,
   SlotOwnership,
 } from '../../src/shard/migration/slot-state.js';
-import { encodeSessionRecord, encodeValue } from '../../src/shard/apply/value-codec.js';
-import { BufferedSession } from '../../src/shard/apply/session-buffer.js';
+import { encodeSessionRecord, encodeValue } from '../../src/shard/apply/codecs/value-codec.js';
+import { BufferedSession } from '../../src/shard/apply/sessions/session-buffer.js';
 import * as rounds from '../../src/shard/apply/transactions/commands.js';
 import { encodePrepare } from '../../src/shard/apply/transactions/part-codec.js';
 import type { Part } from '../../src/shard/apply/transactions/part.js';
 import { firstNode } from '../meta/clusters.js';
-import { encodeCommit } from '../../src/shard/apply/optimistic-commit.js';
+import { encodeCommit } from '../../src/shard/apply/commands/optimistic-commit.js';
 import { encodeElement, encodeGarbageMarker } from '../../src/shard/values/element-codec.js';
 import { packScanParts } from '../shard/support/pack-scan-parts.js';
 

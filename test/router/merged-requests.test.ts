@@ -1,7 +1,7 @@
 /** Tests that requests which share a batch do not wait for each other's slots. */
 import { expect } from 'chai';
 import type { OperationMessage } from '../../proto/messages.js';
-import { BatchService } from '../../src/api/batch-service.js';
+import { BatchService } from '../../src/api/services/batch-service.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import { KvError } from '../../src/errors.js';
 import { JobRouter } from '../../src/resp/execution/job-router.js';
@@ -9,7 +9,7 @@ import { Store } from '../../src/resp/execution/store.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { Dispatch, type DispatchOptions } from '../../src/router/dispatch.js';
 import type { CallContext } from '../../src/router/unary.js';
-import { mergedWaitMsMax } from '../../src/shard/transactions/lock-waits.js';
+import { mergedWaitMsMax } from '../../src/shard/locks/lock-waits.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { bytes, increment } from '../shard/support/command-texts.js';

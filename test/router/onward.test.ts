@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import type { Codec } from '../../proto/definitions.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import type { KeyValue, Write } from '../../src/shard/apply/command.js';
-import { encodeWrites } from '../../src/shard/apply/command-codec.js';
+import { encodeWrites } from '../../src/shard/apply/codecs/command-codec.js';
 import {
   requireOperationBody,
   toResultMessage,

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { PeerEndpoint } from '../../src/api/endpoints/peer-endpoint.js';
+import { PeerEndpoint } from '../../src/api/grpc/peer-endpoint.js';
 import { KiB, MiB } from '../../src/bytes.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/errors.js';

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { Route } from '../../src/router/dispatch.js';
 import { readSnapshot, type SnapshotValues } from '../../src/router/snapshot-read.js';
 import { slotCount } from '../../src/slots/slot.js';
-import { encodeMigrationStep } from '../../src/shard/apply/command-codec.js';
+import { encodeMigrationStep } from '../../src/shard/apply/codecs/command-codec.js';
 import { toEmptyStepArgs, type SlotStepKind } from '../../src/shard/migration/migration-step.js';
 import { toSlotOrPin } from '../../src/slots/slot.js';
 import { pinAt } from '../shard/support/pinning.js';

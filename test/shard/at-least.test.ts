@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { slot as slotNumber, slotOf, type Slot } from '../../src/slots/slot.js';
-import { encodeTimeCommand, encodeWrites } from '../../src/shard/apply/command-codec.js';
-import { decodeCursor, encodeCursor } from '../../src/shard/scan-cursor.js';
+import { encodeTimeCommand, encodeWrites } from '../../src/shard/apply/codecs/command-codec.js';
+import { decodeCursor, encodeCursor } from '../../src/shard/reads/scan-cursor.js';
 import type { ReadLevel } from '../../src/shard/shard.js';
-import type { SlotPosition } from '../../src/shard/slot-position.js';
+import type { SlotPosition } from '../../src/shard/reads/slot-position.js';
 import { SlotOwnership, type SlotState } from '../../src/shard/migration/slot-state.js';
 import { bytes, ifAbsent, put, remove, session, write } from './support/command-texts.js';
 import { HookedEngine } from './support/hooked-engine.js';

@@ -3,8 +3,16 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { KiB, MiB } from '../../src/bytes.js';
-import { decodeChangeList, RecordCounter, RecordCursor } from '../../src/shard/backup-records.js';
-import { readBackupParts, splitBackupParts, type BackupPart } from '../../src/shard/backup-scan.js';
+import {
+  decodeChangeList,
+  RecordCounter,
+  RecordCursor,
+} from '../../src/shard/export/backup-records.js';
+import {
+  readBackupParts,
+  splitBackupParts,
+  type BackupPart,
+} from '../../src/shard/export/backup-scan.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { RocksEngine } from '../../storage/index.js';
 import { bytes, put, write } from './support/command-texts.js';

@@ -10,9 +10,9 @@ import {
   encodeTimeCommand,
   encodeWrites,
   UnknownCommand,
-} from '../../src/shard/apply/command-codec.js';
-import { decodeResult, encodeResult } from '../../src/shard/apply/result-codec.js';
-import { decodeCursor, encodeCursor, findScanStart } from '../../src/shard/scan-cursor.js';
+} from '../../src/shard/apply/codecs/command-codec.js';
+import { decodeResult, encodeResult } from '../../src/shard/apply/codecs/result-codec.js';
+import { decodeCursor, encodeCursor, findScanStart } from '../../src/shard/reads/scan-cursor.js';
 import {
   decodeSlotState,
   encodeSlotState,
@@ -25,7 +25,7 @@ import {
   encodeSessionRecord,
   encodeValue,
   valueHeaderBytes,
-} from '../../src/shard/apply/value-codec.js';
+} from '../../src/shard/apply/codecs/value-codec.js';
 import {
   anyCount,
   anyDamage,

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { countDatabaseKeys } from '../../src/shard/database-keys.js';
+import { countDatabaseKeys } from '../../src/shard/reads/database-keys.js';
 import { toSlotOrPin } from '../../src/slots/slot.js';
 import { MemoryEngine, type EngineIterator, type IterateOptions } from '../../storage/index.js';
 import { ManualClock } from '../support/manual-clock.js';

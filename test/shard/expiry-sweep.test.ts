@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { sessionBufferLevel } from '../../src/config/level.js';
-import { decodeCommand } from '../../src/shard/apply/command-codec.js';
-import { sessionSweepPeriodMs } from '../../src/shard/apply/next-expiry-times.js';
+import { decodeCommand } from '../../src/shard/apply/codecs/command-codec.js';
+import { sessionSweepPeriodMs } from '../../src/shard/apply/state/next-expiry-times.js';
 import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { decodeSlotKey, KeyKind, MemoryEngine } from '../../storage/index.js';
 import { bytes, put, remove, session, write } from './support/command-texts.js';

@@ -6,7 +6,7 @@ import {
   encodeExpire,
   encodeWrites,
   type Command,
-} from '../../src/shard/apply/command-codec.js';
+} from '../../src/shard/apply/codecs/command-codec.js';
 import { bytes, increment, put, remove, session, text, write } from './support/command-texts.js';
 import { HookedEngine } from './support/hooked-engine.js';
 import { entryOf, Replica } from './support/replica.js';

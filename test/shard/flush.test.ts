@@ -5,7 +5,7 @@ import {
   encodeFlushCommand,
   encodeWrites,
   UnknownCommand,
-} from '../../src/shard/apply/command-codec.js';
+} from '../../src/shard/apply/codecs/command-codec.js';
 import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { bytes, increment, put, remove, session, write } from './support/command-texts.js';

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { groupId, replicaId } from '../../raft/index.js';
 import { MemoryEngine, replicaPrefix } from '../../storage/index.js';
 import { slot, slotOf } from '../../src/slots/slot.js';
-import { encodeBootstrap, encodeWrites } from '../../src/shard/apply/command-codec.js';
+import { encodeBootstrap, encodeWrites } from '../../src/shard/apply/codecs/command-codec.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { bytes, put, write } from './support/command-texts.js';

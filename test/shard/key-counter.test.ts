@@ -3,8 +3,8 @@ import {
   encodeExpire,
   encodeFlushCommand,
   encodeWrites,
-} from '../../src/shard/apply/command-codec.js';
-import { KeyCounter, rebuildWaitMs } from '../../src/shard/key-counter.js';
+} from '../../src/shard/apply/codecs/command-codec.js';
+import { KeyCounter, rebuildWaitMs } from '../../src/shard/reads/key-counter.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { bytes, put, remove, session, write } from './support/command-texts.js';

@@ -3,7 +3,7 @@
  */
 import { expect } from 'chai';
 import { MemoryEngine } from '../../storage/index.js';
-import { encodeExpire, encodeWrites } from '../../src/shard/apply/command-codec.js';
+import { encodeExpire, encodeWrites } from '../../src/shard/apply/codecs/command-codec.js';
 import type { WriteResult } from '../../src/shard/apply/command.js';
 import { collectGarbage } from '../support/garbage-collection.js';
 import { entryOf, Replica } from './support/replica.js';

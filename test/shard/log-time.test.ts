@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { findClockRange } from '../../src/group/clock-range.js';
-import { LogTime } from '../../src/shard/log-time.js';
-import { TimeScale } from '../../src/shard/time-scale.js';
+import { LogTime } from '../../src/shard/base/log-time.js';
+import { TimeScale } from '../../src/shard/base/time-scale.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const hourMs = 3_600_000;

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { KeyKind } from '../../storage/index.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { encodeExpire } from '../../src/shard/apply/command-codec.js';
+import { encodeExpire } from '../../src/shard/apply/codecs/command-codec.js';
 import { cases, isFullSize } from '../support/cases.js';
 import { bytes, text } from './support/command-texts.js';
 import { sweptFrom } from './support/expanded.js';

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { encodeWrites } from '../../src/shard/apply/command-codec.js';
+import { encodeWrites } from '../../src/shard/apply/codecs/command-codec.js';
 import type { Operation, Write } from '../../src/shard/apply/command.js';
-import { refused } from '../../src/shard/apply/write-slot.js';
+import { refused } from '../../src/shard/apply/commands/write-slot.js';
 import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { cases } from '../support/cases.js';
 import {

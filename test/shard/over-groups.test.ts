@@ -14,7 +14,7 @@ import { Host } from '../../src/group/host.js';
 import type { Applied } from '../../src/group/state-machine.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
-import { encodeWrites } from '../../src/shard/apply/command-codec.js';
+import { encodeWrites } from '../../src/shard/apply/codecs/command-codec.js';
 import { WholeShard } from './support/replica.js';
 import { MemoryNetwork } from '../../src/transport/memory-transport.js';
 import { quickRaft, readIndex, smallLimits, withCluster } from '../group/cluster.js';

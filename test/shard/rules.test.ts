@@ -18,13 +18,13 @@ import {
   encodeTimeCommand,
   encodeWrites,
   UnknownCommand,
-} from '../../src/shard/apply/command-codec.js';
+} from '../../src/shard/apply/codecs/command-codec.js';
 import {
   bootstrapSlotState,
   isMoving,
   SlotOwnership,
 } from '../../src/shard/migration/slot-state.js';
-import { decodeValue } from '../../src/shard/apply/value-codec.js';
+import { decodeValue } from '../../src/shard/apply/codecs/value-codec.js';
 import {
   bytes,
   get,

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { slot, slotCount, slotOf, type Slot } from '../../src/slots/slot.js';
-import { decodeCursor, encodeCursor } from '../../src/shard/scan-cursor.js';
+import { decodeCursor, encodeCursor } from '../../src/shard/reads/scan-cursor.js';
 import type { ScanPage, ScanPageRequest } from '../../src/shard/shard.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { cases } from '../support/cases.js';

@@ -4,13 +4,13 @@ import {
   decodeCommand,
   encodeTimeCommand,
   encodeWrites,
-} from '../../src/shard/apply/command-codec.js';
+} from '../../src/shard/apply/codecs/command-codec.js';
 import type { Session, Write, WriteResult } from '../../src/shard/apply/command.js';
 import {
   BufferedSession,
   bufferedResultsMax,
   bufferedSessionsMax,
-} from '../../src/shard/apply/session-buffer.js';
+} from '../../src/shard/apply/sessions/session-buffer.js';
 import type { PinRule } from '../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import { SimRandom } from '../sim/random.js';

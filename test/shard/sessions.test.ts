@@ -8,7 +8,7 @@ import {
   encodeExpire,
   encodeTimeCommand,
   encodeWrites,
-} from '../../src/shard/apply/command-codec.js';
+} from '../../src/shard/apply/codecs/command-codec.js';
 import { bootstrapSlotState, SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import {
   bytes,

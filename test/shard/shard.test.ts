@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { ErrorCode, Outcome } from '../../src/errors.js';
 import type { ProposeOutcome, ReadOutcome } from '../../src/group/group.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { decodeCommand, encodeTimeCommand } from '../../src/shard/apply/command-codec.js';
+import { decodeCommand, encodeTimeCommand } from '../../src/shard/apply/codecs/command-codec.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import type { ReadLevel } from '../../src/shard/shard.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';

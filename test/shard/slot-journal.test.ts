@@ -5,7 +5,7 @@ import {
   decodeCommand,
   encodeEnableJournalCommand,
   encodeWrites,
-} from '../../src/shard/apply/command-codec.js';
+} from '../../src/shard/apply/codecs/command-codec.js';
 import type { Write } from '../../src/shard/apply/command.js';
 import { cases } from '../support/cases.js';
 import { put, remove, write } from './support/command-texts.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KiB } from '../../src/bytes.js';
-import { decodeCommand } from '../../src/shard/apply/command-codec.js';
-import { WriteBatcher } from '../../src/shard/write-batcher.js';
+import { decodeCommand } from '../../src/shard/apply/codecs/command-codec.js';
+import { WriteBatcher } from '../../src/shard/writes/write-batcher.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { put, write } from './support/command-texts.js';
 

@@ -6,7 +6,7 @@ import { KeyKind } from '../../../storage/index.js';
 import { runWorkers } from '../../../src/backup/parallel.js';
 import { ByteWriter, KiB } from '../../../src/bytes.js';
 import type { QuorateClient } from '../../../src/client/index.js';
-import { encodeValue } from '../../../src/shard/apply/value-codec.js';
+import { encodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import {
   buildStepArgs,
   encodeRecord,

@@ -4,8 +4,8 @@
  */
 import { createCodec } from '../../../proto/definitions.js';
 import type { WatchEvent } from '../../../proto/messages.js';
-import { buildRoutingReply, buildTopologyReply } from '../../../src/api/admin-service.js';
-import { TopologyHistory } from '../../../src/api/topology-history.js';
+import { buildRoutingReply, buildTopologyReply } from '../../../src/api/services/admin-service.js';
+import { TopologyHistory } from '../../../src/api/services/topology-history.js';
 import { Routes } from '../../../src/client/routing/routes.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';
 import { withShard } from '../../../src/meta/commands/effect.js';

@@ -11,7 +11,7 @@ import {
   packedChunkLevel,
   type ChunkPart,
 } from '../../shard/migration/migration-step.js';
-import type { ScanPosition } from '../../shard/packed-export.js';
+import type { ScanPosition } from '../../shard/export/packed-export.js';
 import { hasImportedChanges } from '../../shard/migration/slot-state.js';
 import { PackedScan } from './packed-scan.js';
 import type { Chunks, SourceShard } from './spec.js';

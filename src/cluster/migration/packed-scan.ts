@@ -9,7 +9,7 @@
 import { KiB, MiB } from '../../bytes.js';
 import type { Clock } from '../../observe/clock.js';
 import type { MigrationStep } from '../../shard/migration/migration-step.js';
-import type { ScanPosition } from '../../shard/packed-export.js';
+import type { ScanPosition } from '../../shard/export/packed-export.js';
 import type { Chunks, SourceShard } from './spec.js';
 
 const chunkBytesMax = MiB;

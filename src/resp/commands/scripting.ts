@@ -6,7 +6,7 @@
 import { LRUCache } from 'lru-cache';
 import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
-import { isCrossSlotError } from '../../shard/shard-errors.js';
+import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import {
   findOptionalKeysAfterCount,
   parseIntegerArg,

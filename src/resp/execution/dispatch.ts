@@ -12,7 +12,7 @@
  */
 import { KvError } from '../../errors.js';
 import { isValidKey } from '../../router/convert.js';
-import { isCrossSlotError } from '../../shard/shard-errors.js';
+import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import type { WriteOperation } from '../../shard/apply/command.js';
 import { toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';

@@ -12,13 +12,13 @@ import {
   awaitChangeAtOwner,
   BlockedRoundJobs,
   type RunInRound,
-} from '../../shard/executor/rounds/blocked-round-jobs.js';
+} from '../../shard/transactions/redis/blocked-round-jobs.js';
 import {
   RedisRoundExecutor,
   type RedisRoundExecutorOptions,
   type RedisRoundJob,
-} from '../../shard/executor/rounds/redis-round-executor.js';
-import { isCrossSlotError } from '../../shard/shard-errors.js';
+} from '../../shard/transactions/redis/redis-round-executor.js';
+import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import type { TransactionLink } from '../../shard/transactions/calls.js';
 import type { RoundRunner } from '../../shard/transactions/job.js';
 import { noKey } from '../../slots/slot.js';

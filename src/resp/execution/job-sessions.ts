@@ -12,7 +12,7 @@ import type { CommandRequest } from '../../../proto/command-messages.js';
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import { invalid, KvError } from '../../errors.js';
 import { isReplyLost } from '../../router/dispatch-errors.js';
-import { receiptLifetimeMs } from '../../shard/apply/receipts.js';
+import { receiptLifetimeMs } from '../../shard/apply/sessions/receipts.js';
 import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import type { JobSession } from '../../shard/executor/job.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';

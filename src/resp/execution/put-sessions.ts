@@ -10,8 +10,8 @@ import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import { isReplyLost } from '../../router/dispatch-errors.js';
 import type { Session, Write, WriteOperation } from '../../shard/apply/command.js';
-import { bufferedResultsMax } from '../../shard/apply/session-buffer.js';
-import { sessionDeadlineMsMax } from '../../shard/shard-errors.js';
+import { bufferedResultsMax } from '../../shard/apply/sessions/session-buffer.js';
+import { sessionDeadlineMsMax } from '../../shard/base/shard-errors.js';
 import type { RequestBatcher } from './request-batcher.js';
 
 export interface KeyWrite extends Write {

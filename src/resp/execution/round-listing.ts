@@ -8,7 +8,7 @@ import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Dispatch } from '../../router/dispatch.js';
 import type { JobCall } from '../../shard/executor/job.js';
-import type { KeyLister } from '../../shard/executor/rounds/round-source.js';
+import type { KeyLister } from '../../shard/transactions/redis/round-source.js';
 import type { ScanPage } from '../../shard/shard.js';
 import type { ScannedKey } from '../../shard/values/key-source.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';

@@ -31,7 +31,7 @@ import type {
   Transaction,
   WriteOperation,
 } from '../../shard/apply/command.js';
-import { mayHaveExpired } from '../../shard/key-check.js';
+import { mayHaveExpired } from '../../shard/reads/key-check.js';
 import type { ReadResult, ScanPage, ReplyBudget } from '../../shard/shard.js';
 import type { Awaitable } from '../../shard/values/awaitable.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';

@@ -11,7 +11,7 @@ import type { SlotOwner } from '../../cluster/cluster-view.js';
 import type { KvError } from '../../errors.js';
 import * as partCodec from '../../shard/apply/transactions/part-codec.js';
 import type * as part from '../../shard/apply/transactions/part.js';
-import type { SlotPosition } from '../../shard/slot-position.js';
+import type { SlotPosition } from '../../shard/reads/slot-position.js';
 import type * as call from '../../shard/transactions/calls.js';
 import { groupId, KeyKind, type GroupId } from '../../shard/transactions/calls.js';
 import { toSlotOrPin, type Slot } from '../../slots/slot.js';

@@ -3,14 +3,14 @@ import { KiB, MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { KeyValue } from '../../shard/apply/command.js';
-import { MergeHeap } from '../../shard/views/merge-heap.js';
+import { MergeHeap } from '../../shard/reads/views/merge-heap.js';
 import {
   countPageBytes,
   type ShardView,
   type ViewPage,
   type ViewQuery,
-} from '../../shard/views/shard-view.js';
-import type { ViewPosition } from '../../shard/views/view-position.js';
+} from '../../shard/reads/views/shard-view.js';
+import type { ViewPosition } from '../../shard/reads/views/view-position.js';
 import type { Permit, ViewPermits } from './view-permits.js';
 
 export const pageBytesMax = 256 * KiB;

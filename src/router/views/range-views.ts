@@ -10,8 +10,8 @@ import { toPinRule } from '../../meta/topology/pins.js';
 import { findShard, type ShardRecord } from '../../meta/topology/topology.js';
 import type { Clock } from '../../observe/clock.js';
 import type { QueueSample } from '../../observe/metrics.js';
-import type { ShardView, ShardViews, ViewQuery } from '../../shard/views/shard-view.js';
-import { hasOneOwnerPerSlot, type ViewPosition } from '../../shard/views/view-position.js';
+import type { ShardView, ShardViews, ViewQuery } from '../../shard/reads/views/shard-view.js';
+import { hasOneOwnerPerSlot, type ViewPosition } from '../../shard/reads/views/view-position.js';
 import {
   findIntervalSlot,
   pinContainsInterval,

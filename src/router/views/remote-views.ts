@@ -6,7 +6,7 @@ import { randomUUID } from 'node:crypto';
 import type { ShardViewReply, ShardViewRequest } from '../../../proto/view-messages.js';
 import { invalid, KvError, messageOf } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
-import type { ShardView, ViewPage, ViewQuery } from '../../shard/views/shard-view.js';
+import type { ShardView, ViewPage, ViewQuery } from '../../shard/reads/views/shard-view.js';
 import { isEmptyInterval } from '../../slots/key-interval.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';

@@ -1,6 +1,6 @@
 /** The steps in which a command is applied, so that its records can be loaded one by one. */
-import type { ElementMutation, Receipt } from './optimistic-commit.js';
-import type { RecordId } from './overlay.js';
+import type { ElementMutation, Receipt } from './commands/optimistic-commit.js';
+import type { RecordId } from './state/overlay.js';
 
 /**
  * A generator that yields each key, element mutation, receipt or record before using it, so that

@@ -5,12 +5,12 @@
  */
 import type { ResultBudget } from '../../group/state-machine.js';
 import type { ApplyStep, ApplySteps } from './apply-steps.js';
-import type { CommandApplier } from './command-applier.js';
-import type { Command } from './command-codec.js';
+import type { CommandApplier } from './commands/command-applier.js';
+import type { Command } from './codecs/command-codec.js';
 import type { CommandResult } from './command.js';
-import { keysPerTick, type Overlay } from './overlay.js';
+import { keysPerTick, type Overlay } from './state/overlay.js';
 import type { PrefetchPlanner } from './prefetch-planner.js';
-import { readsLeaseMembers } from './write-slot.js';
+import { readsLeaseMembers } from './commands/write-slot.js';
 
 interface ApplySources {
   readonly applier: CommandApplier;

@@ -9,15 +9,15 @@ import { noKey, slotOf, type Slot } from '../../slots/slot.js';
 import type { RecordKind } from '../migration/change-index.js';
 import { findSlotOfKey, type SlotStates } from '../migration/slot-lookup.js';
 import { collectionIdBytes } from '../values/element-codec.js';
-import { listWriteKeys } from './write-slot.js';
-import type { Command } from './command-codec.js';
+import { listWriteKeys } from './commands/write-slot.js';
+import type { Command } from './codecs/command-codec.js';
 import type { Write } from './command.js';
-import type { RecordId } from './overlay.js';
-import type { OptimisticCommit } from './optimistic-commit.js';
+import type { RecordId } from './state/overlay.js';
+import type { OptimisticCommit } from './commands/optimistic-commit.js';
 import type { Locks } from './transactions/lock-table.js';
 import { formatRoundId, type Part } from './transactions/part.js';
 import { listReadRecords, listWrittenRecords } from './transactions/part-applier.js';
-import { getTombstoneId } from './working-state.js';
+import { getTombstoneId } from './state/working-state.js';
 
 const keyKindByDueKind = {
   key: KeyKind.value,

@@ -30,25 +30,25 @@ import { timeSlice, timeSliceMs } from '../../observe/time-slice.js';
 import { isPin, type HashSlotSegment } from '../../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
-import { applyFlush } from './apply-flush.js';
-import { CommandApplier } from './command-applier.js';
+import { applyFlush } from './commands/apply-flush.js';
+import { CommandApplier } from './commands/command-applier.js';
 import {
   decodeCommand,
   decodeSlotSpans,
   encodeSlotSpans,
   isFlushCommand,
   isHashCommand,
-} from './command-codec.js';
+} from './codecs/command-codec.js';
 import type { CommandResult } from './command.js';
-import { ExpiringKeys } from './expiring-keys.js';
-import { readEarliestExpiries } from './expiry-index.js';
-import { NextExpiryTimes } from './next-expiry-times.js';
+import { ExpiringKeys } from './state/expiring-keys.js';
+import { readEarliestExpiries } from './state/expiry-index.js';
+import { NextExpiryTimes } from './state/next-expiry-times.js';
 import { applyInParts, applyPrefetchedCommand, canPrefetch } from './incremental-apply.js';
 import { clearOrphanedData } from '../migration/orphaned-ranges.js';
-import { importPackedChunk } from './packed-import.js';
+import { importPackedChunk } from './commands/packed-import.js';
 import { PrefetchPlanner } from './prefetch-planner.js';
-import { PrefixBitmaps } from './prefix-bitmaps.js';
-import { keysPerTick, Overlay, type RecordId } from './overlay.js';
+import { PrefixBitmaps } from './state/prefix-bitmaps.js';
+import { keysPerTick, Overlay, type RecordId } from './state/overlay.js';
 import { findSlotOfKey, findSegment, type SlotStates } from '../migration/slot-lookup.js';
 import {
   copySlotState,
@@ -62,22 +62,22 @@ import {
   WorkingState,
   type LeaseChange,
   type ShardSummary,
-} from './working-state.js';
-import { RecentRemovals } from './recent-removals.js';
-import { decodeSummary, emptySummary, encodeSummary } from './summary-codec.js';
+} from './state/working-state.js';
+import { RecentRemovals } from './state/recent-removals.js';
+import { decodeSummary, emptySummary, encodeSummary } from './codecs/summary-codec.js';
 import type { Locks } from './transactions/lock-table.js';
 import {
   RoundRecords,
   type DecisionRecord,
   type RoundEvent,
 } from './transactions/round-records.js';
-import { SessionBuffer } from './session-buffer.js';
-import { listSlotsToWriteBack, writeBackSessions } from './stored-sessions.js';
-import { SlotJournal } from './slot-journal.js';
+import { SessionBuffer } from './sessions/session-buffer.js';
+import { listSlotsToWriteBack, writeBackSessions } from './sessions/stored-sessions.js';
+import { SlotJournal } from './state/slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
 import { EventHistory } from '../watch/event-history.js';
 import { HistoryRing } from '../watch/history-ring.js';
-import type { SlotFinder } from './write-slot.js';
+import type { SlotFinder } from './commands/write-slot.js';
 
 type MachineClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
 

@@ -6,9 +6,9 @@
  */
 import type { LogIndex } from '../../../raft/index.js';
 import type { Group, ProposeOutcome } from '../../group/group.js';
-import { encodeCommitsCommand } from '../apply/command-codec.js';
+import { encodeCommitsCommand } from '../apply/codecs/command-codec.js';
 import type { CommandResult, CommitResult } from '../apply/command.js';
-import { encodeCommit, type OptimisticCommit } from '../apply/optimistic-commit.js';
+import { encodeCommit, type OptimisticCommit } from '../apply/commands/optimistic-commit.js';
 
 export type CommitOutcome =
   | { readonly kind: 'applied'; readonly result: CommitResult; readonly index: LogIndex }

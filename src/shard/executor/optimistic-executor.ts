@@ -12,21 +12,21 @@ import type { Clock } from '../../observe/clock.js';
 import type { Lane } from '../../observe/run-queue.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import { TransientMap } from '../../transient-map.js';
-import { keysPerTick } from '../apply/overlay.js';
-import { resolveKeysSlot } from '../apply/write-slot.js';
+import { keysPerTick } from '../apply/state/overlay.js';
+import { resolveKeysSlot } from '../apply/commands/write-slot.js';
 import type { CommitResult } from '../apply/command.js';
-import type { OptimisticCommit } from '../apply/optimistic-commit.js';
+import type { OptimisticCommit } from '../apply/commands/optimistic-commit.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { KeySnapshot } from './key-snapshot.js';
-import { crossSlotError, notServedError, writeError } from '../shard-errors.js';
-import type { ShardTime } from '../time-scale.js';
+import { crossSlotError, notServedError, writeError } from '../base/shard-errors.js';
+import type { ShardTime } from '../base/time-scale.js';
 import type { CommitOutcome } from './commit-batcher.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
 import { OutsideSlotError } from '../values/key-source.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
 import type { CommitPosition, Job, JobCall } from './job.js';
 import { createSessionReader, JobReceipts } from './job-receipts.js';
-import type { SlotTurns } from '../writes/slot-turns.js';
+import type { SlotTurns } from '../locks/slot-turns.js';
 
 export type { Job, JobCall } from './job.js';
 

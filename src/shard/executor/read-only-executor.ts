@@ -12,10 +12,10 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import type { JobCall } from './job.js';
 import { KeySnapshot, type KeysToRead } from './key-snapshot.js';
 import { yieldIfManyKeys, findRoutingError, type Job } from './optimistic-executor.js';
-import type { ReadGate, ReadLease } from '../read-gate.js';
-import { abandonedError, readError } from '../shard-errors.js';
-import { checkOwnershipAfterRead } from '../shard-reads.js';
-import { TimeScale, type ShardTime } from '../time-scale.js';
+import type { ReadGate, ReadLease } from '../reads/read-gate.js';
+import { abandonedError, readError } from '../base/shard-errors.js';
+import { checkOwnershipAfterRead } from '../reads/shard-reads.js';
+import { TimeScale, type ShardTime } from '../base/time-scale.js';
 
 export interface ReadOnlyExecutorOptions {
   readonly machine: ShardMachine;

@@ -9,8 +9,8 @@ import { decodeSlotKey, KeyKind, kindRange, slotKey } from '../../../storage/ind
 import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { keySuccessor } from '../../slots/pins.js';
-import { isExpired } from '../apply/stored-values.js';
-import { decodeValue, type StoredValue } from '../apply/value-codec.js';
+import { isExpired } from '../apply/state/stored-values.js';
+import { decodeValue, type StoredValue } from '../apply/codecs/value-codec.js';
 import type { Awaitable } from '../values/awaitable.js';
 import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../values/key-source.js';
 import type { ReadBudget } from '../values/keyspace.js';

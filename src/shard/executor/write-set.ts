@@ -4,7 +4,7 @@
  */
 import { MiB } from '../../bytes.js';
 import { checkClusterLevel } from '../../config/level.js';
-import type { Mutation, ElementMutation } from '../apply/optimistic-commit.js';
+import type { Mutation, ElementMutation } from '../apply/commands/optimistic-commit.js';
 import { encodeMetadata } from '../values/collections.js';
 import { collectionIdBytes } from '../values/element-codec.js';
 import type { KeyChange, TransactionKeyspace } from '../values/keyspace.js';

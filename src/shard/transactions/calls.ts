@@ -10,7 +10,7 @@ import type {
   SlotRead,
   Vote,
 } from '../apply/transactions/part.js';
-import type { SlotPosition } from '../slot-position.js';
+import type { SlotPosition } from '../reads/slot-position.js';
 
 // Re-exported for router/transactions/, which encodes these types but may not import raft/ or storage/.
 export { groupId, type GroupId } from '../../../raft/index.js';

@@ -6,7 +6,7 @@ import type { LogIndex } from '../../../raft/index.js';
 import { noKey } from '../../slots/slot.js';
 import type { Part } from '../apply/transactions/part.js';
 import type { JobCall } from '../executor/job.js';
-import type { ShardTime } from '../time-scale.js';
+import type { ShardTime } from '../base/time-scale.js';
 import type { ReservedSlot, SlotAnswer, SlotQuery } from './calls.js';
 
 /** One client transaction. The leader of its first key's shard coordinates it. */

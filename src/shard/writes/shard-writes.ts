@@ -10,9 +10,9 @@ import type { Group } from '../../group/group.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
-import { encodeEnableJournalCommand } from '../apply/command-codec.js';
+import { encodeEnableJournalCommand } from '../apply/codecs/command-codec.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
-import { mayHaveLargeResult } from '../apply/sessions.js';
+import { mayHaveLargeResult } from '../apply/sessions/sessions.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import {
   isOnePhase,
@@ -22,14 +22,14 @@ import {
   resolveWriteSlot,
   spansSlots,
   readsLeaseMembers,
-} from '../apply/write-slot.js';
-import type { ReadGate } from '../read-gate.js';
-import { fillSessionDeadlines } from '../session-deadlines.js';
-import { notBootstrappedError, writeError } from '../shard-errors.js';
-import type { SlotLoad } from '../slot-load.js';
-import type { ShardTime } from '../time-scale.js';
-import type { WriteBatcher } from '../write-batcher.js';
-import type { SlotTurns } from './slot-turns.js';
+} from '../apply/commands/write-slot.js';
+import type { ReadGate } from '../reads/read-gate.js';
+import { fillSessionDeadlines } from './session-deadlines.js';
+import { notBootstrappedError, writeError } from '../base/shard-errors.js';
+import type { SlotLoad } from '../base/slot-load.js';
+import type { ShardTime } from '../base/time-scale.js';
+import type { WriteBatcher } from './write-batcher.js';
+import type { SlotTurns } from '../locks/slot-turns.js';
 import { convertTtls } from './wall-clock-ttl.js';
 import {
   splitWrites,

@@ -5,7 +5,7 @@
  */
 import { wallClockTtlLevel } from '../../config/level.js';
 import type { Operation, Write } from '../apply/command.js';
-import type { ShardTime } from '../time-scale.js';
+import type { ShardTime } from '../base/time-scale.js';
 
 type WallClockPut = Extract<Operation, { kind: 'put' }> & { readonly isWallClockTtl: true };
 

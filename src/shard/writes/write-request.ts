@@ -1,9 +1,9 @@
 /** A client's batch of writes, which is split if only some of its slots are blocked. */
 import type { KvError } from '../../errors.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
-import { listWriteKeys, refused } from '../apply/write-slot.js';
-import type { ReplyBudget } from '../reply-budget.js';
-import type { SlotPosition } from '../slot-position.js';
+import { listWriteKeys, refused } from '../apply/commands/write-slot.js';
+import type { ReplyBudget } from '../base/reply-budget.js';
+import type { SlotPosition } from '../reads/slot-position.js';
 import { toMapKey } from '../values/packed.js';
 
 /** A command's results, with the slot positions that it reached. */

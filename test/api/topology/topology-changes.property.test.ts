@@ -2,7 +2,7 @@ import { deepStrictEqual } from 'node:assert';
 import { expect } from 'chai';
 import fc from 'fast-check';
 import type { WatchEvent } from '../../../proto/messages.js';
-import { buildRoutingReply } from '../../../src/api/admin-service.js';
+import { buildRoutingReply } from '../../../src/api/services/admin-service.js';
 import { Routes } from '../../../src/client/routing/routes.js';
 import type { MetaCommand } from '../../../src/meta/commands/schema.js';
 import { applyEdits, diffLists } from '../../../src/meta/topology/list-edits.js';

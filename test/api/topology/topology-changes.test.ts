@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { deltasMax } from '../../../src/api/topology-history.js';
+import { deltasMax } from '../../../src/api/services/topology-history.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { digestTopology } from '../../../src/meta/topology/patch.js';
 import { emptyTopology, type Topology } from '../../../src/meta/topology/topology.js';

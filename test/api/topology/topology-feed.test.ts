@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { TopologyReply } from '../../../proto/messages.js';
-import { buildTopologyReply } from '../../../src/api/admin-service.js';
-import { TopologyFeed } from '../../../src/api/topology-feed.js';
+import { buildTopologyReply } from '../../../src/api/services/admin-service.js';
+import { TopologyFeed } from '../../../src/api/services/topology-feed.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';
 import type { Topology } from '../../../src/meta/topology/topology.js';
 import { clusterOf, directoryOf } from '../../meta/clusters.js';

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { createCodec } from '../../../proto/definitions.js';
 import type { WatchEvent } from '../../../proto/messages.js';
-import type { ReplySink } from '../../../src/api/endpoints/stream-methods.js';
-import { TopologyService, type KnownLeader } from '../../../src/api/topology-service.js';
+import type { ReplySink } from '../../../src/api/grpc/stream-methods.js';
+import { TopologyService, type KnownLeader } from '../../../src/api/services/topology-service.js';
 import { KvError } from '../../../src/errors.js';
 import { emptyTopology, type Topology } from '../../../src/meta/topology/topology.js';
 import type { Clock } from '../../../src/observe/clock.js';

@@ -4,9 +4,9 @@
  */
 import { createCodec } from '../../../proto/definitions.js';
 import type { TopologyReply, WatchEvent, WatchRequest } from '../../../proto/messages.js';
-import { buildTopologyUpdate } from '../../../src/api/admin-service.js';
-import { TopologyFeed } from '../../../src/api/topology-feed.js';
-import { TopologyService } from '../../../src/api/topology-service.js';
+import { buildTopologyUpdate } from '../../../src/api/services/admin-service.js';
+import { TopologyFeed } from '../../../src/api/services/topology-feed.js';
+import { TopologyService } from '../../../src/api/services/topology-service.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';
 import type { Topology } from '../../../src/meta/topology/topology.js';
 import { ManualClock } from '../../support/manual-clock.js';

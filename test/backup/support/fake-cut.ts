@@ -3,9 +3,9 @@ import { KeyKind } from '../../../storage/index.js';
 import { ByteWriter } from '../../../src/bytes.js';
 import { computeTotals } from '../../../src/backup/records.js';
 import type { Cut, SlotMetadata } from '../../../src/backup/slot-source.js';
-import { encodeChangeList } from '../../../src/shard/backup-records.js';
+import { encodeChangeList } from '../../../src/shard/export/backup-records.js';
 import { encodeRecord, type MigrationRecord } from '../../../src/shard/migration/migration-step.js';
-import { encodeValue } from '../../../src/shard/apply/value-codec.js';
+import { encodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 
 export interface FakeSlot extends Omit<
   SlotMetadata,

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { removalsMax } from '../../../src/shard/apply/recent-removals.js';
+import { removalsMax } from '../../../src/shard/apply/state/recent-removals.js';
 import type { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { createSlotHistory } from '../../../src/shard/executor/slot-history.js';
 import type { SlotHistory } from '../../../src/shard/values/keyspace.js';

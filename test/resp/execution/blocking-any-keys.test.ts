@@ -4,7 +4,7 @@ import { KvError } from '../../../src/errors.js';
 import { buildJobRequest, type WaitOptions } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import type { Job, JobCall } from '../../../src/shard/executor/job.js';
-import { BlockedRoundJobs } from '../../../src/shard/executor/rounds/blocked-round-jobs.js';
+import { BlockedRoundJobs } from '../../../src/shard/transactions/redis/blocked-round-jobs.js';
 import type { AwaitRequest } from '../../../src/shard/transactions/calls.js';
 import { decodeCollection } from '../../../src/shard/values/collections.js';
 import { TransactionKeyspace, type KeyEntry } from '../../../src/shard/values/keyspace.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { decodeCommand } from '../../../src/shard/apply/command-codec.js';
+import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
 describe('simple Redis writes such as SET and INCR (the fast path)', () => {

@@ -6,7 +6,7 @@ import { attachSession } from '../../../src/resp/execution/job-sessions.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import type { RedisJobRequest } from '../../../src/resp/execution/store.js';
 import type { Dispatch, Done } from '../../../src/router/dispatch.js';
-import { crossSlotError } from '../../../src/shard/shard-errors.js';
+import { crossSlotError } from '../../../src/shard/base/shard-errors.js';
 import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ManualClock } from '../../support/manual-clock.js';

@@ -8,7 +8,7 @@ import { nilArray } from '../../../src/resp/protocol/reply.js';
 import { Dispatch } from '../../../src/router/dispatch.js';
 import { notLeaderError } from '../../../src/router/dispatch-errors.js';
 import { connectionLostError } from '../../../src/router/forwarder.js';
-import { slotLockedError } from '../../../src/shard/shard-errors.js';
+import { slotLockedError } from '../../../src/shard/base/shard-errors.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { lock, store } from '../../shard/support/planted-locks.js';

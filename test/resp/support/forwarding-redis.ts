@@ -1,6 +1,6 @@
 /** A Redis port that forwards every request to a leader, over a link whose faults the test chooses. */
-import { BatchService } from '../../../src/api/batch-service.js';
-import { KvService } from '../../../src/api/kv-service.js';
+import { BatchService } from '../../../src/api/services/batch-service.js';
+import { KvService } from '../../../src/api/services/kv-service.js';
 import { defaultLimits as limits } from '../../../src/config/limits.js';
 import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';

@@ -11,7 +11,7 @@ import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { Store } from '../../../src/resp/execution/store.js';
 import { Deadlines } from '../../../src/router/deadlines.js';
 import { Dispatch, type DispatchOptions } from '../../../src/router/dispatch.js';
-import { findScanStart } from '../../../src/shard/scan-cursor.js';
+import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { RedisClient } from '../../support/redis-client.js';

@@ -11,9 +11,9 @@ import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
 import {
   RedisRoundExecutor,
   type RedisRoundJob,
-} from '../../../src/shard/executor/rounds/redis-round-executor.js';
+} from '../../../src/shard/transactions/redis/redis-round-executor.js';
 import type { Dispatch } from '../../../src/router/dispatch.js';
-import { findScanStart } from '../../../src/shard/scan-cursor.js';
+import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';
 import { noKey } from '../../../src/slots/slot.js';
 import { findFirstOwner, type World } from '../../shard/transactions/world.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { groupId, nodeId, replicaId } from '../../../raft/index.js';
 import { KeyKind } from '../../../storage/index.js';
-import { PeerEndpoint } from '../../../src/api/endpoints/peer-endpoint.js';
+import { PeerEndpoint } from '../../../src/api/grpc/peer-endpoint.js';
 import { MiB } from '../../../src/bytes.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';
 import { defaultLimits } from '../../../src/config/limits.js';

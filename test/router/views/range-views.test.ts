@@ -1,7 +1,10 @@
 import { expect } from 'chai';
 import { Caller } from '../../../src/auth/access.js';
 import { permitsMax } from '../../../src/router/views/view-permits.js';
-import { hasOneOwnerPerSlot, type ViewOwnership } from '../../../src/shard/views/view-position.js';
+import {
+  hasOneOwnerPerSlot,
+  type ViewOwnership,
+} from '../../../src/shard/reads/views/view-position.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { pinsOverlap, type PinRule } from '../../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';

@@ -3,12 +3,12 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import type { Part } from '../../../src/shard/apply/transactions/part.js';
-import { encodeValue } from '../../../src/shard/apply/value-codec.js';
+import { encodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import {
   RedisRoundExecutor,
   type RedisRoundJob,
-} from '../../../src/shard/executor/rounds/redis-round-executor.js';
-import { TimeScale, type ShardTime } from '../../../src/shard/time-scale.js';
+} from '../../../src/shard/transactions/redis/redis-round-executor.js';
+import { TimeScale, type ShardTime } from '../../../src/shard/base/time-scale.js';
 import type { LoadedKey, RoundReader, SlotSnapshot } from '../../../src/shard/transactions/job.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { parse } from '../../support/redis-client.js';

@@ -4,7 +4,7 @@ import {
   addChecksum,
   computeRecordChecksum,
   subtractChecksum,
-} from '../../../src/shard/apply/content-checksum.js';
+} from '../../../src/shard/apply/codecs/content-checksum.js';
 import { bytes } from '../support/command-texts.js';
 
 const { value, session } = KeyKind;

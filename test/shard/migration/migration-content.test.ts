@@ -5,7 +5,7 @@ import {
   encodeExpire,
   encodeMigrationStep,
   encodeTimeCommand,
-} from '../../../src/shard/apply/command-codec.js';
+} from '../../../src/shard/apply/codecs/command-codec.js';
 import type { Write } from '../../../src/shard/apply/command.js';
 import {
   toEmptyStepArgs,
@@ -14,7 +14,7 @@ import {
   type ChunkPart,
 } from '../../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../../src/shard/migration/slot-state.js';
-import { encodeValue } from '../../../src/shard/apply/value-codec.js';
+import { encodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import {
   bytes,
   increment,

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { KvError } from '../../../src/errors.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { encodeMigrationStep } from '../../../src/shard/apply/command-codec.js';
+import { encodeMigrationStep } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { ReadLevel } from '../../../src/shard/shard.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { linearizable, ServedShard } from '../support/served-shard.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KeyKind, MemoryEngine } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { encodeTimeCommand } from '../../../src/shard/apply/command-codec.js';
+import { encodeTimeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import {
   emptyStepArgs,
   sourceSteps,

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KeyKind, slotKey } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { encodeExpire, encodeTimeCommand } from '../../../src/shard/apply/command-codec.js';
+import { encodeExpire, encodeTimeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import { emptyStepArgs } from '../../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../../src/shard/migration/slot-state.js';
 import { bytes, increment, put, remove, session, write } from '../support/command-texts.js';

@@ -5,14 +5,17 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { RocksEngine, type Engine } from '../../../storage/index.js';
 import { MiB } from '../../../src/bytes.js';
-import { encodeMigrationStep, encodeWrites } from '../../../src/shard/apply/command-codec.js';
+import {
+  encodeMigrationStep,
+  encodeWrites,
+} from '../../../src/shard/apply/codecs/command-codec.js';
 import type {
   ChunkPart,
   MigrationStep,
   PackedChunkStep,
 } from '../../../src/shard/migration/migration-step.js';
-import { readPackedChunk } from '../../../src/shard/packed-export.js';
-import { readChangesPart } from '../../../src/shard/slot-export.js';
+import { readPackedChunk } from '../../../src/shard/export/packed-export.js';
+import { readChangesPart } from '../../../src/shard/export/slot-export.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { bytes, increment, put, remove, session, write } from '../support/command-texts.js';
 import { birth, create } from '../support/expanded.js';

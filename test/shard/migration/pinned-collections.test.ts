@@ -1,6 +1,6 @@
 /** Tests pinning and unpinning of collections that have one record per element. */
 import { expect } from 'chai';
-import { encodeExpire } from '../../../src/shard/apply/command-codec.js';
+import { encodeExpire } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { Slot } from '../../../src/slots/slot.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, remove, write } from '../support/command-texts.js';

@@ -2,11 +2,11 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import type { PinRule } from '../../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
-import { encodePinCommand } from '../../../src/shard/apply/command-codec.js';
-import { readPinTransferPart } from '../../../src/shard/pin-records.js';
+import { encodePinCommand } from '../../../src/shard/apply/codecs/command-codec.js';
+import { readPinTransferPart } from '../../../src/shard/export/pin-records.js';
 import type { PinStep } from '../../../src/shard/migration/pin-step.js';
 import type { ReadLevel } from '../../../src/shard/shard.js';
-import { mergePosition, type SlotPosition } from '../../../src/shard/slot-position.js';
+import { mergePosition, type SlotPosition } from '../../../src/shard/reads/slot-position.js';
 import { encodeSlotState, SlotOwnership } from '../../../src/shard/migration/slot-state.js';
 import { cases } from '../../support/cases.js';
 import {

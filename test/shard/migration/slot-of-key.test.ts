@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { PinRule } from '../../../src/slots/pins.js';
 import { toSlotOrPin, slotOf, type Slot } from '../../../src/slots/slot.js';
-import type { SlotPosition } from '../../../src/shard/slot-position.js';
+import type { SlotPosition } from '../../../src/shard/reads/slot-position.js';
 import {
   SlotOwnership,
   type SlotMigration,

@@ -10,7 +10,7 @@ import {
   encodeFlushCommand,
   encodePinCommand,
   encodeTimeCommand,
-} from '../../../src/shard/apply/command-codec.js';
+} from '../../../src/shard/apply/codecs/command-codec.js';
 import { createLease, encodeLease } from '../../../src/shard/apply/leases/lease-codec.js';
 import {
   encodeCommitCommand,

@@ -6,7 +6,7 @@ import {
   encodeExpire,
   encodeFlushCommand,
   encodeWrites,
-} from '../../../src/shard/apply/command-codec.js';
+} from '../../../src/shard/apply/codecs/command-codec.js';
 import type { CommandResult } from '../../../src/shard/apply/command.js';
 import { encodeForgetCommand } from '../../../src/shard/apply/transactions/commands.js';
 import type { Part, PartChange } from '../../../src/shard/apply/transactions/part.js';

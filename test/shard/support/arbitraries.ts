@@ -1,6 +1,6 @@
 /** Generators of random commands and results, for round-trip and corruption tests. */
 import fc from 'fast-check';
-import type { DueRecord } from '../../../src/shard/apply/command-codec.js';
+import type { DueRecord } from '../../../src/shard/apply/codecs/command-codec.js';
 import type {
   Compare,
   Condition,

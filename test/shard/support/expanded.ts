@@ -3,15 +3,18 @@
  * commits, as a leader would.
  */
 import type { Slot } from '../../../src/slots/slot.js';
-import { encodeCommitsCommand, type DueRecord } from '../../../src/shard/apply/command-codec.js';
+import {
+  encodeCommitsCommand,
+  type DueRecord,
+} from '../../../src/shard/apply/codecs/command-codec.js';
 import type { CommitResult } from '../../../src/shard/apply/command.js';
 import {
   encodeCommit,
   type Mutation,
   type ElementMutation,
   type OptimisticCommit,
-} from '../../../src/shard/apply/optimistic-commit.js';
-import { GarbageCollector } from '../../../src/shard/garbage-collector.js';
+} from '../../../src/shard/apply/commands/optimistic-commit.js';
+import { GarbageCollector } from '../../../src/shard/expiry/garbage-collector.js';
 import type { CollectionType } from '../../../src/shard/values/collection-type.js';
 import { collectionIdBytes } from '../../../src/shard/values/element-codec.js';
 import { bytes } from './command-texts.js';

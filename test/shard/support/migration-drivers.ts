@@ -6,7 +6,11 @@
  * - `endImport` only after the source has ended the migration without a handover.
  */
 import type { Slot } from '../../../src/slots/slot.js';
-import { readChangesPart, readScanPart, type ChunkLimits } from '../../../src/shard/slot-export.js';
+import {
+  readChangesPart,
+  readScanPart,
+  type ChunkLimits,
+} from '../../../src/shard/export/slot-export.js';
 import {
   emptyStepArgs,
   sourceSteps,
@@ -16,7 +20,7 @@ import {
   type SlotStepKind,
   type SlotStepArgs,
 } from '../../../src/shard/migration/migration-step.js';
-import { readPackedChunk } from '../../../src/shard/packed-export.js';
+import { readPackedChunk } from '../../../src/shard/export/packed-export.js';
 import {
   SlotOwnership,
   type SlotMigration,

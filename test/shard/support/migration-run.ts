@@ -2,7 +2,7 @@
  * One seeded simulation: it first injects faults, and then drives every migration to completion.
  */
 import type { Slot } from '../../../src/slots/slot.js';
-import { findHashSlot } from '../../../src/shard/apply/write-slot.js';
+import { findHashSlot } from '../../../src/shard/apply/commands/write-slot.js';
 import { toEmptyStepArgs, sourceSteps } from '../../../src/shard/migration/migration-step.js';
 import { isServing } from '../../../src/shard/migration/slot-state.js';
 import { SimRandom } from '../../sim/random.js';

@@ -11,11 +11,14 @@ import {
   encodeCommitsCommand,
   encodeWrites,
   type DueRecord,
-} from '../../../src/shard/apply/command-codec.js';
+} from '../../../src/shard/apply/codecs/command-codec.js';
 import type { CommandResult, Write } from '../../../src/shard/apply/command.js';
-import { encodeCommit, type OptimisticCommit } from '../../../src/shard/apply/optimistic-commit.js';
+import {
+  encodeCommit,
+  type OptimisticCommit,
+} from '../../../src/shard/apply/commands/optimistic-commit.js';
 import { listStepSlots, type MigrationStep } from '../../../src/shard/migration/migration-step.js';
-import { findHashSlot } from '../../../src/shard/apply/write-slot.js';
+import { findHashSlot } from '../../../src/shard/apply/commands/write-slot.js';
 import {
   isMoving,
   isServing,

@@ -13,8 +13,8 @@ import type {
   WriteOperation,
 } from '../../../src/shard/apply/command.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import type { DueRecord } from '../../../src/shard/apply/command-codec.js';
-import type { OptimisticCommit } from '../../../src/shard/apply/optimistic-commit.js';
+import type { DueRecord } from '../../../src/shard/apply/codecs/command-codec.js';
+import type { OptimisticCommit } from '../../../src/shard/apply/commands/optimistic-commit.js';
 import { collectionIdBytes } from '../../../src/shard/values/element-codec.js';
 import { text } from './command-texts.js';
 

@@ -1,7 +1,7 @@
 /** Shorthand builders of parts, and of the log commands of two-phase commit. */
 import { groupId } from '../../../raft/index.js';
 import type { Session } from '../../../src/shard/apply/command.js';
-import { encodeResult } from '../../../src/shard/apply/result-codec.js';
+import { encodeResult } from '../../../src/shard/apply/codecs/result-codec.js';
 import {
   encodeCommitCommand,
   encodeFinishCommand,

@@ -4,7 +4,7 @@
  */
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import type { PinRule } from '../../../src/slots/pins.js';
-import { listWriteKeys } from '../../../src/shard/apply/write-slot.js';
+import { listWriteKeys } from '../../../src/shard/apply/commands/write-slot.js';
 import type { Write } from '../../../src/shard/apply/command.js';
 import { toEmptyStepArgs, sourceSteps } from '../../../src/shard/migration/migration-step.js';
 import type { PinStep } from '../../../src/shard/migration/pin-step.js';

@@ -8,8 +8,8 @@ import { expect } from 'chai';
 import { pinCoversKey, type PinRule } from '../../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { iterateSlots, slotsToSpans } from '../../../src/slots/slot-spans.js';
-import { listWriteKeys } from '../../../src/shard/apply/write-slot.js';
-import { isExpired } from '../../../src/shard/apply/stored-values.js';
+import { listWriteKeys } from '../../../src/shard/apply/commands/write-slot.js';
+import { isExpired } from '../../../src/shard/apply/state/stored-values.js';
 import {
   encodeExpire,
   encodeFlushCommand,
@@ -19,7 +19,7 @@ import {
   encodeCommitsCommand,
   encodeWrites,
   type DueRecord,
-} from '../../../src/shard/apply/command-codec.js';
+} from '../../../src/shard/apply/codecs/command-codec.js';
 import type {
   CommandResult,
   OperationResult,
@@ -32,7 +32,7 @@ import {
   encodeCommit,
   type Mutation,
   type OptimisticCommit,
-} from '../../../src/shard/apply/optimistic-commit.js';
+} from '../../../src/shard/apply/commands/optimistic-commit.js';
 import type { MigrationStep } from '../../../src/shard/migration/migration-step.js';
 import type { PinStep } from '../../../src/shard/migration/pin-step.js';
 import {
@@ -42,7 +42,7 @@ import {
   SlotOwnership,
   type SlotState,
 } from '../../../src/shard/migration/slot-state.js';
-import { getCollectionId, decodeValue } from '../../../src/shard/apply/value-codec.js';
+import { getCollectionId, decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import type { SimRandom } from '../../sim/random.js';
 import { bytes, text } from './command-texts.js';
 import { sweptFrom } from './expanded.js';

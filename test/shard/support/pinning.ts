@@ -1,8 +1,8 @@
 /** Helpers that pin and unpin keys in a single-replica shard. */
 import type { PinRule } from '../../../src/slots/pins.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { encodePinCommand } from '../../../src/shard/apply/command-codec.js';
-import { readPinTransferPart } from '../../../src/shard/pin-records.js';
+import { encodePinCommand } from '../../../src/shard/apply/codecs/command-codec.js';
+import { readPinTransferPart } from '../../../src/shard/export/pin-records.js';
 import type { PinStep } from '../../../src/shard/migration/pin-step.js';
 import { SlotOwnership, type SlotState } from '../../../src/shard/migration/slot-state.js';
 import { bytes } from './command-texts.js';

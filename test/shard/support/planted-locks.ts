@@ -1,6 +1,6 @@
 /** Locks slots of one replica by applying the entries of a round directly, without a coordinator. */
 import { groupId } from '../../../raft/index.js';
-import type { Mutation } from '../../../src/shard/apply/optimistic-commit.js';
+import type { Mutation } from '../../../src/shard/apply/commands/optimistic-commit.js';
 import type { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import {
   encodeFinishCommand,

@@ -8,10 +8,13 @@ import {
   encodeTimeCommand,
   encodeWrites,
   type DueRecord,
-} from '../../../src/shard/apply/command-codec.js';
+} from '../../../src/shard/apply/codecs/command-codec.js';
 import type { Write } from '../../../src/shard/apply/command.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { encodeCommit, type OptimisticCommit } from '../../../src/shard/apply/optimistic-commit.js';
+import {
+  encodeCommit,
+  type OptimisticCommit,
+} from '../../../src/shard/apply/commands/optimistic-commit.js';
 import { SimRandom } from '../../sim/random.js';
 import { bytes, text } from './command-texts.js';
 import { sweptFrom } from './expanded.js';

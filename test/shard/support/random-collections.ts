@@ -2,13 +2,16 @@
  * Generates random optimistic commits on expanded collections, based on a replica's current state.
  */
 import { KeyKind, kindRange, decodeSlotKey } from '../../../storage/index.js';
-import type { Mutation, OptimisticCommit } from '../../../src/shard/apply/optimistic-commit.js';
-import { isExpired } from '../../../src/shard/apply/stored-values.js';
+import type {
+  Mutation,
+  OptimisticCommit,
+} from '../../../src/shard/apply/commands/optimistic-commit.js';
+import { isExpired } from '../../../src/shard/apply/state/stored-values.js';
 import {
   getCollectionId,
   decodeValue,
   type StoredValue,
-} from '../../../src/shard/apply/value-codec.js';
+} from '../../../src/shard/apply/codecs/value-codec.js';
 import type { CollectionType } from '../../../src/shard/values/collection-type.js';
 import type { SimRandom } from '../../sim/random.js';
 import { parseCollectionType } from '../../../src/shard/values/collection-type.js';

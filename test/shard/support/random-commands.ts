@@ -7,7 +7,7 @@ import type {
   Session,
   Write,
 } from '../../../src/shard/apply/command.js';
-import type { Mutation } from '../../../src/shard/apply/optimistic-commit.js';
+import type { Mutation } from '../../../src/shard/apply/commands/optimistic-commit.js';
 import { bytes, clientId } from './command-texts.js';
 
 /** Two slots with three keys each. */

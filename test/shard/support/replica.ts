@@ -18,19 +18,19 @@ import { splitIntoBatches } from '../../../src/group/apply-batches.js';
 import type { ResultBudget } from '../../../src/group/state-machine.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import type { SlotSpan } from '../../../src/slots/slot-spans.js';
-import { encodeWrites, type DueRecord } from '../../../src/shard/apply/command-codec.js';
+import { encodeWrites, type DueRecord } from '../../../src/shard/apply/codecs/command-codec.js';
 import type {
   CommandResult,
   KeyValue,
   Write,
   WriteResult,
 } from '../../../src/shard/apply/command.js';
-import { toKeyValue } from '../../../src/shard/apply/slot-write-applier.js';
-import { isExpired } from '../../../src/shard/apply/stored-values.js';
-import { readEarliestExpiries } from '../../../src/shard/apply/expiry-index.js';
+import { toKeyValue } from '../../../src/shard/apply/commands/slot-write-applier.js';
+import { isExpired } from '../../../src/shard/apply/state/stored-values.js';
+import { readEarliestExpiries } from '../../../src/shard/apply/state/expiry-index.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { encodeSlotState, type SlotState } from '../../../src/shard/migration/slot-state.js';
-import { decodeValue } from '../../../src/shard/apply/value-codec.js';
+import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { bytes } from './command-texts.js';
 
 const everySlot: readonly SlotSpan[] = [{ first: 0, last: 16_383 }];

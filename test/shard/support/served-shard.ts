@@ -16,7 +16,7 @@ import { ManualClock } from '../../support/manual-clock.js';
 import { bytes, text } from './command-texts.js';
 import { FakeGroup } from './fake-group.js';
 import { Replica } from './replica.js';
-import { lingerMsMax } from '../../../src/shard/linger-policy.js';
+import { lingerMsMax } from '../../../src/shard/writes/linger-policy.js';
 
 export interface Answer<T> {
   readonly error: KvError | undefined;

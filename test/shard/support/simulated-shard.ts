@@ -8,7 +8,7 @@ import type { Slot } from '../../../src/slots/slot.js';
 import type { CommandResult } from '../../../src/shard/apply/command.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { isServing, type SlotState } from '../../../src/shard/migration/slot-state.js';
-import { readEarliestExpiries } from '../../../src/shard/apply/expiry-index.js';
+import { readEarliestExpiries } from '../../../src/shard/apply/state/expiry-index.js';
 import type { SimRandom } from '../../sim/random.js';
 import { entryOf, Replica, type MakeMachine } from './replica.js';
 

@@ -1,6 +1,6 @@
 /** Counts the content of a replica's engine, to compare it with the replica's own counts. */
 import { expect } from 'chai';
-import { sessionSweepPeriodMs } from '../../../src/shard/apply/next-expiry-times.js';
+import { sessionSweepPeriodMs } from '../../../src/shard/apply/state/next-expiry-times.js';
 import {
   decodeSlotKey,
   KeyKind,
@@ -9,7 +9,10 @@ import {
   type SlotKeyParts,
 } from '../../../storage/index.js';
 import type { Slot } from '../../../src/slots/slot.js';
-import { addChecksum, computeRecordChecksum } from '../../../src/shard/apply/content-checksum.js';
+import {
+  addChecksum,
+  computeRecordChecksum,
+} from '../../../src/shard/apply/codecs/content-checksum.js';
 import {
   isServing,
   SlotOwnership,
@@ -19,7 +22,7 @@ import {
   getCollectionId,
   decodeSessionRecord,
   decodeValue,
-} from '../../../src/shard/apply/value-codec.js';
+} from '../../../src/shard/apply/codecs/value-codec.js';
 import {
   collectionIdBytes,
   decodeElement,

@@ -1,6 +1,6 @@
 /** A single-replica source and target shard, with helpers that apply migration steps to them. */
 import type { Engine } from '../../../storage/index.js';
-import { encodeMigrationStep } from '../../../src/shard/apply/command-codec.js';
+import { encodeMigrationStep } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { CommandResult } from '../../../src/shard/apply/command.js';
 import {
   toEmptyStepArgs,
@@ -11,7 +11,7 @@ import {
   type SlotStepArgs,
 } from '../../../src/shard/migration/migration-step.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
-import { readChangesPart, readScanPart } from '../../../src/shard/slot-export.js';
+import { readChangesPart, readScanPart } from '../../../src/shard/export/slot-export.js';
 import type { SlotState } from '../../../src/shard/migration/slot-state.js';
 import type { Slot } from '../../../src/slots/slot.js';
 import type { HistoryRing } from '../../../src/shard/watch/history-ring.js';

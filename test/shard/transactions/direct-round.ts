@@ -2,7 +2,7 @@
 import { groupId } from '../../../raft/index.js';
 import { KvError } from '../../../src/errors.js';
 import type { Decision, RoundId } from '../../../src/shard/apply/transactions/part.js';
-import { decodeValue } from '../../../src/shard/apply/value-codec.js';
+import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import type { Shard } from '../../../src/shard/shard.js';
 import type { Claim, ReserveReply, RoundVote } from '../../../src/shard/transactions/calls.js';
 import { bytes, text } from '../support/command-texts.js';

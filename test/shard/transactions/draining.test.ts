@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import { encodeTimeCommand } from '../../../src/shard/apply/command-codec.js';
-import type { BackupSnapshot } from '../../../src/shard/backup-snapshot.js';
+import { encodeTimeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
+import type { BackupSnapshot } from '../../../src/shard/export/backup-snapshot.js';
 import { buildStepArgs, type MigrationStep } from '../../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../../src/shard/migration/slot-state.js';
 import { slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';

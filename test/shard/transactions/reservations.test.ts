@@ -7,7 +7,7 @@ import {
   reserveWaitMsMax,
   waitingRequestsMax,
 } from '../../../src/shard/transactions/participant/reservations.js';
-import { slotWaitMsMax } from '../../../src/shard/writes/slot-turns.js';
+import { slotWaitMsMax } from '../../../src/shard/locks/slot-turns.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { bytes, put, write } from '../support/command-texts.js';
 import { ServedShard } from '../support/served-shard.js';

@@ -1,9 +1,9 @@
 /** A minimal executor for tests of the protocol. Its jobs are functions that read and write strings. */
 import { KvError } from '../../../src/errors.js';
-import type { Mutation } from '../../../src/shard/apply/optimistic-commit.js';
-import { isExpired } from '../../../src/shard/apply/stored-values.js';
+import type { Mutation } from '../../../src/shard/apply/commands/optimistic-commit.js';
+import { isExpired } from '../../../src/shard/apply/state/stored-values.js';
 import type { Part } from '../../../src/shard/apply/transactions/part.js';
-import { decodeValue, type StoredValue } from '../../../src/shard/apply/value-codec.js';
+import { decodeValue, type StoredValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import type {
   Execution,
   LoadedKey,

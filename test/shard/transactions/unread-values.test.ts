@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { KiB } from '../../../src/bytes.js';
 import type { Transaction, WriteResult } from '../../../src/shard/apply/command.js';
 import type { ReserveRequest } from '../../../src/shard/transactions/calls.js';
-import { writeInRound } from '../../../src/shard/txn-executor/txn-executor.js';
+import { writeInRound } from '../../../src/shard/transactions/grpc/txn-executor.js';
 import { WorldRedis } from '../../resp/support/world-redis.js';
 import {
   bytes,

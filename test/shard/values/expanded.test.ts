@@ -1,9 +1,9 @@
 /** Tests the indexes, deletion and migration of expanded collections (one record per element). */
 import { expect } from 'chai';
 import { stateMachineKey, MemoryEngine } from '../../../storage/index.js';
-import { encodeExpire, type DueRecord } from '../../../src/shard/apply/command-codec.js';
+import { encodeExpire, type DueRecord } from '../../../src/shard/apply/codecs/command-codec.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
-import { GarbageCollector } from '../../../src/shard/garbage-collector.js';
+import { GarbageCollector } from '../../../src/shard/expiry/garbage-collector.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, remove, write } from '../support/command-texts.js';
 import {

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { decodeValue } from '../../../src/shard/apply/value-codec.js';
+import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { encodeBound } from '../../../src/shard/values/score-order.js';
 import { KeyKind, kindRange, MemoryEngine, type KeyRange } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';

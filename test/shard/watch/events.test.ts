@@ -7,9 +7,12 @@ import {
   encodeExpire,
   encodeFlushCommand,
   encodeWrites,
-} from '../../../src/shard/apply/command-codec.js';
-import { encodeCommit, type Mutation } from '../../../src/shard/apply/optimistic-commit.js';
-import { decodeValue } from '../../../src/shard/apply/value-codec.js';
+} from '../../../src/shard/apply/codecs/command-codec.js';
+import {
+  encodeCommit,
+  type Mutation,
+} from '../../../src/shard/apply/commands/optimistic-commit.js';
+import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { HistoryRing } from '../../../src/shard/watch/history-ring.js';
 import {
   isKeyChange,

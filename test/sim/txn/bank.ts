@@ -5,7 +5,7 @@
 import type { TxnReply } from '../../../proto/messages.js';
 import { takeClusterSnapshot } from '../../../src/backup/cut.js';
 import { Unhealthy } from '../../../src/cli/output.js';
-import { decodeValue } from '../../../src/shard/apply/value-codec.js';
+import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { createClusterAccess, readValueRecords } from '../node/backups.js';
 import type { NodeOperator } from '../node/node-operator.js';
 import type { SimRandom } from '../random.js';

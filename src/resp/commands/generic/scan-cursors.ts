@@ -8,7 +8,7 @@
  * may then return a key twice, but never skips one.
  */
 import { createHash } from 'node:crypto';
-import { encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';
+import { encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
 import { slot, slotCount, type Slot } from '../../../slots/slot.js';
 import { countSlots, formatSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 

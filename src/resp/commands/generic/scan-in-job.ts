@@ -5,7 +5,7 @@
  */
 import { LRUCache } from 'lru-cache';
 import { MiB } from '../../../bytes.js';
-import { crossSlotError } from '../../../shard/shard-errors.js';
+import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { SlotNeededError, type ScannedKey } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { entryOverheadBytes } from '../../../shard/values/stored-elements.js';

@@ -3,7 +3,7 @@ import { randomInt } from 'node:crypto';
 import { MiB } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import type { KeyValue } from '../../../shard/apply/command.js';
-import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';
+import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
 import { toStoredKey } from '../../../slots/databases.js';
 import { keySuccessor } from '../../../slots/pins.js';
 import { slot as toSlot, slotCount, slotOf } from '../../../slots/slot.js';

@@ -6,8 +6,8 @@
  * it started with, even if another node leads them by then (rule D68).
  */
 import { MiB } from '../../../bytes.js';
-import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';
-import type { ScanPageRequest } from '../../../shard/shard-scans.js';
+import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
+import type { ScanPageRequest } from '../../../shard/reads/shard-scans.js';
 import type { ScanPage } from '../../../shard/shard.js';
 import {
   findDatabase,

@@ -1,6 +1,6 @@
 /** Gives scripts and SORT access to keys that the request did not name. */
 import { KvError } from '../../../errors.js';
-import { crossSlotError } from '../../../shard/shard-errors.js';
+import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { OutsideSlotError } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { CommandError, type JobContext } from '../../command.js';

@@ -16,9 +16,9 @@ import type {
   RejectionReason,
   WriteResult,
 } from '../command.js';
-import type { StoredValue } from '../value-codec.js';
-import { refused } from '../write-slot.js';
-import type { WriteStore } from '../write-store.js';
+import type { StoredValue } from '../codecs/value-codec.js';
+import { refused } from '../commands/write-slot.js';
+import type { WriteStore } from '../state/write-store.js';
 import {
   createLease,
   decodeBucket,

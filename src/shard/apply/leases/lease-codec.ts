@@ -12,7 +12,7 @@ import { crc32 } from 'node:zlib';
 import { ByteReader, ByteWriter, KiB } from '../../../bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { collectionIdBytes, decodeElement, encodeElement } from '../../values/element-codec.js';
-import type { StoredValue } from '../value-codec.js';
+import type { StoredValue } from '../codecs/value-codec.js';
 
 /** `apply` enforces these limits, so changing them needs a new cluster level. */
 export const leaseKeysMax = 1000;

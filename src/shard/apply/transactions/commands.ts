@@ -1,5 +1,5 @@
 /** Builds the log entries of two-phase commit. They need cluster level 5. */
-import { beginCommand, commandKind } from '../command-codec.js';
+import { beginCommand, commandKind } from '../codecs/command-codec.js';
 import { writeCommit, writeFinish, writeRoundId } from './part-codec.js';
 import type { Commit, Finish, RoundId } from './part.js';
 

@@ -4,17 +4,21 @@ import type { Slot } from '../../../slots/slot.js';
 import type { RecordKind } from '../../migration/change-index.js';
 import { isServing } from '../../migration/slot-state.js';
 import { toMapKey } from '../../values/packed.js';
-import { applyElementMutation, applyKeyMutation } from '../apply-mutation.js';
+import { applyElementMutation, applyKeyMutation } from '../commands/apply-mutation.js';
 import type { ApplySteps, RecordStep } from '../apply-steps.js';
 import { decodeLease } from '../leases/lease-codec.js';
-import { isElementMutation, type Mutation } from '../optimistic-commit.js';
-import { isSettled, storeReceipt } from '../receipts.js';
-import { decodeResult } from '../result-codec.js';
-import { classifyWrite, rememberResult } from '../sessions.js';
-import { storeSessionRecord } from '../stored-sessions.js';
-import { isExpired, isTransient, listCollectionIds, StoredValues } from '../stored-values.js';
-import { decodeSessionRecord, type SessionRecord, type StoredValue } from '../value-codec.js';
-import type { WorkingState } from '../working-state.js';
+import { isElementMutation, type Mutation } from '../commands/optimistic-commit.js';
+import { isSettled, storeReceipt } from '../sessions/receipts.js';
+import { decodeResult } from '../codecs/result-codec.js';
+import { classifyWrite, rememberResult } from '../sessions/sessions.js';
+import { storeSessionRecord } from '../sessions/stored-sessions.js';
+import { isExpired, isTransient, listCollectionIds, StoredValues } from '../state/stored-values.js';
+import {
+  decodeSessionRecord,
+  type SessionRecord,
+  type StoredValue,
+} from '../codecs/value-codec.js';
+import type { WorkingState } from '../state/working-state.js';
 import {
   listMutations,
   listWrittenKeys,

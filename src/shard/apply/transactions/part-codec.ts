@@ -21,9 +21,9 @@ import {
   encodeMutation,
   encodeReceipt,
   type Receipt,
-} from '../optimistic-commit.js';
-import { decodeResult } from '../result-codec.js';
-import { decodeSession, encodeSession } from '../sessions.js';
+} from '../commands/optimistic-commit.js';
+import { decodeResult } from '../codecs/result-codec.js';
+import { decodeSession, encodeSession } from '../sessions/sessions.js';
 import type {
   Commit,
   Finish,

@@ -5,8 +5,12 @@
 import type { GroupId } from '../../../../raft/index.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Session } from '../command.js';
-import { isElementMutation, type Mutation, type OptimisticCommit } from '../optimistic-commit.js';
-import type { Fingerprint } from '../sessions.js';
+import {
+  isElementMutation,
+  type Mutation,
+  type OptimisticCommit,
+} from '../commands/optimistic-commit.js';
+import type { Fingerprint } from '../sessions/sessions.js';
 
 /** Names a round. `shard` is its coordinator, and `counter` is unique within that leader's term. */
 export interface RoundId {

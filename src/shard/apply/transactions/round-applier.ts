@@ -3,7 +3,7 @@
  * applies `prepare`, shard 1 `commit`, shard 2 `finish`, and shard 1 `forget`.
  */
 import type { ApplySteps } from '../apply-steps.js';
-import type { WorkingState } from '../working-state.js';
+import type { WorkingState } from '../state/working-state.js';
 import { applyPart, isPartValid } from './part-applier.js';
 import type { DecodedPrepare, RoundCommand } from './part-codec.js';
 import type { Commit, Finish, Part, Vote } from './part.js';

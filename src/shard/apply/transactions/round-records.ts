@@ -12,7 +12,7 @@ import type { GroupId } from '../../../../raft/index.js';
 import { stateMachineKey, type Engine, type EngineBatch } from '../../../../storage/index.js';
 import { ByteReader, ByteWriter } from '../../../bytes.js';
 import type { Pause } from '../../../observe/time-slice.js';
-import { readMachineRecords } from '../machine-records.js';
+import { readMachineRecords } from '../codecs/machine-records.js';
 import { LockTable, type PreparedRound } from './lock-table.js';
 import {
   decodePrepare,

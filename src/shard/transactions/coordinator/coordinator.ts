@@ -19,7 +19,7 @@ import type { ShardMachine } from '../../apply/shard-machine.js';
 import { formatRoundId, type Decision, type RoundId } from '../../apply/transactions/part.js';
 import { findRoutingError } from '../../executor/optimistic-executor.js';
 import { isServing } from '../../migration/slot-state.js';
-import { notBootstrappedError, readError } from '../../shard-errors.js';
+import { notBootstrappedError, readError } from '../../base/shard-errors.js';
 import type { TransactionLink } from '../calls.js';
 import type { RoundExecutor, RoundJob, RoundRunner } from '../job.js';
 import { Decisions } from './decisions.js';

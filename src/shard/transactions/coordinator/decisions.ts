@@ -13,7 +13,7 @@ import type { CommandResult } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { encodeForgetCommand } from '../../apply/transactions/commands.js';
 import { formatRoundId, type Commit, type RoundId } from '../../apply/transactions/part.js';
-import type { ShardTime } from '../../time-scale.js';
+import type { ShardTime } from '../../base/time-scale.js';
 import type { TransactionLink } from '../calls.js';
 
 export interface DecisionsOptions {

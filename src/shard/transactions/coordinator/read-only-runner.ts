@@ -7,8 +7,8 @@
 import { KiB } from '../../../bytes.js';
 import type { Clock } from '../../../observe/clock.js';
 import { RunQueue } from '../../../observe/run-queue.js';
-import { abandonedError } from '../../shard-errors.js';
-import { TimeScale, type ShardTime } from '../../time-scale.js';
+import { abandonedError } from '../../base/shard-errors.js';
+import { TimeScale, type ShardTime } from '../../base/time-scale.js';
 import type { TransactionLink } from '../calls.js';
 import { RoundInterrupted, type RoundExecutor, type RoundJob, type RoundRunner } from '../job.js';
 import { RoundCalls } from './round-calls.js';

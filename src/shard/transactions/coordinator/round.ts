@@ -27,8 +27,8 @@ import {
 } from '../../apply/transactions/part.js';
 import { asError } from '../../executor/optimistic-executor.js';
 import { checkWriteSetSize } from '../../executor/write-set.js';
-import { writeError } from '../../shard-errors.js';
-import type { ShardTime } from '../../time-scale.js';
+import { writeError } from '../../base/shard-errors.js';
+import type { ShardTime } from '../../base/time-scale.js';
 import type { Claim, RoundVote, TransactionLink } from '../calls.js';
 import {
   isAbandonedWait,

@@ -10,9 +10,9 @@ import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Part, RoundId } from '../../apply/transactions/part.js';
-import { isLeaseRecord } from '../../apply/value-codec.js';
-import { notBootstrappedError } from '../../shard-errors.js';
-import { TimeScale, type ShardTime } from '../../time-scale.js';
+import { isLeaseRecord } from '../../apply/codecs/value-codec.js';
+import { notBootstrappedError } from '../../base/shard-errors.js';
+import { TimeScale, type ShardTime } from '../../base/time-scale.js';
 import { toMapKey } from '../../values/packed.js';
 import type {
   Claim,

@@ -5,7 +5,7 @@
 import type { Clock } from '../../../observe/clock.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { isServing } from '../../migration/slot-state.js';
-import { readError } from '../../shard-errors.js';
+import { readError } from '../../base/shard-errors.js';
 import type { AwaitRequest } from '../calls.js';
 import { findVisibleRevision, type SlotKey, type SlotReader } from './slot-reader.js';
 

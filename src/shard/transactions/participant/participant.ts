@@ -25,10 +25,10 @@ import {
   type Prepare,
   type Vote,
 } from '../../apply/transactions/part.js';
-import type { ReadGate } from '../../read-gate.js';
-import { notBootstrappedError, readError, writeError } from '../../shard-errors.js';
-import type { SlotLoad } from '../../slot-load.js';
-import type { ShardTime } from '../../time-scale.js';
+import type { ReadGate } from '../../reads/read-gate.js';
+import { notBootstrappedError, readError, writeError } from '../../base/shard-errors.js';
+import type { SlotLoad } from '../../base/slot-load.js';
+import type { ShardTime } from '../../base/time-scale.js';
 import type {
   AwaitRequest,
   CheckRequest,

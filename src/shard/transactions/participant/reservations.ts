@@ -13,8 +13,8 @@ import type { Slot } from '../../../slots/slot.js';
 import { TransientMap } from '../../../transient-map.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import type { RoundId } from '../../apply/transactions/part.js';
-import { slotLockedError, writeError } from '../../shard-errors.js';
-import { slotWaitMsMax, type SlotTurns } from '../../writes/slot-turns.js';
+import { slotLockedError, writeError } from '../../base/shard-errors.js';
+import { slotWaitMsMax, type SlotTurns } from '../../locks/slot-turns.js';
 import type { Claim } from '../calls.js';
 
 /** The longest wait for a slot that another round holds. */

@@ -11,15 +11,15 @@ import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
 import { timeSlice } from '../../../observe/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
-import { keysPerTick } from '../../apply/overlay.js';
+import { keysPerTick } from '../../apply/state/overlay.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
-import { isExpired } from '../../apply/stored-values.js';
+import { isExpired } from '../../apply/state/stored-values.js';
 import type { SlotRead } from '../../apply/transactions/part.js';
-import { readExpiry, readRevision, copyValueHead } from '../../apply/value-codec.js';
+import { readExpiry, readRevision, copyValueHead } from '../../apply/codecs/value-codec.js';
 import { createSlotHistory } from '../../executor/slot-history.js';
 import { isMoving, isServing } from '../../migration/slot-state.js';
-import type { ReadGate } from '../../read-gate.js';
-import { notServedError, readError } from '../../shard-errors.js';
+import type { ReadGate } from '../../reads/read-gate.js';
+import { notServedError, readError } from '../../base/shard-errors.js';
 import type { ReadRequest, RecordRange, ReservedSlot, SlotAnswer } from '../calls.js';
 
 /** Limits the bytes of the records in one reply. It equals the read limit of one job. */

@@ -1,0 +1,204 @@
+/**
+ * Implements the Pipeline RPC, a bidirectional stream of batches. Batches execute concurrently, and
+ * each reply is sent as soon as it is ready.
+ */
+import type { BatchReply, BatchRequest, OperationResultMessage } from '../../../proto/messages.js';
+import type { UserPermissions } from '../../auth/access.js';
+import type { KvError } from '../../errors.js';
+import type { CallReservation } from '../../router/call-memory.js';
+import type { DeadlineWaiter } from '../../router/deadlines.js';
+import type { ExactId } from '../../wire/exact-ids.js';
+import { unwrapOperation } from '../../wire/operations.js';
+import { withFields } from '../../wire/own-fields.js';
+import type { PipelineSink } from '../grpc/stream-methods.js';
+import { ReplyBudget } from '../grpc/reply-flow.js';
+import { fitResultsToLimit, getReplyBytesMax, returnsValue, sumValueBytes } from './reply-size.js';
+import { toErrorDetail, toKvError } from '../../wire/status.js';
+import { deadlineError, computeDeadline } from '../grpc/unary-call.js';
+import type { CallContext, RpcEnvironment, UnaryDone } from '../../router/unary.js';
+import { TransientSet } from '../../transient-map.js';
+
+/**
+ * The maximum number of batches in flight per stream. Further requests stay unread, which applies
+ * backpressure.
+ */
+const batchesInFlightMax = 256;
+/** The same limit while the node's memory is contended. */
+const contendedBatchesMax = 4;
+/** The memory of the objects that one running operation of a batch needs. */
+export const operationOverheadBytes = 512;
+
+/**
+ * Executes a batch and calls exactly one callback: `done` with the reply, or `reject` if the
+ * request as a whole is invalid.
+ */
+export type BatchExecutor = (
+  request: BatchRequest,
+  call: CallContext,
+  done: (reply: BatchReply) => void,
+  reject: UnaryDone,
+) => void;
+
+export class BatchPipeline {
+  private readonly environment: RpcEnvironment;
+  private readonly executor: BatchExecutor;
+  /** The stream to which replies are sent. */
+  private readonly sink: PipelineSink;
+  private readonly replyBudget: ReplyBudget;
+  private readonly batchesInFlight = new TransientSet<Promise<void>>();
+  private onStreamError: (error: unknown) => void = () => undefined;
+
+  constructor(terms: RpcEnvironment, run: BatchExecutor, sink: PipelineSink) {
+    this.environment = terms;
+    this.executor = run;
+    this.sink = sink;
+    this.replyBudget = new ReplyBudget(terms);
+  }
+
+  /**
+   * Serves the stream until the requests end. Rejects as soon as the client leaves a reply unread
+   * for too long, even while waiting for the next request.
+   */
+  async serve(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
+    const streamFailed = new Promise<never>((_, reject) => {
+      this.onStreamError = reject;
+    });
+    await Promise.race([this.serveBatches(requests), streamFailed]);
+  }
+
+  private async serveBatches(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
+    const { batchesInFlight } = this;
+    for await (const request of requests) {
+      const mayBeLarge = request.operations?.some(returnsValue) === true;
+      const reservation = this.environment.memory?.reserve(estimateBatchBytes(request));
+      while (batchesInFlight.size > 0 && !this.hasCapacity(mayBeLarge))
+        await Promise.race(batchesInFlight);
+      // Start no more work if the client has disconnected or stopped reading.
+      if (this.sink.ended) {
+        reservation?.release();
+        break;
+      }
+      const work = this.serveBatch(request, mayBeLarge, reservation)
+        .catch(this.onStreamError)
+        .finally(() => {
+          if (this.sink.whenWritten === undefined) reservation?.release();
+          else this.sink.whenWritten(() => reservation?.release());
+          batchesInFlight.delete(work);
+        });
+      batchesInFlight.add(work);
+    }
+    await Promise.all(batchesInFlight);
+  }
+
+  private hasCapacity(mayBeLarge: boolean): boolean {
+    const countMax =
+      this.environment.memory?.isContended === true ? contendedBatchesMax : batchesInFlightMax;
+    return this.batchesInFlight.size < countMax && this.replyBudget.hasCapacity(mayBeLarge);
+  }
+
+  private async serveBatch(
+    request: BatchRequest & ExactId,
+    mayBeLarge: boolean,
+    reservation: CallReservation | undefined,
+  ): Promise<void> {
+    const { replyBudget, sink } = this;
+    replyBudget.begin(mayBeLarge);
+    const reply = await this.executeBatch(request, reservation);
+    const results = this.fitResultsToReplyLimit(reply.results ?? [], request);
+    const bytes = sumValueBytes(results);
+    replyBudget.end(mayBeLarge, bytes);
+    const { id = 0, exactId } = request;
+    await sink.send(withFields(reply, { results, id, ...(exactId && { exactId }) }));
+    replyBudget.releaseBytes(bytes);
+  }
+
+  private fitResultsToReplyLimit(
+    results: OperationResultMessage[],
+    { header }: BatchRequest,
+  ): OperationResultMessage[] {
+    const [bytes, bytesMax] = [
+      sumValueBytes(results),
+      getReplyBytesMax(header, this.environment.limits),
+    ];
+    return bytes <= bytesMax ? results : fitResultsToLimit(results, { bytes, bytesMax });
+  }
+
+  private executeBatch(
+    request: BatchRequest,
+    reservation: CallReservation | undefined,
+  ): Promise<BatchReply> {
+    const { clock, limits, deadlines } = this.environment;
+    return new Promise((resolve) => {
+      const timeoutMs = request.timeoutMs || undefined;
+      const deadlineMs = computeDeadline(timeoutMs, clock.monotonicMs(), limits);
+      const call = new PipelineCall(deadlineMs, (reply) => {
+        deadlines.remove(call);
+        resolve(reply);
+      });
+      const failAll = (error: KvError): void => {
+        call.answer(failAllOperations(request, error));
+      };
+      call.reservation = reservation;
+      call.onExpire = failAll;
+      deadlines.add(call);
+      try {
+        call.access = this.sink.access();
+      } catch (error) {
+        failAll(toKvError(error));
+        return;
+      }
+      this.executor(
+        request,
+        call,
+        (reply) => {
+          call.answer(reply);
+        },
+        (error) => {
+          failAll(toKvError(error));
+        },
+      );
+    });
+  }
+}
+
+function estimateBatchBytes({ operations = [] }: BatchRequest): number {
+  let bytes = operations.length * operationOverheadBytes;
+  for (const operation of operations)
+    bytes +=
+      (unwrapOperation(operation)?.request.key.length ?? 0) + (operation.put?.value?.length ?? 0);
+  return bytes;
+}
+
+function failAllOperations(request: BatchRequest, error: KvError): BatchReply {
+  const detail = toErrorDetail(error);
+  return { results: (request.operations ?? []).map(() => ({ error: detail })) };
+}
+
+/** The request context of one batch in a Pipeline stream, with its own deadline. */
+class PipelineCall implements CallContext, DeadlineWaiter {
+  readonly forwarded = false;
+  /** The caller's permissions, or undefined if the caller is unrestricted. */
+  access: UserPermissions | undefined;
+  reservation: CallReservation | undefined;
+  ended = false;
+  mayHaveApplied = false;
+  /** Called with the deadline error if the batch times out. */
+  onExpire: (error: KvError) => void = () => undefined;
+  readonly deadlineMs: number;
+  private readonly onReply: (reply: BatchReply) => void;
+
+  constructor(deadlineMs: number, done: (reply: BatchReply) => void) {
+    this.deadlineMs = deadlineMs;
+    this.onReply = done;
+  }
+
+  expire(): void {
+    this.onExpire(deadlineError(this.mayHaveApplied));
+  }
+
+  answer(reply: BatchReply): void {
+    if (this.ended) return;
+    this.ended = true;
+    this.onReply(reply);
+  }
+}

@@ -1,0 +1,303 @@
+/**
+ * Implements the unary KV RPCs: Get, Put, Delete, Increment, Txn, Grant and Revoke. Each handler decodes and
+ * validates the request, dispatches it to the owning shard, and encodes the reply. The handlers use
+ * callbacks instead of promises, because they are on the hot path.
+ */
+import { type RpcMethod } from '../../../proto/definitions.js';
+import type { ReplyHeader, RequestHeader } from '../../../proto/messages.js';
+import { KvError, invalid, messageOf } from '../../errors.js';
+import type { Write } from '../../shard/apply/command.js';
+import { listWriteKeys, readsLeaseMembers } from '../../shard/apply/commands/write-slot.js';
+import type { SlotPosition } from '../../shard/reads/slot-position.js';
+import { noKey } from '../../slots/slot.js';
+import {
+  checkKey,
+  toResultMessage,
+  parseGrant,
+  parseLeaseId,
+  parseSession,
+  parseTransaction,
+  parseWrite,
+} from '../../router/convert.js';
+import {
+  authorizeGet,
+  authorizeOperation,
+  authorizeTransaction,
+} from '../../router/rpc-permissions.js';
+import type { Dispatch, Done } from '../../router/dispatch.js';
+import type { ApiLimits } from '../../config/limits.js';
+import { toKvError } from '../../wire/status.js';
+import { parseReadLevel } from '../../router/read-level.js';
+import { fitResultsToLimit, getReplyBytesMax, returnsValue } from './reply-size.js';
+import { deadlineError } from '../grpc/unary-call.js';
+import { assumedValueBytes, type TxnAdmission } from './txn-admission.js';
+import { decodeToken, buildReplyToken } from '../../router/session-token.js';
+import type { CallContext, UnaryDone, UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import type { WriteKind, WriteBody } from '../../wire/operations.js';
+import { rpc } from '../../wire/rpc.js';
+import { writeKinds } from '../../wire/operations.js';
+import { roundNeeded, type WriteOutcome, type WriteResults } from '../../router/outcomes.js';
+import { readRequestOptions } from './request-header.js';
+import { coordinateWrite, isKnownToSpanSlots } from '../../router/round-writes.js';
+
+/**
+ * Decodes a request, and reports a failure as the client's error (KV_INVALID) instead of an
+ * internal one.
+ */
+export function decodeRequest<T extends object>(
+  { request }: Pick<RpcMethod<T, object>, 'request'>,
+  bytes: Uint8Array,
+): T {
+  try {
+    return request.decode(bytes);
+  } catch (error) {
+    throw invalid(`malformed protobuf: ${messageOf(error)}`);
+  }
+}
+
+/** Wraps a handler so that a synchronous exception becomes the error reply of the request. */
+export function catchErrors(method: UnaryMethod): UnaryMethod {
+  return (bytes, call, done) => {
+    try {
+      method(bytes, call, done);
+    } catch (error) {
+      done(toKvError(error), undefined);
+    }
+  };
+}
+
+/** A decoded unary write, ready to be dispatched. */
+interface WriteCall {
+  readonly header: RequestHeader | null | undefined;
+  readonly write: Write;
+  /** The key used for routing. For a transaction, this is its first key. */
+  readonly key: Uint8Array;
+  /** Encodes the RPC's reply from the write's outcome. */
+  readonly reply: (result: WriteOutcome, header: ReplyHeader) => Uint8Array;
+}
+
+/**
+ * The RPC definitions of Put, Delete and Increment. Their replies are the same messages as the
+ * results in a batch.
+ */
+const writeRpcs: Readonly<Record<WriteKind, RpcMethod<WriteBody['request'], object>>> = rpc;
+
+export class KvService {
+  readonly unaryMethods: UnaryMethods;
+  private readonly dispatch: Dispatch;
+  private readonly txnAdmission: TxnAdmission | undefined;
+  private readonly limits: ApiLimits;
+
+  constructor(options: {
+    readonly dispatch: Dispatch;
+    readonly limits: ApiLimits;
+    readonly txnAdmission?: TxnAdmission;
+  }) {
+    this.dispatch = options.dispatch;
+    this.txnAdmission = options.txnAdmission;
+    this.limits = options.limits;
+    const guarded = (method: UnaryMethod): UnaryMethod => catchErrors(method.bind(this));
+    this.unaryMethods = new Map([
+      [rpc.get.path, guarded(this.handleGet)],
+      [rpc.txn.path, guarded(this.handleTxn)],
+      [rpc.grant.path, guarded(this.handleGrant)],
+      [rpc.revoke.path, guarded(this.handleRevoke)],
+      ...writeKinds.map(
+        (kind) => [writeRpcs[kind].path, guarded(this.createWriteHandler(kind))] as const,
+      ),
+    ]);
+  }
+
+  private handleGet(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+    const request = decodeRequest(rpc.get, bytes);
+    checkKey(request.key, this.limits);
+    const mayRead = call.access === undefined || authorizeGet(call.access, request);
+    const destination = this.dispatch.findDestination(request.key);
+    const positions = decodeToken(request.header, this.dispatch.clusterId, destination.hashSlot);
+    const level = parseReadLevel(request, positions);
+    const { redirect, mapVersion, wantPositions } = readRequestOptions(request.header, call);
+    this.dispatch.read(
+      {
+        // List the fields explicitly: an object spread here costs 8 % of a read's CPU time.
+        call,
+        redirect,
+        mapVersion,
+        wantPositions,
+        destination,
+        keys: [request.key],
+        level,
+        wantLogTime: request.header?.wantLogTime === true,
+        withoutValue: request.withoutValue === true,
+      },
+      (error, result) => {
+        const failed = error ?? result?.keyErrors.get(0);
+        if (failed !== undefined || result === undefined) {
+          done(failed && this.dispatch.addOwnerHint(failed, destination), undefined);
+          return;
+        }
+        const { values, logTimeMs, positionsAt } = result;
+        const header = this.buildReplyHeader(request.header, logTimeMs, () => positionsAt(0));
+        const found = mayRead ? values[0] : undefined;
+        const kv =
+          found !== undefined && request.withoutValue === true
+            ? { ...found, value: new Uint8Array() }
+            : found;
+        done(undefined, rpc.get.reply.encode({ header, found: kv !== undefined, kv }));
+      },
+    );
+  }
+
+  /** Creates the handler of the Put, Delete or Increment RPC. */
+  private createWriteHandler(kind: WriteKind): UnaryMethod {
+    const { reply, ...codecs } = writeRpcs[kind];
+    const encode: WriteCall['reply'] = (result, header) =>
+      reply.encode(toResultMessage(expectKind(result, kind), header)[kind] ?? {});
+    return (bytes, call, done) => {
+      const request = decodeRequest(codecs, bytes);
+      const body = { kind, request } as WriteBody;
+      const write = parseWrite(body, this.limits);
+      if (call.access !== undefined) authorizeOperation(call.access, body);
+      this.dispatchWrite(
+        call,
+        { header: request.header, write, key: request.key, reply: encode },
+        done,
+      );
+    };
+  }
+
+  private handleTxn(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+    const request = decodeRequest(rpc.txn, bytes);
+    const operation = parseTransaction(request, this.limits);
+    if (call.access !== undefined) authorizeTransaction(call.access, request);
+    const [key = noKey] = listWriteKeys(operation);
+    const bytesMax = getReplyBytesMax(request.header, this.limits);
+    call.replyBudget = { bytesMax, bytes: 0 };
+    const writeCall: WriteCall = {
+      header: request.header,
+      write: { operation, session: parseSession(request.session) },
+      key,
+      reply: (result, header) => {
+        const { succeeded, results, revision } = expectKind(result, 'transaction');
+        const messages = results.map((each) => toResultMessage(each, undefined));
+        const reply = { header, succeeded, results: messages, revision };
+        const encoded = rpc.txn.reply.encode(reply);
+        const bytes = encoded.length;
+        return bytes <= bytesMax
+          ? encoded
+          : rpc.txn.reply.encode({
+              ...reply,
+              results: fitResultsToLimit(messages, { bytes, bytesMax }),
+            });
+      },
+    };
+    const valueCount = [...(request.then ?? []), ...(request.else ?? [])].filter(
+      returnsValue,
+    ).length;
+    this.dispatchTxn(call, writeCall, Math.min(valueCount * assumedValueBytes, bytesMax), done);
+  }
+
+  /** Dispatches a transaction as soon as the node has memory for `valueBytes` of values. */
+  private dispatchTxn(
+    call: CallContext,
+    writeCall: WriteCall,
+    valueBytes: number,
+    done: UnaryDone,
+  ): void {
+    const { reservation } = call;
+    if (valueBytes === 0 || reservation === undefined || this.txnAdmission === undefined) {
+      this.dispatchWrite(call, writeCall, done);
+      return;
+    }
+    this.txnAdmission.add(valueBytes, (endTurn) => {
+      const finish: UnaryDone = (error, reply) => {
+        done(error, reply);
+        endTurn();
+      };
+      try {
+        if (call.ended) throw deadlineError(false);
+        reservation.requireRoom();
+        this.dispatchWrite(call, writeCall, finish);
+      } catch (error) {
+        finish(toKvError(error), undefined);
+      }
+    });
+  }
+
+  private handleGrant(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+    const request = decodeRequest(rpc.grant, bytes);
+    const { key } = request;
+    const operation = parseGrant(request, this.limits);
+    call.access?.requireKey('write', key);
+    this.dispatch.requireLeases();
+    const reply: WriteCall['reply'] = (result, header) => {
+      const { applied, revision } = expectKind(result, 'grant');
+      return rpc.grant.reply.encode({ header, applied, lease: applied ? { key, revision } : null });
+    };
+    const write = { operation, session: parseSession(request.session) };
+    this.dispatchWrite(call, { header: request.header, write, key, reply }, done);
+  }
+
+  private handleRevoke(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+    const request = decodeRequest(rpc.revoke, bytes);
+    const { key, revision } = parseLeaseId(request.lease, this.limits);
+    call.access?.requireKey('write', key);
+    const operation = { kind: 'revoke', key, revision, ifRenewal: 0 } as const;
+    const reply: WriteCall['reply'] = (_, header) => rpc.revoke.reply.encode({ header });
+    const write = { operation, session: parseSession(request.session) };
+    this.dispatchWrite(call, { header: request.header, write, key, reply }, done);
+  }
+
+  private dispatchWrite(call: CallContext, writeCall: WriteCall, done: UnaryDone): void {
+    const { header, write, key, reply } = writeCall;
+    if (readsLeaseMembers(write.operation)) this.dispatch.requireLeases();
+    // A write ignores the positions in a session token, but must still reject a token from another
+    // cluster.
+    decodeToken(header, this.dispatch.clusterId);
+    const destination = this.dispatch.findDestination(key);
+    const { redirect, mapVersion, wantPositions } = readRequestOptions(header, call);
+    const request = { call, redirect, mapVersion, wantPositions, destination, writes: [write] };
+    const onWritten: Done<WriteResults> = (error, result) => {
+      const first = result?.results[0];
+      const failed = first?.kind === 'failed' ? first.error : error;
+      if (first === roundNeeded && this.dispatch.hasTransactions) {
+        call.mayHaveApplied = false;
+        coordinateWrite(this.dispatch, request, write, onWritten);
+      } else if (failed !== undefined)
+        done(this.dispatch.addOwnerHint(failed, destination), undefined);
+      else if (result === undefined || first === undefined)
+        done(toKvError(new Error('a command of one write has no result')), undefined);
+      else {
+        const seen = (): readonly SlotPosition[] => result.getPositions(key);
+        done(undefined, reply(first, this.buildReplyHeader(header, result.logTimeMs, seen)));
+      }
+    };
+    if (isKnownToSpanSlots(this.dispatch, write))
+      coordinateWrite(this.dispatch, request, write, onWritten);
+    else this.dispatch.write(request, onWritten);
+  }
+
+  private buildReplyHeader(
+    asked: RequestHeader | null | undefined,
+    logTimeMs: number,
+    seen: () => readonly SlotPosition[],
+  ): ReplyHeader {
+    const { token } = buildReplyToken(asked, this.dispatch.clusterId, seen);
+    const mapVersion = this.dispatch.mapVersion();
+    return token === undefined ? { mapVersion, logTimeMs } : { mapVersion, logTimeMs, token };
+  }
+}
+
+/**
+ * Narrows a write's result to the expected kind. A different kind is a bug, and is reported as an
+ * internal error.
+ */
+function expectKind<K extends WriteOutcome['kind']>(
+  result: WriteOutcome,
+  kind: K,
+): Extract<WriteOutcome, { kind: K }> {
+  if (result.kind === kind) return result as Extract<WriteOutcome, { kind: K }>;
+  throw new KvError(`internal error: a ${kind} returned a result of kind ${result.kind}`, {
+    code: 'KV_INTERNAL',
+    outcome: 'unknown',
+  });
+}

@@ -1,0 +1,72 @@
+/**
+ * Implements the Range RPC, which streams keys in key order, as fast as the client consumes them. If a
+ * view is lost, for example with its node, the range continues in a new view after its last key.
+ */
+import type { RangeReply, RangeRequest } from '../../../proto/coordination-messages.js';
+import { checkClusterLevel } from '../../config/level.js';
+import type { ApiLimits } from '../../config/limits.js';
+import { invalid, KvError } from '../../errors.js';
+import type { RangeViews } from '../../router/views/range-views.js';
+import {
+  findCommonPrefix,
+  isEmptyInterval,
+  resumeInterval,
+  toKeyInterval,
+} from '../../slots/key-interval.js';
+import type { ReplySink } from '../grpc/stream-methods.js';
+
+/** A range fails after losing this many views in a row without returning a key. */
+const lostViewsMax = 3;
+
+export interface RangeServiceOptions {
+  readonly views: Pick<RangeViews, 'open'>;
+  readonly limits: Pick<ApiLimits, 'keyBytesMax'>;
+  readonly clusterLevel: () => number;
+  readonly mapVersion: () => number;
+}
+
+/** Streams pages until the keys or the limit are exhausted, or the call ends. Rejects with KvError. */
+export async function streamRange(
+  options: RangeServiceOptions,
+  request: RangeRequest,
+  sink: Omit<ReplySink<RangeReply>, 'flush'>,
+): Promise<void> {
+  checkRequest(options, request);
+  const { reverse = false, keysOnly = false, collections = false } = request;
+  let range = toKeyInterval(request);
+  let limit = request.limit || Infinity;
+  const prefix = findCommonPrefix(range);
+  for (let lostViews = 0; !sink.ended && !isEmptyInterval(range);) {
+    sink.access()?.requireKey('read', prefix);
+    const view = await options.views.open({ range, reverse, keysOnly, collections, limit }, sink);
+    try {
+      while (!sink.ended) {
+        const page = await view.read().catch((error: unknown) => {
+          if (error instanceof KvError && ++lostViews < lostViewsMax) return undefined;
+          throw error;
+        });
+        if (page === undefined) break;
+        const last = page.kvs.at(-1);
+        if (last !== undefined) [range, lostViews] = [resumeInterval(range, last.key, reverse), 0];
+        limit -= page.kvs.length;
+        // The permission may have been revoked while the call waited.
+        sink.access()?.requireKey('read', prefix);
+        await sink.send({ header: { mapVersion: options.mapVersion() }, kvs: [...page.kvs] });
+        if (page.done) return;
+      }
+    } finally {
+      view.close();
+    }
+  }
+}
+
+function checkRequest(options: RangeServiceOptions, request: RangeRequest): void {
+  const { limits, clusterLevel, mapVersion } = options;
+  // A node that has no topology yet does not know the level, and fails to open a view instead.
+  const refusal = checkClusterLevel('a sorted range', { has: clusterLevel(), needs: 5 });
+  if (refusal !== undefined && mapVersion() > 0) throw refusal;
+  for (const field of ['prefix', 'start', 'end'] as const)
+    // A bound just after the longest key has one byte more than that key.
+    if ((request[field]?.length ?? 0) > limits.keyBytesMax + 1)
+      throw invalid(`${field} is longer than a key can be (${limits.keyBytesMax} bytes)`);
+}

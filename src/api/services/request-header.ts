@@ -1,0 +1,17 @@
+/** Interprets the header that all KV requests share. */
+import type { RequestHeader } from '../../../proto/messages.js';
+import type { RequestContext } from '../../router/dispatch.js';
+import type { CallContext } from '../../router/unary.js';
+
+/** Extracts the routing and session token options from a request's header. */
+export function readRequestOptions(
+  header: RequestHeader | null | undefined,
+  call: CallContext,
+): RequestContext {
+  return {
+    call,
+    redirect: header?.redirect === true,
+    mapVersion: header?.mapVersion ?? 0,
+    wantPositions: header?.returnToken === true,
+  };
+}

@@ -1,0 +1,217 @@
+/**
+ * Implements the Scan and ScanPage RPCs, which return keys in pages. Each page comes from one
+ * engine snapshot, at the consistency level that the client requested. The streaming RPC reads
+ * pages only as fast as the client consumes them.
+ */
+import type { UserPermissions } from '../../auth/access.js';
+import { invalid, messageOf } from '../../errors.js';
+import type { ScanReply, ScanRequest } from '../../../proto/messages.js';
+import type { KvError } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
+import { slot, slotCount, type Slot } from '../../slots/slot.js';
+import { checkKey } from '../../router/convert.js';
+import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
+import type { Dispatch, ScanPage, ScanPageRequest } from '../../router/dispatch.js';
+import type { ReplySink } from '../grpc/stream-methods.js';
+import type { ApiLimits } from '../../config/limits.js';
+import { parseReadLevel } from '../../router/read-level.js';
+import { decodeToken, buildReplyToken, filterPositions } from '../../router/session-token.js';
+import { toKvError } from '../../wire/status.js';
+import { deadlineError } from '../grpc/unary-call.js';
+import type { CallMemory } from '../../router/call-memory.js';
+import type { CallContext, UnaryMethod } from '../../router/unary.js';
+import { rpc } from '../../wire/rpc.js';
+import { readRequestOptions } from './request-header.js';
+
+const { request: requestCodec, reply: replyCodec } = rpc.scanPage;
+
+const pageBytesDefault = 256 * 1024;
+const pageBytesMax = 1024 * 1024;
+const keysPerPageMax = 10_000;
+
+export interface ScanServiceOptions {
+  readonly dispatch: Dispatch;
+  readonly limits: ApiLimits;
+  readonly clock: Clock;
+  readonly deadlines: Deadlines;
+  readonly memory?: CallMemory;
+}
+
+export class ScanService {
+  private readonly options: ScanServiceOptions;
+
+  constructor(options: ScanServiceOptions) {
+    this.options = options;
+  }
+
+  /**
+   * Handles the ScanPage RPC, which clients call directly and other nodes use to forward a page
+   * read.
+   */
+  readonly handleScanPage: UnaryMethod = (bytes, call, done) => {
+    try {
+      const request = decodeRequest(bytes);
+      checkReadPermission(request, call.access);
+      const lengthMax = Math.min(request.limit || keysPerPageMax, keysPerPageMax);
+      this.dispatchPageRead(
+        { ...this.parseFirstPage(request), lengthMax },
+        request,
+        call,
+        (error, page) => {
+          if (page === undefined) done(error, undefined);
+          else done(undefined, replyCodec.encode(this.buildReply(page, request)));
+        },
+      );
+    } catch (error) {
+      done(toKvError(error), undefined);
+    }
+  };
+
+  private buildReply(page: ScanPage, { header: asked }: ScanRequest): ScanReply {
+    const { kvs, cursor, done, positions, logTimeMs, leftOut = 0 } = page;
+    const { dispatch } = this.options;
+    const token = buildReplyToken(asked, dispatch.clusterId, () => positions);
+    const header = { mapVersion: dispatch.mapVersion(), logTimeMs, ...token };
+    const next = cursor.byteLength === 0 ? {} : { nextSlot: this.findNextSlot(cursor) };
+    return { header, kvs: [...kvs], cursor, done, leftOut, ...next };
+  }
+
+  /**
+   * Returns the slot at which the scan continues after `cursor`. If the next keys are pinned to a
+   * dedicated slot, returns that slot.
+   */
+  private findNextSlot(cursor: Uint8Array): Slot {
+    return this.options.dispatch.findScanSlot({ cursor, slot: undefined, afterKey: undefined });
+  }
+
+  /**
+   * Streams pages until the keys are exhausted, the limit is reached, or the client disconnects.
+   * Rejects with KvError.
+   */
+  async scan(request: ScanRequest, sink: ReplySink<ScanReply>): Promise<void> {
+    const page = this.parseFirstPage(request);
+    // A scan holds one page at a time, both as records and encoded.
+    const reservation = this.options.memory?.reserve(2 * page.bytesMax);
+    try {
+      reservation?.requireRoom();
+      await this.streamPages(page, request, sink);
+    } finally {
+      reservation?.release();
+    }
+  }
+
+  private async streamPages(
+    first: Omit<ScanPageRequest, 'lengthMax'>,
+    request: ScanRequest,
+    sink: ReplySink<ScanReply>,
+  ): Promise<void> {
+    let page = first;
+    let left = request.limit ?? 0;
+    while (!sink.ended) {
+      checkReadPermission(request, sink.access());
+      const lengthMax = left === 0 ? keysPerPageMax : Math.min(left, keysPerPageMax);
+      const found = await this.readPage({ ...page, lengthMax }, request);
+      const { kvs, cursor, done } = found;
+      const limited = left > 0 && kvs.length >= left;
+      left = Math.max(0, left - kvs.length);
+      await sink.send(this.buildReply({ ...found, done: done || limited }, request));
+      if (done || limited) return;
+      page = { ...page, cursor, afterKey: undefined };
+    }
+  }
+
+  private parseFirstPage(request: ScanRequest): Omit<ScanPageRequest, 'lengthMax'> {
+    const cursor = request.cursor?.byteLength === 0 ? undefined : request.cursor;
+    const afterKey = request.afterKey?.byteLength === 0 ? undefined : request.afterKey;
+    if (cursor !== undefined && afterKey !== undefined) {
+      throw invalid('cursor and after_key exclude each other: send one of them');
+    }
+    if (afterKey !== undefined) checkKey(afterKey, this.options.limits);
+    if ((request.prefix?.byteLength ?? 0) > this.options.limits.keyBytesMax) {
+      throw invalid(
+        `prefix is longer than a key can be (${this.options.limits.keyBytesMax} bytes)`,
+      );
+    }
+    const pageBytes =
+      request.pageBytes === undefined || request.pageBytes === 0
+        ? pageBytesDefault
+        : request.pageBytes;
+    const slot = parseSlot(request.slot);
+    const positions = decodeToken(request.header, this.options.dispatch.clusterId);
+    return {
+      prefix: request.prefix ?? new Uint8Array(),
+      slot,
+      cursor,
+      afterKey,
+      bytesMax: Math.min(pageBytes, pageBytesMax),
+      keysOnly: request.keysOnly ?? false,
+      collections: request.collections ?? false,
+      level: parseReadLevel(
+        request,
+        slot === undefined ? positions : filterPositions(positions, slot),
+      ),
+    };
+  }
+
+  private readPage(page: ScanPageRequest, request: ScanRequest): Promise<ScanPage> {
+    const { clock, limits, deadlines } = this.options;
+    return new Promise((resolve, reject) => {
+      const call = new PageCallContext(clock.monotonicMs() + limits.timeoutMsDefault, reject);
+      deadlines.add(call);
+      this.dispatchPageRead(page, request, call, (error, result) => {
+        if (call.ended) return;
+        call.ended = true;
+        deadlines.remove(call);
+        if (result === undefined) reject(error ?? invalid('no page'));
+        else resolve(result);
+      });
+    });
+  }
+
+  private dispatchPageRead(
+    page: ScanPageRequest,
+    { header }: ScanRequest,
+    call: CallContext,
+    done: (error: KvError | undefined, page: ScanPage | undefined) => void,
+  ): void {
+    this.options.dispatch.scan({ ...readRequestOptions(header, call), page }, done);
+  }
+}
+
+/** Throws KvError unless the user has read permission for every key with the scan's prefix. */
+function checkReadPermission({ prefix }: ScanRequest, access: UserPermissions | undefined): void {
+  access?.requireKey('read', prefix ?? new Uint8Array());
+}
+
+function decodeRequest(bytes: Uint8Array): ScanRequest {
+  try {
+    return requestCodec.decode(bytes);
+  } catch (error) {
+    throw invalid(`malformed protobuf: ${messageOf(error)}`);
+  }
+}
+
+function parseSlot(value: number | null | undefined): Slot | undefined {
+  if (value === null || value === undefined) return undefined;
+  if (value < slotCount) return slot(value);
+  throw invalid(`slot must be an integer from 0 to ${slotCount - 1}, got ${value}`);
+}
+
+/** The request context for one page of a streaming scan, with its own deadline. */
+class PageCallContext implements CallContext, DeadlineWaiter {
+  readonly forwarded = false;
+  mayHaveApplied = false;
+  ended = false;
+  readonly deadlineMs: number;
+  private readonly reject: (error: KvError) => void;
+
+  constructor(deadlineMs: number, reject: (error: KvError) => void) {
+    this.deadlineMs = deadlineMs;
+    this.reject = reject;
+  }
+
+  expire(): void {
+    this.ended = true;
+    this.reject(deadlineError(false));
+  }
+}

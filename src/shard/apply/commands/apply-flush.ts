@@ -1,0 +1,205 @@
+/**
+ * Applies FLUSHALL and FLUSHDB with range deletes. Session records stay, so that a retry is still deduplicated,
+ * and change numbers keep rising (D20). For example, a shard without sessions needs one range
+ * delete, however many keys it has.
+ *
+ * Invariant (D87): a range delete cannot be part of a batch, so a flush is an apply batch of its own
+ * and deletes before its applied index is written. It reads only slot states, session records and
+ * keys of other databases, which it leaves unchanged until then. A replay after a crash therefore has the same result.
+ * Each slot loses its values first and at once, so no value is ever without its elements.
+ */
+import {
+  decodeSlotKey,
+  KeyKind,
+  kindRange,
+  slotRange,
+  type Engine,
+  type KeyRange,
+} from '../../../../storage/index.js';
+import { KiB } from '../../../bytes.js';
+import type { Pause } from '../../../observe/time-slice.js';
+import { getDatabaseSlot } from '../../../slots/databases.js';
+import { isPin } from '../../../slots/pins.js';
+import { slotOf, type Slot } from '../../../slots/slot.js';
+import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
+import { splitValueRange } from '../state/database-ranges.js';
+import { hasAnyKey } from '../../migration/orphaned-ranges.js';
+import { SlotOwnership } from '../../migration/slot-state.js';
+import { hasPinInTransfer } from './apply-pin.js';
+import { addChecksum, computeRecordChecksum } from '../codecs/content-checksum.js';
+import { buildSessionExpiry, encodeExpiryKey } from '../state/expiry-index.js';
+import type { NextExpiryTimes } from '../state/next-expiry-times.js';
+import type { RecentRemovals } from '../state/recent-removals.js';
+import { decodeSessionRecord } from '../codecs/value-codec.js';
+import type { WorkingState } from '../state/working-state.js';
+
+export interface FlushContext {
+  readonly engine: Engine;
+  readonly state: WorkingState;
+  /** The slots that have a stored state, in ascending order. No other slot has data. */
+  readonly storedSlots: readonly Slot[];
+  readonly removals: RecentRemovals;
+  readonly dueTimes: NextExpiryTimes;
+  readonly pause: Pause;
+}
+
+const sessionPageBytes = 256 * KiB;
+const noBytes = Buffer.alloc(0);
+
+/**
+ * Deletes the keys of the hash slots in `spans` and of their pins. Returns the hash slots that have
+ * no key left. The others are migrating, or have keys on another shard. If `scope` names a
+ * numbered database, only its slot is flushed, and only if that holds no other keys.
+ */
+export async function applyFlush(
+  context: FlushContext,
+  spans: readonly SlotSpan[],
+  scope: number,
+): Promise<readonly SlotSpan[]> {
+  const { engine, state, storedSlots, pause } = context;
+  const hashSlots = new Set(iterateSlots(spans));
+  if (scope !== 0)
+    for (const slot of hashSlots)
+      if (!(await holdsOnlyDatabase(context, slot, scope))) hashSlots.delete(slot);
+  const flushed = new Set(
+    storedSlots.filter((slot) => isFlushable(state, slot, hashSlots) && mayHaveData(state, slot)),
+  );
+  markFlush(state, flushed, scope);
+  const withSessions = new Set<Slot>();
+  for (const slot of flushed) {
+    // Every session has an expiry, so most slots of a shard without sessions need no read.
+    if (state.slot(slot).expiring && (await hasAnyKey(engine, getSessionRange(state, slot))))
+      withSessions.add(slot);
+    resetSlot(context, slot);
+    await pause();
+  }
+  // Reads and range deletes are not interleaved, because RocksDB sorts all recent range deletes
+  // again for the first read after each.
+  for (const range of listRangesToClear(context, flushed, withSessions)) {
+    await engine.clear(range);
+    await pause();
+  }
+  for (const slot of withSessions) await recountSessions(context, slot);
+  const isEmptied = (slot: Slot): boolean =>
+    isFlushable(state, slot, hashSlots) &&
+    state.slot(slot).pins.every((pin) => isFlushable(state, pin.slot, hashSlots));
+  return slotsToSpans([...hashSlots].filter(isEmptied));
+}
+
+/** Tells watchers which hash slots lose keys, because these keys get no events (W2). */
+function markFlush(state: WorkingState, flushed: ReadonlySet<Slot>, database: number): void {
+  const hashSlots = new Set<Slot>();
+  for (const slot of flushed) {
+    const { keys, pins } = state.slot(slot);
+    if (keys > 0) hashSlots.add(pins[0] === undefined ? slot : slotOf(pins[0].key));
+  }
+  const spans = slotsToSpans([...hashSlots].sort((a, b) => a - b));
+  if (spans.length > 0) state.events?.addMark({ kind: 'flush', hashSlots: spans, database });
+}
+
+/** A range delete cannot spare some keys of a slot, because elements are not stored in key order. */
+async function holdsOnlyDatabase(
+  { engine, state }: FlushContext,
+  slot: Slot,
+  database: number,
+): Promise<boolean> {
+  if (slot !== getDatabaseSlot(database) || state.slot(slot).pins.length > 0) return false;
+  for (const range of splitValueRange(state.prefix, state.getSlotInstance(slot), database).outside)
+    if (await hasAnyKey(engine, range)) return false;
+  return true;
+}
+
+/**
+ * Returns false for a slot whose records are being copied or moved. Range deletes bypass the change
+ * index, so a migration's target would keep the keys (D88). A locked slot stays too (T2).
+ */
+function isFlushable(state: WorkingState, slot: Slot, hashSlots: ReadonlySet<Slot>): boolean {
+  if (state.locks.has(slot)) return false;
+  const slotState = state.slot(slot);
+  if (slotState.ownership !== SlotOwnership.owned) return false;
+  const [pin] = slotState.pins;
+  if (isPin(slot)) return pin !== undefined && hashSlots.has(slotOf(pin.key));
+  return hashSlots.has(slot) && !hasPinInTransfer(state, slotState);
+}
+
+function mayHaveData(state: WorkingState, slot: Slot): boolean {
+  const { bytes, expiring } = state.slot(slot);
+  return bytes > 0 || expiring;
+}
+
+function getSessionRange(state: WorkingState, slot: Slot): KeyRange {
+  return kindRange(state.prefix, state.getSlotInstance(slot), KeyKind.session);
+}
+
+/** Gives a slot the state of an empty one, with a new change number. */
+function resetSlot({ state, removals, dueTimes }: FlushContext, slot: Slot): void {
+  const slotState = state.getMutableSlotState(slot);
+  removals.addAll(slot, slotState.change);
+  dueTimes.remove(slot);
+  state.nextChange(slot);
+  state.keys -= slotState.keys;
+  state.tallyChanges.push({ kind: 'empty', slot });
+  Object.assign(slotState, { expiring: false, keys: 0, bytes: 0, checksum: 0 });
+}
+
+/** Lists ascending ranges, each of which extends to the next record that must stay. */
+function* listRangesToClear(
+  { state, storedSlots }: FlushContext,
+  flushed: ReadonlySet<Slot>,
+  withSessions: ReadonlySet<Slot>,
+): Generator<KeyRange> {
+  let pending: KeyRange | undefined;
+  for (const slot of storedSlots) {
+    if (flushed.has(slot)) {
+      const { start, end } = slotRange(state.prefix, slot);
+      pending = { start: pending?.start ?? start, end };
+      if (!withSessions.has(slot)) continue;
+      const sessions = getSessionRange(state, slot);
+      // The zero byte adds no key to the range. RocksDB compacts a range delete by the size that it
+      // estimates from its index, where the block of the slot's last value can have the key
+      // `sessions.start`. A range that ends there would not count this block, of up to 1 MiB.
+      yield { start: pending.start, end: Buffer.concat([sessions.start, Buffer.of(0)]) };
+      pending = { start: sessions.end, end };
+    } else if (pending !== undefined && mustKeepRange(state, slot)) {
+      yield pending;
+      pending = undefined;
+    }
+  }
+  if (pending !== undefined) yield pending;
+}
+
+/** A migrating slot may have a change index or tombstones even if it has no records. */
+function mustKeepRange(state: WorkingState, slot: Slot): boolean {
+  const { ownership } = state.slot(slot);
+  if (ownership === SlotOwnership.absent) return false;
+  return ownership !== SlotOwnership.owned || mayHaveData(state, slot);
+}
+
+/**
+ * Adds a slot's session records to its totals, and restores their entries in the expiry index.
+ * There may be millions, so these are written page by page, ahead of the batch.
+ */
+async function recountSessions({ engine, state, pause }: FlushContext, slot: Slot): Promise<void> {
+  const slotState = state.getMutableSlotState(slot);
+  const slotInstance = state.getSlotInstance(slot);
+  slotState.expiring = true;
+  const pages = engine.iterate({ ...getSessionRange(state, slot), pageBytesMax: sessionPageBytes });
+  try {
+    for (let page = await pages.next(); page.length > 0; page = await pages.next()) {
+      const entries = engine.batch();
+      for (const { key, value } of page) {
+        const clientId = decodeSlotKey(key).userKey;
+        const checksum = computeRecordChecksum(KeyKind.session, clientId, value);
+        slotState.bytes += clientId.length + value.length;
+        slotState.checksum = addChecksum(slotState.checksum, checksum);
+        const due = buildSessionExpiry(clientId, decodeSessionRecord(value).lastNotAfterMs);
+        entries.put(encodeExpiryKey(state.prefix, slotInstance, { slot, ...due }), noBytes);
+        state.dueTimes.add(slot, due);
+      }
+      await engine.write(entries, { sync: false });
+      await pause();
+    }
+  } finally {
+    await pages.close();
+  }
+}

@@ -1,0 +1,345 @@
+/**
+ * Applies the steps of a live slot migration. Only the source's `handover` step gives a slot away,
+ * so at most one shard serves it at any time (rules D25, D30, D32).
+ *
+ * Steps are idempotent: a step for another ownership state or migration id changes nothing. For
+ * example, a `freeze` that is retried after the handover is ignored.
+ */
+import { groupId } from '../../../../raft/index.js';
+import { isPin } from '../../../slots/pins.js';
+import { slotOf, type Slot } from '../../../slots/slot.js';
+import { hasPinInTransfer } from './apply-pin.js';
+import type {
+  ChunkPart,
+  MigrationStep,
+  MigrationRecord,
+  PackedPart,
+  ScanProgress,
+  SlotStepArgs,
+  SlotStepKind,
+} from '../../migration/migration-step.js';
+import {
+  hasImportedChanges,
+  SlotOwnership,
+  type MutableSlotState,
+  type SlotMigration,
+} from '../../migration/slot-state.js';
+import { readChangeNumber, readExpiryEntry, needsLevel4 } from '../codecs/record-change.js';
+import type { WorkingState } from '../state/working-state.js';
+
+/** The slot that a step applies to, with the step's migration id and peer shard. */
+interface StepContext {
+  readonly state: WorkingState;
+  readonly slot: Slot;
+  readonly id: number;
+  readonly peer: number;
+}
+
+/** Applies one step. Returns the slots whose copy did not match the source in a handover. */
+export function applyMigrationStep(state: WorkingState, step: MigrationStep): readonly Slot[] {
+  const { id, peer } = step;
+  if (step.kind === 'chunk') {
+    for (const part of step.parts) importChunkPart({ state, slot: part.slot, id, peer }, part);
+    return [];
+  }
+  // `ShardMachine` applies a packed chunk itself, because it must wait for a worker thread.
+  if (step.kind === 'packedChunk') return [];
+  const apply = stepHandlers[step.kind];
+  return step.slots
+    .filter((args) => apply({ state, slot: args.slot, id, peer }, args) === 'differs')
+    .map(({ slot }) => slot);
+}
+
+type StepHandler = (target: StepContext, args: SlotStepArgs) => 'differs' | undefined;
+
+const stepHandlers: Readonly<Record<SlotStepKind, StepHandler>> = {
+  exportBegin: applyExportBegin,
+  freeze: applyFreeze,
+  thaw: applyThaw,
+  handover: applyHandover,
+  endExport: applyEndExport,
+  collect: dropHandedOverData,
+  importBegin: applyImportBegin,
+  seal: markImportComplete,
+  activate: activateImportedSlot,
+  endImport: applyEndImport,
+};
+
+/** Opens the slot for editing if it has one of `ownerships` and belongs to the step's migration. */
+function editIfInMigration(
+  { state, slot, id }: StepContext,
+  ...ownerships: readonly SlotOwnership[]
+): { readonly slot: MutableSlotState; readonly migration: SlotMigration } | undefined {
+  const { ownership, migration } = state.slot(slot);
+  if (!ownerships.includes(ownership) || migration?.id !== id) return undefined;
+  return { slot: state.getMutableSlotState(slot), migration };
+}
+
+/**
+ * Opens the slot for editing if it has `ownership` and neither this migration nor a later one has
+ * ended on it.
+ */
+function editIfNotStarted(
+  { state, slot, id }: StepContext,
+  ownership: SlotOwnership,
+): MutableSlotState | undefined {
+  const now = state.slot(slot);
+  return now.ownership === ownership && now.lastEndedMigration < id
+    ? state.getMutableSlotState(slot)
+    : undefined;
+}
+
+// ---- steps on the source shard
+
+function applyExportBegin(target: StepContext): undefined {
+  // Do not export while keys move to or from a pin (a slot split off this one). The target receives
+  // the list of pins only once, so that list must not change.
+  if (hasPinInTransfer(target.state, target.state.slot(target.slot))) return;
+  const slot = editIfNotStarted(target, SlotOwnership.owned);
+  if (slot === undefined) return;
+  slot.ownership = SlotOwnership.exporting;
+  slot.migration = createMigrationState(target, slot.change);
+}
+
+function applyFreeze(target: StepContext): undefined {
+  // A locked slot must not migrate (T2). The steps before a freeze change no data, so they ignore locks.
+  if (target.state.locks.has(target.slot)) return;
+  const found = editIfInMigration(target, SlotOwnership.exporting);
+  if (found === undefined) return;
+  const { slot, migration } = found;
+  slot.ownership = SlotOwnership.frozen;
+  slot.migration = { ...migration, logTimeMs: target.state.logTimeMs };
+}
+
+function applyThaw(target: StepContext): undefined {
+  const found = editIfInMigration(target, SlotOwnership.frozen);
+  if (found === undefined) return;
+  found.slot.ownership = SlotOwnership.exporting;
+  recheckExpiry(target, found.slot);
+}
+
+/**
+ * Transfers ownership. This is the migration's commit point: afterwards only the target can serve.
+ */
+function applyHandover(target: StepContext, args: SlotStepArgs): 'differs' | undefined {
+  const found = editIfInMigration(target, SlotOwnership.frozen);
+  // Ignore the step unless its change number and log time match the current freeze. Even with no
+  // write between two freezes, the earlier freeze's log time would make expired keys visible again
+  // on the target.
+  const { logTimeMs } = found?.migration ?? {};
+  if (found?.slot.change !== args.change || logTimeMs !== args.logTimeMs) return undefined;
+  const { slot, migration } = found;
+  slot.lastEndedMigration = target.id;
+  if (slot.keys !== args.keys || slot.checksum !== args.checksum) {
+    target.state.dropChangeIndex(target.slot, migration);
+    resumeOwnership(target, slot);
+    return 'differs';
+  }
+  // Requests are waiting for this slot, so its data is deleted later, once the target serves it.
+  slot.ownership = SlotOwnership.handedOver;
+  slot.epoch++;
+  markTransfer(target, 'handover', migration);
+  return undefined;
+}
+
+/** Aborts the export. If the export has not begun yet, this prevents it from beginning. */
+function applyEndExport(target: StepContext): undefined {
+  const found = editIfInMigration(target, SlotOwnership.exporting, SlotOwnership.frozen);
+  if (found === undefined) {
+    endUnstartedMigration(target);
+    return;
+  }
+  target.state.dropChangeIndex(target.slot, found.migration);
+  found.slot.lastEndedMigration = target.id;
+  resumeOwnership(target, found.slot);
+}
+
+/** Drops the data of a handed-over slot. The state keeps the new owner, to redirect clients. */
+function dropHandedOverData(target: StepContext): undefined {
+  const found = editIfInMigration(target, SlotOwnership.handedOver);
+  if (found === undefined) return;
+  found.slot.ownership = SlotOwnership.absent;
+  if (!isPin(target.slot)) found.slot.pins = [];
+  target.state.dropData(target.slot);
+}
+
+function resumeOwnership(target: StepContext, slot: MutableSlotState): void {
+  slot.ownership = SlotOwnership.owned;
+  slot.migration = undefined;
+  recheckExpiry(target, slot);
+}
+
+// ---- steps on the target shard
+
+function applyImportBegin(
+  target: StepContext,
+  { change, pins = [], lastPin = 0 }: SlotStepArgs,
+): undefined {
+  const slot = editIfNotStarted(target, SlotOwnership.absent);
+  if (slot === undefined) return;
+  slot.ownership = SlotOwnership.importing;
+  slot.instance = target.id;
+  slot.change = 0;
+  slot.pins = pins;
+  slot.lastPin = lastPin;
+  slot.migration = createMigrationState(target, change);
+}
+
+function importChunkPart(target: StepContext, { progress, records }: ChunkPart): void {
+  const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
+  if (found === undefined) return;
+  const { slot, migration } = found;
+  if (progress.kind === 'scan') {
+    if (!advanceScan(slot, migration, progress)) return;
+  } else {
+    // Accept a chunk only if it leaves no gap and has new changes. The source makes no changes
+    // after the handover, so a delayed chunk cannot then move the slot from `ready` back to
+    // `importing`.
+    const { after, through } = progress;
+    if (after > migration.through || through <= migration.through) return;
+    slot.migration = { ...migration, through };
+    slot.ownership = SlotOwnership.importing;
+  }
+  for (const record of records) importRecord(target, record);
+}
+
+/**
+ * Moves the slot's cursor past a part of a packed chunk. Returns false if the part must be ignored.
+ * Its records are written without a look at existing ones, so it must precede all changes (D84).
+ */
+export function acceptPackedPart(target: StepContext, part: PackedPart): boolean {
+  const found = editIfInMigration(target, SlotOwnership.importing);
+  if (found === undefined || hasImportedChanges(found.migration)) return false;
+  return advanceScan(found.slot, found.migration, part);
+}
+
+/** Moves the scan cursor, unless the part repeats an earlier one or has overtaken one. */
+function advanceScan(
+  slot: MutableSlotState,
+  migration: SlotMigration,
+  { after, next, end }: ScanProgress,
+): boolean {
+  if (migration.copied || Buffer.compare(migration.cursor, after) !== 0) return false;
+  // Copy the cursor, so that the state does not retain the whole log entry.
+  slot.migration = { ...migration, cursor: Buffer.from(next), copied: end };
+  return true;
+}
+
+/** Imports a record. The higher change number wins, whatever the order of arrival (R70, R78). */
+function importRecord(
+  { state, slot }: StepContext,
+  { kind, key, change, stored }: MigrationRecord,
+): void {
+  const old = state.get(slot, kind, key);
+  const known = old === undefined ? 0 : readChangeNumber(kind, old);
+  if (stored === undefined) {
+    if (change > state.readTombstone(slot, kind, key))
+      state.writeTombstone(slot, kind, key, change);
+    if (old === undefined || known > change) return;
+    unscheduleExpiry({ state, slot }, kind, key, old);
+    state.remove(slot, kind, key);
+    return;
+  }
+  if (change <= known || change <= state.readTombstone(slot, kind, key)) return;
+  if (old !== undefined) unscheduleExpiry({ state, slot }, kind, key, old);
+  state.put(slot, kind, key, stored);
+  if (needsLevel4(kind, stored)) state.hasLevel4Records = true;
+  const due = readExpiryEntry(kind, key, stored);
+  if (due !== undefined) state.scheduleExpiry(slot, due);
+}
+
+function unscheduleExpiry(
+  { state, slot }: Pick<StepContext, 'state' | 'slot'>,
+  kind: MigrationRecord['kind'],
+  key: Uint8Array,
+  stored: Uint8Array,
+): void {
+  const due = readExpiryEntry(kind, key, stored);
+  if (due !== undefined) state.unscheduleExpiry(slot, due);
+}
+
+/**
+ * Marks the target's copy as complete. The step is sent again each time the source freezes the
+ * slot, and one that belongs to an earlier freeze is ignored.
+ */
+function markImportComplete(target: StepContext, { change, logTimeMs }: SlotStepArgs): undefined {
+  const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
+  if (found?.migration.copied !== true || found.migration.through !== change) return;
+  const { slot, migration } = found;
+  if (logTimeMs < migration.logTimeMs) return;
+  slot.ownership = SlotOwnership.ready;
+  slot.change = change;
+  slot.migration = { ...migration, logTimeMs };
+}
+
+function activateImportedSlot(target: StepContext, { epoch, change }: SlotStepArgs): undefined {
+  const found = editIfInMigration(target, SlotOwnership.ready);
+  if (found?.slot.change !== change) return;
+  const { slot, migration } = found;
+  // Keys that had expired at the source's log time must stay expired on this shard.
+  target.state.logTimeMs = Math.max(target.state.logTimeMs, migration.logTimeMs);
+  if (migration.hasTombstones) target.state.dropTombstones(target.slot);
+  slot.ownership = SlotOwnership.owned;
+  slot.epoch = epoch;
+  markTransfer(target, 'activate', migration);
+  slot.lastEndedMigration = target.id;
+  slot.migration = undefined;
+  recheckExpiry(target, slot);
+}
+
+/** Aborts the import. If the import has not begun yet, this prevents it from beginning. */
+function applyEndImport(target: StepContext): undefined {
+  const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
+  if (found === undefined) {
+    endUnstartedMigration(target);
+    return;
+  }
+  const { slot } = found;
+  slot.ownership = SlotOwnership.absent;
+  slot.lastEndedMigration = target.id;
+  target.state.dropData(target.slot);
+  slot.migration = undefined;
+  slot.pins = [];
+}
+
+// ---- helpers for source and target
+
+/** Marks the migration as ended on an idle slot, so that a late begin step is ignored. */
+function endUnstartedMigration(target: StepContext): void {
+  const slot =
+    editIfNotStarted(target, SlotOwnership.owned) ?? editIfNotStarted(target, SlotOwnership.absent);
+  if (slot !== undefined) slot.lastEndedMigration = target.id;
+}
+
+/** Tells watchers on which shard the slot's events continue, or where the earlier ones are (W1). */
+function markTransfer(
+  { state, slot }: StepContext,
+  kind: 'handover' | 'activate',
+  { peer }: SlotMigration,
+): void {
+  const { epoch, pins } = state.slot(slot);
+  const pin = isPin(slot) ? pins[0] : undefined;
+  const hashSlot = pin === undefined ? slot : slotOf(pin.key);
+  // A restore has no source shard, so its keys have no earlier events.
+  if (peer === 0)
+    state.events?.addMark({ kind: 'flush', hashSlots: [{ first: slot, last: slot }], database: 0 });
+  else state.events?.addMark({ kind, slot, hashSlot, pin, epoch, shard: groupId(peer) });
+}
+
+function createMigrationState({ id, peer }: StepContext, change: number): SlotMigration {
+  return {
+    id,
+    peer,
+    from: change,
+    logTimeMs: 0,
+    copied: false,
+    through: change,
+    hasTombstones: false,
+    cursor: new Uint8Array(),
+  };
+}
+
+/** Schedules an expiry check for a slot that starts or resumes serving: keys may be overdue. */
+function recheckExpiry({ state, slot }: StepContext, { expiring }: MutableSlotState): void {
+  if (expiring) state.dueTimes.lowerTo(slot, 0);
+}

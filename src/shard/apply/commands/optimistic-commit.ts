@@ -1,0 +1,187 @@
+/**
+ * The log format for optimistic concurrency control. The leader executes a job on the keys of one
+ * slot and logs its read set and write set. `apply` performs the writes only if every key in the
+ * read set still has the same revision. For example, APPEND reads `k` at revision 7 and logs the
+ * new value; if `k` is at revision 8 by then, the commit fails with `changed`.
+ *
+ *   commits  = count u32, then each: read set (count u32, each: key, revision u64),
+ *              write set (count u32, mutations)
+ *   mutation = kind u8, then for a user key:
+ *                store (1) key, type u8 (see value-codec.ts; +128 if expanded), expires u64, value
+ *                leased store (7) the fields of a store, lease id (see value-codec.ts); from level 6
+ *                expiry (2) key, expires u64
+ *                remove (3) key
+ *              or for the key of an element record:
+ *                put (4) key, type u8, content
+ *                take (5) key
+ *              or, from cluster level 5, for a session (see receipts.ts):
+ *                receipt (6) session id, sequence u64, result
+ */
+import { ByteWriter, type ByteReader } from '../../../bytes.js';
+import { decodeStoredType, encodeType, type StoredType } from '../../values/collection-type.js';
+import type { LeaseId } from '../command.js';
+import { decodeLeaseId, encodeLeaseId } from '../codecs/value-codec.js';
+
+export type Mutation =
+  | {
+      readonly kind: 'store';
+      readonly key: Uint8Array;
+      /** The type, or undefined for a string. Only the parts of a round store leases. */
+      readonly type: StoredType | undefined;
+      readonly isExpanded?: boolean | undefined;
+      readonly value: Uint8Array;
+      /** The expiry in log time (Unix ms), or 0 if the key never expires. */
+      readonly expiresAtMs: number;
+      /** The lease that the string names. Requires cluster level 6. */
+      readonly lease?: LeaseId | undefined;
+    }
+  | { readonly kind: 'expiry'; readonly key: Uint8Array; readonly expiresAtMs: number }
+  | { readonly kind: 'remove'; readonly key: Uint8Array }
+  | ElementMutation;
+
+/** Writes (`put`) or deletes (`take`) one element record of a collection. */
+export type ElementMutation =
+  | {
+      readonly kind: 'put';
+      readonly key: Uint8Array;
+      readonly type: StoredType;
+      readonly content: Uint8Array;
+    }
+  | { readonly kind: 'take'; readonly key: Uint8Array };
+
+export function isElementMutation(mutation: Mutation): mutation is ElementMutation {
+  return mutation.kind === 'put' || mutation.kind === 'take';
+}
+
+/** Records the result of a job in its session, so that the job takes effect at most once. */
+export interface Receipt {
+  readonly kind: 'receipt';
+  readonly sessionId: Uint8Array;
+  readonly sequence: number;
+  readonly result: Uint8Array;
+}
+
+export interface OptimisticCommit {
+  /** The keys that the job read, with their revisions. Revision 0 means that the key was absent. */
+  readonly readSet: readonly { readonly key: Uint8Array; readonly revision: number }[];
+  /**
+   * The mutations to apply. Every user key is also in the read set. A key appears only once, unless
+   * it is stored and then removed. A non-empty write set must change at least one record, because a
+   * migration expects a record for every change number.
+   */
+  readonly writeSet: readonly Mutation[];
+  /** At most one for each session. The commit fails if a session has reached that sequence number. */
+  readonly receipts?: readonly Receipt[];
+}
+
+const mutationCodes = {
+  store: 1,
+  expiry: 2,
+  remove: 3,
+  put: 4,
+  take: 5,
+  receipt: 6,
+  leasedStore: 7,
+} as const;
+const expandedFlag = 128;
+
+/** Encodes a commit. Throws RangeError for data that no replica could decode from the log. */
+export function encodeCommit({ readSet, writeSet, receipts = [] }: OptimisticCommit): Uint8Array {
+  const writer = new ByteWriter();
+  writer.u32(readSet.length);
+  for (const { key, revision } of readSet) {
+    writer.lengthPrefixed(key);
+    writer.u64(revision);
+  }
+  writer.u32(writeSet.length + receipts.length);
+  for (const mutation of writeSet) encodeMutation(writer, mutation);
+  for (const receipt of receipts) encodeReceipt(writer, receipt);
+  return writer.finish();
+}
+
+export function encodeReceipt(writer: ByteWriter, { sessionId, sequence, result }: Receipt): void {
+  writer.u8(mutationCodes.receipt);
+  writer.lengthPrefixed(sessionId);
+  writer.u64(sequence);
+  writer.lengthPrefixed(result);
+}
+
+export function encodeMutation(writer: ByteWriter, mutation: Mutation): void {
+  const lease = mutation.kind === 'store' ? mutation.lease : undefined;
+  writer.u8(mutationCodes[lease === undefined ? mutation.kind : 'leasedStore']);
+  writer.lengthPrefixed(mutation.key);
+  switch (mutation.kind) {
+    case 'store':
+      writer.u8(encodeType(mutation.type) + (mutation.isExpanded === true ? expandedFlag : 0));
+      writer.u64(checkExpiry(mutation.expiresAtMs));
+      writer.lengthPrefixed(mutation.value);
+      if (lease !== undefined) encodeLeaseId(writer, lease);
+      break;
+    case 'expiry':
+      writer.u64(checkExpiry(mutation.expiresAtMs));
+      break;
+    case 'put':
+      writer.u8(encodeType(mutation.type));
+      writer.lengthPrefixed(mutation.content);
+      break;
+    case 'remove':
+    case 'take':
+  }
+}
+
+function checkExpiry(expiresAtMs: number): number {
+  if (Number.isSafeInteger(expiresAtMs) && expiresAtMs >= 0) return expiresAtMs;
+  throw new RangeError(`a key expires at ${expiresAtMs}`);
+}
+
+export function decodeCommits(reader: ByteReader): readonly OptimisticCommit[] {
+  return reader.list(() => {
+    const readSet = reader.list(() => ({ key: reader.lengthPrefixed(), revision: reader.u64() }));
+    const effects = reader.list(() => decodeMutation(reader));
+    const writeSet = effects.filter((effect) => effect.kind !== 'receipt');
+    if (writeSet.length === effects.length) return { readSet, writeSet };
+    return { readSet, writeSet, receipts: effects.filter((effect) => effect.kind === 'receipt') };
+  });
+}
+
+export function decodeMutation(reader: ByteReader): Mutation | Receipt {
+  const kind = reader.u8();
+  const key = reader.lengthPrefixed();
+  switch (kind) {
+    case mutationCodes.store:
+    case mutationCodes.leasedStore: {
+      const code = reader.u8();
+      const isExpanded = code >= expandedFlag;
+      const type = decodeStoredType(isExpanded ? code - expandedFlag : code);
+      const store: Mutation = {
+        kind: 'store',
+        key,
+        type,
+        isExpanded,
+        expiresAtMs: reader.u64(),
+        value: reader.lengthPrefixed(),
+      };
+      return kind === mutationCodes.store ? store : { ...store, lease: decodeLeaseId(reader) };
+    }
+    case mutationCodes.expiry:
+      return { kind: 'expiry', key, expiresAtMs: reader.u64() };
+    case mutationCodes.remove:
+      return { kind: 'remove', key };
+    case mutationCodes.put: {
+      const type = decodeStoredType(reader.u8());
+      if (type === undefined) throw new RangeError('an element of a string');
+      return { kind: 'put', key, type, content: reader.lengthPrefixed() };
+    }
+    case mutationCodes.take:
+      return { kind: 'take', key };
+    case mutationCodes.receipt:
+      return {
+        kind: 'receipt',
+        sessionId: key,
+        sequence: reader.u64(),
+        result: reader.lengthPrefixed(),
+      };
+    default:
+      throw new RangeError(`effect kind ${kind}: use a newer program`);
+  }
+}

@@ -1,0 +1,49 @@
+/**
+ * Stores receipts, which give Redis jobs exactly-once semantics (rule D140). A receipt is a job's
+ * result in a session record, so it migrates and expires like the sessions of gRPC clients. Such a
+ * session runs one job at a time, and its record holds only the latest result.
+ */
+import { KeyKind } from '../../../../storage/index.js';
+import type { Slot } from '../../../slots/slot.js';
+import type { Receipt } from '../commands/optimistic-commit.js';
+import { storeSessionRecord } from './stored-sessions.js';
+import { decodeSessionRecord } from '../codecs/value-codec.js';
+import type { WorkingState } from '../state/working-state.js';
+
+/** A receipt is kept for at least this much log time. Changing it needs a new log code (D16). */
+export const receiptLifetimeMs = 60_000;
+
+/**
+ * Looks for a job's result in the stored record of its session. Returns undefined if the job may
+ * still take effect, and 'superseded' if the session has gone on to a later job.
+ */
+export function findReceipt(
+  stored: Uint8Array | undefined,
+  sequence: number,
+): Uint8Array | 'superseded' | undefined {
+  if (stored === undefined) return undefined;
+  const { floor, entries } = decodeSessionRecord(stored);
+  if (floor < sequence) return undefined;
+  // A length of 0 tells a receipt from the result of a gRPC write, whose operation is never empty.
+  const entry = entries.find((each) => each.sequence === sequence && each.length === 0);
+  return entry?.result ?? 'superseded';
+}
+
+/** Returns true if another attempt has already decided the outcome of the receipt's job. */
+export function isSettled(state: WorkingState, slot: Slot, receipt: Receipt): boolean {
+  const stored = state.get(slot, KeyKind.session, receipt.sessionId);
+  return findReceipt(stored, receipt.sequence) !== undefined;
+}
+
+export function storeReceipt(
+  state: WorkingState,
+  slot: Slot,
+  { sessionId, sequence, result }: Receipt,
+  change: number,
+): void {
+  const notAfterMs = state.logTimeMs + receiptLifetimeMs;
+  const isNew = state.get(slot, KeyKind.session, sessionId) === undefined;
+  const entries = [{ sequence, hash: 0, length: 0, notAfterMs, result }];
+  const record = { change, floor: sequence, lastNotAfterMs: notAfterMs, entries };
+  storeSessionRecord(state, slot, sessionId, { record, isNew });
+}

@@ -1,0 +1,454 @@
+/**
+ * The uncommitted state of one apply batch: slot states, records and log time. Readers see it only
+ * after the batch is in the engine.
+ *
+ * Every record is written and removed through this class, which keeps the derived data consistent.
+ * For example, `put` also updates the slot's key count, size and checksum, and the change index if
+ * the slot is being exported.
+ */
+import {
+  instanceRange,
+  KeyKind,
+  kindRange,
+  slotKey,
+  slotRange,
+  type EngineBatch,
+  type KeyRange,
+  type SlotInstance,
+} from '../../../../storage/index.js';
+import { isPin } from '../../../slots/pins.js';
+import { slotOf, type Slot } from '../../../slots/slot.js';
+import type { SlotSpan } from '../../../slots/slot-spans.js';
+import type { DueRecord } from '../codecs/command-codec.js';
+import {
+  addChecksum,
+  computeRecordChecksum,
+  subtractChecksum,
+} from '../codecs/content-checksum.js';
+import { decodeElement, encodeScoreKey } from '../../values/element-codec.js';
+import { tallyValue, type TallyChange } from './expiring-keys.js';
+import { encodeExpiryKey } from './expiry-index.js';
+import { NextExpiryTimes } from './next-expiry-times.js';
+import type { Lease } from '../leases/lease-codec.js';
+import type { CachedRecord, Overlay, RecordId } from './overlay.js';
+import type { InsertedKey } from './prefix-bitmaps.js';
+import type { RecentRemovals } from './recent-removals.js';
+import type { SessionBuffer } from '../sessions/session-buffer.js';
+import type { Locks } from '../transactions/lock-table.js';
+import type { RoundRecords } from '../transactions/round-records.js';
+import { decodeValue, type StoredValue } from '../codecs/value-codec.js';
+import type { EventBatch } from '../../watch/event-batch.js';
+import { findSlotOfKey } from '../../migration/slot-lookup.js';
+import { encodeChangeKey, getChangeRange, type RecordKind } from '../../migration/change-index.js';
+import {
+  absentSlotState,
+  copySlotState,
+  bootstrapSlotState,
+  SlotOwnership,
+  type MutableSlotState,
+  type SlotMigration,
+  type SlotState,
+} from '../../migration/slot-state.js';
+
+/** The shard-wide state that is visible to readers. */
+export interface ShardSummary {
+  readonly logTimeMs: number;
+  /** The number of stored keys, including expired keys that are not yet removed. */
+  readonly keys: number;
+  /**
+   * Whether the shard has records of cluster feature level 4, such as collections. Older binaries
+   * must then reject the shard, because they would delete those records as orphaned.
+   */
+  readonly hasLevel4Records: boolean;
+  /** Whether the slot journal is enabled (see slot-journal.ts). */
+  readonly hasJournal: boolean;
+  /** Whether the shard may have locks or buffered sessions, which older binaries would ignore. */
+  readonly hasLevel5Records: boolean;
+}
+
+export interface WorkingStateOptions {
+  /** The prefix of all engine keys of this replica. */
+  readonly prefix: Uint8Array;
+  /** The batch's write-back cache of records. */
+  readonly overlay: Overlay;
+  /** Receives index entries directly, bypassing the overlay, because `apply` never reads them. */
+  readonly batch: EngineBatch;
+  readonly summary: ShardSummary;
+  readonly initialSlots: readonly SlotSpan[] | undefined;
+  /** Returns a slot's state before the batch, or undefined if it has no stored state. */
+  readonly getStateBefore: (slot: Slot) => SlotState | undefined;
+  /** Returns the pins of a hash slot before the batch. */
+  readonly getPinsBefore: (home: Slot) => readonly Slot[];
+  readonly removals: Pick<RecentRemovals, 'add'>;
+  readonly events: EventBatch | undefined;
+  readonly rounds: RoundRecords;
+  readonly sessionBuffer: SessionBuffer;
+}
+
+/**
+ * A memoized record lookup. Keys are compared by identity, since the command owns their buffers.
+ */
+interface RecentLookup extends SlotInstance {
+  readonly key: Uint8Array;
+  readonly record: CachedRecord;
+}
+
+/** A grant, a renewal or a new member, or the end of a lease if `lease` is undefined. */
+export interface LeaseChange {
+  readonly slot: Slot;
+  readonly key: Uint8Array;
+  readonly lease: Lease | undefined;
+}
+
+const noBytes = Buffer.alloc(0);
+
+export class WorkingState {
+  /** The prefix of all engine keys of this replica. */
+  readonly prefix: Uint8Array;
+  logTimeMs: number;
+  /** The number of keys stored in the shard. */
+  keys: number;
+  hasLevel4Records: boolean;
+  hasJournal: boolean;
+  hasLevel5Records: boolean;
+  /** The Raft term of the entry that is being applied. */
+  entryTerm = 0;
+  readonly rounds: RoundRecords;
+  readonly sessionBuffer: SessionBuffer;
+  /** The locked slots, including the changes of this batch. No command may change one (T2). */
+  readonly locks: Locks;
+  /** The slots assigned at bootstrap, or undefined if the shard is not bootstrapped yet. */
+  initialSlots: readonly SlotSpan[] | undefined;
+  /** Copies of the slot states that this batch modified, private until the batch is written. */
+  readonly changed = new Map<Slot, MutableSlotState>();
+  /** The slots that the current command has edited. */
+  private editedSlots = new Set<Slot>();
+  /** The keys whose streams this batch deleted or replaced. */
+  readonly droppedStreams: Uint8Array[] = [];
+  /** Collects the batch's events for watchers. Undefined if this node has no use for them. */
+  readonly events: EventBatch | undefined;
+  /** The keys that this batch added to a slot. */
+  readonly insertedKeys: InsertedKey[] = [];
+  readonly leaseChanges: LeaseChange[] = [];
+  readonly tallyChanges: TallyChange[] = [];
+  readonly dueTimes = new NextExpiryTimes();
+  /** The local copies of slots whose data this batch dropped. */
+  private readonly droppedInstances: (SlotInstance & { readonly slot: Slot })[] = [];
+  /** The index ranges that this batch made obsolete. */
+  private readonly obsoleteRanges: KeyRange[] = [];
+  private readonly overlay: Overlay;
+  readonly batch: EngineBatch;
+  /** Caches the most recently edited slot, because one write reads its state a dozen times. */
+  private lastEdited: { readonly slot: Slot; readonly state: MutableSlotState } | undefined;
+  private readonly recentLookups: Partial<Record<RecordKind, RecentLookup>> = {};
+  private readonly getStateBefore: WorkingStateOptions['getStateBefore'];
+  private readonly getPinsBefore: WorkingStateOptions['getPinsBefore'];
+  private readonly removals: WorkingStateOptions['removals'];
+  /** The pins that had no stored state before the batch. */
+  private readonly newPins: Slot[] = [];
+
+  constructor(options: WorkingStateOptions) {
+    const { prefix, overlay, summary, initialSlots, getStateBefore } = options;
+    this.prefix = prefix;
+    this.overlay = overlay;
+    this.batch = options.batch;
+    this.logTimeMs = summary.logTimeMs;
+    this.keys = summary.keys;
+    this.hasLevel4Records = summary.hasLevel4Records;
+    this.hasJournal = summary.hasJournal;
+    this.hasLevel5Records = summary.hasLevel5Records;
+    this.rounds = options.rounds;
+    this.sessionBuffer = options.sessionBuffer;
+    this.locks = options.rounds.workingLocks;
+    this.initialSlots = initialSlots;
+    this.getStateBefore = getStateBefore;
+    this.getPinsBefore = options.getPinsBefore;
+    this.removals = options.removals;
+    this.events = options.events;
+  }
+
+  // ---- slot states
+
+  /** Returns the slot's state, including the changes of this batch. */
+  slot(slot: Slot): SlotState {
+    if (this.lastEdited?.slot === slot) return this.lastEdited.state;
+    return (
+      this.changed.get(slot) ??
+      this.getStateBefore(slot) ??
+      getInitialState(this.initialSlots, slot)
+    );
+  }
+
+  slotState(slot: Slot): SlotState {
+    return this.slot(slot);
+  }
+
+  /** Lists the pins (separate slots for hot keys) that were split off the hash slot `home`. */
+  listPins(home: Slot): readonly Slot[] {
+    const known = this.getPinsBefore(home);
+    if (this.newPins.length === 0) return known;
+    const fresh = this.newPins.filter((slot) => {
+      const [own] = this.slot(slot).pins;
+      return own !== undefined && slotOf(own.key) === home && !known.includes(slot);
+    });
+    return [...known, ...fresh];
+  }
+
+  /** Returns the key's slot: its pin if it was split off into one, or else its hash slot. */
+  findSlot(key: Uint8Array): Slot {
+    return findSlotOfKey(this, key);
+  }
+
+  getMutableSlotState(slot: Slot): MutableSlotState {
+    if (this.lastEdited?.slot === slot) return this.lastEdited.state;
+    let state = this.changed.get(slot);
+    if (state === undefined) {
+      state = copySlotState(this.slot(slot));
+      this.changed.set(slot, state);
+      if (isPin(slot) && this.getStateBefore(slot) === undefined) this.newPins.push(slot);
+    }
+    this.editedSlots.add(slot);
+    this.lastEdited = { slot, state };
+    return state;
+  }
+
+  /** Returns and resets the list of edited slots. Called at the end of each command. */
+  takeEditedSlots(): readonly Slot[] {
+    const slots = [...this.editedSlots];
+    this.editedSlots = new Set();
+    this.lastEdited = undefined;
+    return slots;
+  }
+
+  getSlotInstance(slot: Slot): SlotInstance {
+    return { slot, instance: this.slot(slot).instance };
+  }
+
+  /** Allocates the slot's next change number. Call it before each change to the data (rule D20). */
+  nextChange(slot: Slot): number {
+    return ++this.getMutableSlotState(slot).change;
+  }
+
+  /**
+   * Drops this shard's copy of the slot's data. If the slot returns, it gets a new instance number,
+   * so the old records are never read again.
+   */
+  dropData(slot: Slot): void {
+    const state = this.getMutableSlotState(slot);
+    const { bytes, expiring, migration, change } = state;
+    const indexed = migration !== undefined && (migration.hasTombstones || change > migration.from);
+    // A slot that was never written has no range to clear.
+    if (bytes > 0 || expiring || indexed)
+      this.droppedInstances.push({ slot, instance: state.instance });
+    this.keys -= state.keys;
+    this.tallyChanges.push({ kind: 'empty', slot });
+    Object.assign(state, { instance: 0, expiring: false, keys: 0, bytes: 0, checksum: 0 });
+  }
+
+  /** Schedules the change index of an ended migration for deletion. */
+  dropChangeIndex(slot: Slot, { id, from }: SlotMigration): void {
+    if (this.slot(slot).change > from)
+      this.obsoleteRanges.push(getChangeRange(this.prefix, this.getSlotInstance(slot), id));
+  }
+
+  dropTombstones(slot: Slot): void {
+    this.obsoleteRanges.push(kindRange(this.prefix, this.getSlotInstance(slot), KeyKind.tombstone));
+  }
+
+  /**
+   * Lists the key ranges to clear after this batch is written and before the next one (D26).
+   *
+   * Clearing a range blocks the event loop for 0.1 ms, and hundreds of slots can leave at once, so
+   * adjacent absent slots are merged into one range. That is safe because they hold no live data,
+   * and a dropped copy of a slot is never written again (D25).
+   */
+  listRangesToClear(): readonly KeyRange[] {
+    const ranges = [...this.obsoleteRanges];
+    let span: { first: Slot; last: Slot } | undefined;
+    const flushSpan = (): void => {
+      if (span === undefined) return;
+      const { start } = slotRange(this.prefix, span.first);
+      ranges.push({ start, end: slotRange(this.prefix, span.last).end });
+      span = undefined;
+    };
+    for (const instance of this.droppedInstances.toSorted((a, b) => a.slot - b.slot)) {
+      if (!this.isAbsent(instance.slot)) ranges.push(instanceRange(this.prefix, instance));
+      else if (span !== undefined && this.areSlotsBetweenAbsent(span.last, instance.slot))
+        span.last = instance.slot;
+      else {
+        flushSpan();
+        span = { first: instance.slot, last: instance.slot };
+      }
+    }
+    flushSpan();
+    return ranges;
+  }
+
+  private isAbsent(slot: Slot): boolean {
+    return this.slot(slot).ownership === SlotOwnership.absent;
+  }
+
+  private areSlotsBetweenAbsent(first: Slot, last: Slot): boolean {
+    for (let slot = first + 1; slot < last; slot++) if (!this.isAbsent(slot as Slot)) return false;
+    return true;
+  }
+
+  // ---- records
+
+  get(slot: Slot, kind: RecordKind, key: Uint8Array): Uint8Array | undefined {
+    return this.find(slot, kind, key).value;
+  }
+
+  getValue(slot: Slot, key: Uint8Array): StoredValue | undefined {
+    const record = this.find(slot, KeyKind.value, key);
+    return record.value && (record.decoded ??= decodeValue(record.value));
+  }
+
+  /** Looks up a record. Memoizes the last one per kind, as a write repeats the same lookups. */
+  private find(slot: Slot, kind: RecordKind, key: Uint8Array): CachedRecord {
+    const { instance } = this.slot(slot);
+    const last = this.recentLookups[kind];
+    const isSame = last?.key === key && last.slot === slot && last.instance === instance;
+    if (isSame && last.record.isLoaded) return last.record;
+    const record = this.overlay.find({ slot, instance, kind, key });
+    this.recentLookups[kind] = { slot, instance, key, record };
+    return record;
+  }
+
+  put(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
+    const record = this.find(slot, kind, key);
+    if (kind === KeyKind.value && record.value === undefined) this.insertedKeys.push({ slot, key });
+    this.subtractFromTotals(slot, kind, key, record);
+    this.overlay.set(record, stored, this.addToTotals(slot, kind, key, stored));
+    this.recordInChangeIndex(slot, kind, key);
+  }
+
+  /** Inserts a record that is known not to exist, so it need not be loaded first. */
+  add(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
+    if (kind === KeyKind.value) this.insertedKeys.push({ slot, key });
+    this.addToTotals(slot, kind, key, stored);
+    this.overlay.put({ slot, instance: this.slot(slot).instance, kind, key }, stored);
+    this.recordInChangeIndex(slot, kind, key);
+  }
+
+  /**
+   * Adds a record to the slot's counters, checksum and score index. Returns the record's checksum.
+   */
+  private addToTotals(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): number {
+    const sum = computeRecordChecksum(kind, key, stored);
+    const state = this.getMutableSlotState(slot);
+    state.bytes += key.length + stored.length;
+    state.checksum = addChecksum(state.checksum, sum);
+    if (kind === KeyKind.value) {
+      state.keys++;
+      this.keys++;
+      tallyValue(this.tallyChanges, slot, key, stored, 1);
+    }
+    const score = this.findScoreKey(slot, kind, key, stored);
+    if (score !== undefined) this.batch.put(score, noBytes);
+    return sum;
+  }
+
+  /** Returns the score index key of a sorted set element, or undefined for any other record. */
+  private findScoreKey(
+    slot: Slot,
+    kind: RecordKind,
+    key: Uint8Array,
+    stored: Uint8Array,
+  ): Uint8Array | undefined {
+    if (kind !== KeyKind.element) return undefined;
+    const name = encodeScoreKey(key, decodeElement(stored));
+    return name && slotKey(this.prefix, this.getSlotInstance(slot), KeyKind.score, name);
+  }
+
+  remove(slot: Slot, kind: RecordKind, key: Uint8Array): void {
+    const record = this.find(slot, kind, key);
+    if (record.value === undefined) return;
+    if (kind === KeyKind.value) this.removals.add(slot, key, decodeValue(record.value).revision);
+    this.subtractFromTotals(slot, kind, key, record);
+    this.overlay.set(record, undefined);
+    this.recordInChangeIndex(slot, kind, key);
+  }
+
+  private subtractFromTotals(
+    slot: Slot,
+    kind: RecordKind,
+    key: Uint8Array,
+    { value: old, checksum }: CachedRecord,
+  ): void {
+    if (old === undefined) return;
+    const state = this.getMutableSlotState(slot);
+    state.bytes -= key.length + old.length;
+    state.checksum = subtractChecksum(
+      state.checksum,
+      checksum ?? computeRecordChecksum(kind, key, old),
+    );
+    const score = this.findScoreKey(slot, kind, key, old);
+    if (score !== undefined) this.batch.delete(score);
+    if (kind !== KeyKind.value) return;
+    state.keys--;
+    this.keys--;
+    tallyValue(this.tallyChanges, slot, key, old, -1);
+  }
+
+  /**
+   * Adds the record to the change index if the slot is being exported, so the target receives it.
+   */
+  recordInChangeIndex(slot: Slot, kind: RecordKind, key: Uint8Array): void {
+    const { ownership, migration, change } = this.slot(slot);
+    if (ownership !== SlotOwnership.exporting || migration === undefined) return;
+    const entry = { migration: migration.id, change, kind, key };
+    this.batch.put(encodeChangeKey(this.prefix, this.getSlotInstance(slot), entry), noBytes);
+  }
+
+  // ---- Tombstones. In a migration, they stop a delayed chunk from restoring a deleted record (R78)
+
+  /** Returns the number of the change that removed the record, or 0 if it has no tombstone. */
+  readTombstone(slot: Slot, kind: RecordKind, key: Uint8Array): number {
+    const stored = this.overlay.find(getTombstoneId(this.getSlotInstance(slot), kind, key)).value;
+    return stored === undefined ? 0 : Number(Buffer.from(stored).readBigUInt64BE());
+  }
+
+  writeTombstone(slot: Slot, kind: RecordKind, key: Uint8Array, change: number): void {
+    const stored = Buffer.alloc(8);
+    stored.writeBigUInt64BE(BigInt(change));
+    this.overlay.put(getTombstoneId(this.getSlotInstance(slot), kind, key), stored);
+    const { migration } = this.slot(slot);
+    if (migration?.hasTombstones === false)
+      this.getMutableSlotState(slot).migration = { ...migration, hasTombstones: true };
+  }
+
+  // ---- expiry index
+
+  scheduleExpiry(slot: Slot, dueTimes: Omit<DueRecord, 'slot'>): void {
+    const key = encodeExpiryKey(this.prefix, this.getSlotInstance(slot), { slot, ...dueTimes });
+    this.batch.put(key, noBytes);
+    this.dueTimes.add(slot, dueTimes);
+    if (!this.slot(slot).expiring) this.getMutableSlotState(slot).expiring = true;
+  }
+
+  unscheduleExpiry(slot: Slot, dueTimes: Omit<DueRecord, 'slot'>): void {
+    this.batch.delete(
+      encodeExpiryKey(this.prefix, this.getSlotInstance(slot), { slot, ...dueTimes }),
+    );
+  }
+}
+
+export function getTombstoneId(
+  { slot, instance }: SlotInstance,
+  kind: RecordKind,
+  key: Uint8Array,
+): RecordId {
+  return { slot, instance, kind: KeyKind.tombstone, key: Buffer.concat([Buffer.of(kind), key]) };
+}
+
+/**
+ * Returns the state of a slot without a stored state: owned if assigned at bootstrap, else absent.
+ */
+export function getInitialState(
+  initialSlots: readonly SlotSpan[] | undefined,
+  slot: Slot,
+): SlotState {
+  const isInitial = initialSlots?.some(({ first, last }) => slot >= first && slot <= last) === true;
+  return isInitial ? bootstrapSlotState : absentSlotState;
+}

@@ -1,0 +1,30 @@
+import type { KvError } from '../../errors.js';
+
+/** One request's part of the memory that all requests of a node share. */
+export interface MemoryReservation {
+  /** True while the node has no memory for more of this request. */
+  readonly isRefused: boolean;
+  grow(bytes: number): void;
+  /** Returns the error that tells the client why it is refused. */
+  createError(): KvError;
+}
+
+/** Limits the total size of the values in the reply to one read or write request. */
+export interface ReplyBudget {
+  /** The number of value bytes that the caller accepts. */
+  readonly bytesMax: number;
+  /** The number of value bytes reserved so far. */
+  bytes: number;
+  /** If set, a read counts its values here, and fails its remaining keys when that is refused. */
+  readonly reservation?: MemoryReservation | undefined;
+}
+
+/**
+ * Reserves `bytes`, or returns false if the budget is used up. The last value may exceed the limit.
+ */
+export function tryReserve(budget: ReplyBudget | undefined, bytes: number): boolean {
+  if (budget === undefined) return true;
+  if (budget.bytes >= budget.bytesMax) return false;
+  budget.bytes += bytes;
+  return true;
+}

@@ -1,0 +1,219 @@
+/** Builds the errors that a shard returns, each with its code, outcome and remedy. */
+import { KvError } from '../../errors.js';
+import type { ProposeOutcome, ReadOutcome } from '../../group/group.js';
+import { isPin } from '../../slots/pins.js';
+import type { Slot } from '../../slots/slot.js';
+import type { CommandResult, Session } from '../apply/command.js';
+import { findNewOwner, isMoving, type SlotState } from '../migration/slot-state.js';
+
+/** The maximum time by which a session's `notAfterMs` may be ahead of log time (rule D21). */
+export const sessionDeadlineMsMax = 60_000;
+const retryAfterMs = 50;
+/** The retry delay for a migrating slot, which stays frozen for about 50 ms. */
+export const movingRetryMs = 20;
+
+/**
+ * Builds the error for a slot that is migrating or belongs to another shard. It names the new owner
+ * if known.
+ */
+export function notServedError(state: SlotState, slot: Slot): KvError {
+  const pin = isPin(slot) ? { pinSlot: slot } : {};
+  if (isMoving(state)) {
+    return new KvError('the slot of this key is moving to another shard: try again', {
+      code: 'KV_MOVING',
+      outcome: 'notApplied',
+      retryAfterMs: movingRetryMs,
+      ...pin,
+    });
+  }
+  const shardId = findNewOwner(state);
+  const remedy =
+    shardId === undefined
+      ? 'if this persists, a restore may be incomplete, which `quorate cluster status` shows'
+      : 'ask its owner';
+  return new KvError(`this shard does not own the slot of this key: ${remedy}`, {
+    code: 'KV_WRONG_SHARD',
+    outcome: 'notApplied',
+    ...(shardId === undefined ? {} : { shardId, slotEpoch: state.epoch }),
+    ...pin,
+  });
+}
+
+/**
+ * Builds the error for a key that changed its slot during a read. That happens when an operator
+ * pins the key, which gives it a slot of its own, or removes the pin.
+ */
+export function keyMovedError(): KvError {
+  return new KvError('the key moved to another slot during the read: try again', {
+    code: 'KV_MOVING',
+    outcome: 'notApplied',
+    retryAfterMs: movingRetryMs,
+  });
+}
+
+/** Builds the error for a slot that a transaction has locked for longer than usual. */
+export function slotLockedError(coordinator: number): KvError {
+  return new KvError(
+    `the slot of this key is locked by a transaction that shard ${coordinator} coordinates: try again, ` +
+      'and check that this shard has a leader (quorate cluster check)',
+    { code: 'KV_MOVING', outcome: 'notApplied', retryAfterMs: movingRetryMs },
+  );
+}
+
+/** Builds the error for a slot to which a slow Redis command or script has exclusive access. */
+export function slotInUseError(): KvError {
+  return new KvError('the slot of this key is in use by a Redis command or script: try again', {
+    code: 'KV_MOVING',
+    outcome: 'notApplied',
+    retryAfterMs: movingRetryMs,
+  });
+}
+
+/** A follower's answer to a read of a locked slot. `Dispatch` then passes the read to the leader. */
+export const lockedAtFollowerError = new KvError(
+  'a transaction has locked the slot of this key, so only the leader of the shard can read it',
+  { code: 'KV_NOT_LEADER', outcome: 'notApplied' },
+);
+
+export function notBootstrappedError(): KvError {
+  return new KvError('the shard is still being created: try again', {
+    code: 'KV_UNAVAILABLE',
+    outcome: 'notApplied',
+    retryAfterMs,
+  });
+}
+
+export function sessionDeadlineError(session: Session, logTimeMs: number): KvError {
+  return new KvError(
+    `session.not_after_ms lies ${session.notAfterMs - logTimeMs} ms ahead of the server, the limit is ` +
+      `${sessionDeadlineMsMax}: nothing was applied; use the log time of this shard, and check the clocks of the nodes`,
+    {
+      code: 'KV_INVALID',
+      outcome: 'notApplied',
+      limit: sessionDeadlineMsMax,
+      size: session.notAfterMs - logTimeMs,
+    },
+  );
+}
+
+export function writeError(
+  outcome: Exclude<ProposeOutcome<CommandResult>, { kind: 'applied' }>,
+): KvError {
+  if (outcome.kind === 'unknown') {
+    return new KvError(
+      'leadership was lost while the write was under way: it may have been applied; retry with the same session, or read',
+      { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' },
+    );
+  }
+  switch (outcome.reason) {
+    case 'overloaded':
+      return new KvError(
+        'too many writes are under way on this node: nothing was applied, try again later',
+        {
+          code: 'KV_OVERLOADED',
+          outcome: 'notApplied',
+          retryAfterMs,
+        },
+      );
+    case 'tooLarge':
+      return new KvError('the write is larger than the limit of a log entry: send less at once', {
+        code: 'KV_TOO_LARGE',
+        outcome: 'notApplied',
+      });
+    default:
+      return new KvError('this node knows no leader of the shard: nothing was applied, try again', {
+        code: 'KV_UNAVAILABLE',
+        outcome: 'notApplied',
+        retryAfterMs,
+      });
+  }
+}
+
+/** Builds the error for a read that finds too many keys waiting for a slow disk. */
+export function diskBacklogError(keysMax: number): KvError {
+  return new KvError(
+    `reads of more than ${keysMax} keys of this shard are waiting for the disk: try again later, ` +
+      'read fewer keys at once, or raise --engine-memory-mib',
+    { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs },
+  );
+}
+
+/**
+ * Builds the error for a failed read. `leaseLost` means that the leader's read lease expired during the
+ * read.
+ */
+export function readError(
+  reason: Extract<ReadOutcome, { kind: 'notReady' }>['reason'] | 'leaseLost',
+): KvError {
+  if (reason === 'overloaded') {
+    return new KvError('too many reads are under way on this node: try again later', {
+      code: 'KV_OVERLOADED',
+      outcome: 'notApplied',
+      retryAfterMs,
+    });
+  }
+  const messages = {
+    restoring: 'this replica is being rebuilt from a snapshot: ask another node',
+    leaseLost: 'the lease of the leader ended during the read: try again',
+  } as const;
+  const message =
+    reason === 'restoring' || reason === 'leaseLost'
+      ? messages[reason]
+      : 'no leader or no quorum could be reached: try again';
+  return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs });
+}
+
+export function diskFullError(): KvError {
+  return new KvError(
+    'the disks of most replicas of the shard are nearly full: writes are refused, reads and deletes still work; ' +
+      'free space in the data directories of their nodes, or lower --disk-reserve-mib',
+    { code: 'KV_DISK_FULL', outcome: 'notApplied', retryAfterMs: 1000 },
+  );
+}
+
+export function crossSlotError(): KvError {
+  return new KvError(
+    'the keys lie in more than one slot: give them the same {tag}, and pin all of them or none',
+    { code: 'KV_INVALID', outcome: 'notApplied' },
+  );
+}
+
+/** Also recognizes the error of another node, which has no code of its own. */
+export function isCrossSlotError({ code, message }: KvError): boolean {
+  return code === 'KV_INVALID' && message.startsWith('the keys lie in more than one slot');
+}
+
+export const wrongTypeText =
+  'the key holds a collection of a Redis client, not a string: use a Redis command, or delete it';
+
+export function wrongTypeError(type: string): KvError {
+  const message = type === 'lease' ? 'the key holds a lease, which has no value' : wrongTypeText;
+  return new KvError(message, { code: 'KV_WRONG_TYPE', outcome: 'notApplied' });
+}
+
+/** Builds the error for a value that was not read because earlier values fill the reply. */
+export function replyFullError(bytes: number, bytesMax: number): KvError {
+  return new KvError(
+    `value not read: the values before it have ${bytes} bytes, the limit of the reply is ${bytesMax}; read fewer at once`,
+    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: bytesMax, size: bytes },
+  );
+}
+
+/**
+ * Builds the error for a session token that is still ahead after a ReadIndex round, so that no
+ * replica can satisfy it.
+ */
+export function sessionTokenAheadError(): KvError {
+  return new KvError(
+    'the session token is newer than the data of this cluster, which was restored or recovered ' +
+      'to an earlier state: start with a new token',
+    { code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' },
+  );
+}
+
+export function abandonedError(): KvError {
+  return new KvError('the request has timed out or was cancelled', {
+    code: 'KV_DEADLINE',
+    outcome: 'notApplied',
+  });
+}

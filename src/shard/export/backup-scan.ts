@@ -1,0 +1,118 @@
+/** The engine job that encodes a shard's records for a backup. It runs in a worker thread. */
+import type { Pair, RangeReader, ScanJob } from '../../../storage/engine.js';
+import { KeyKind, kindRange, type SlotInstance } from '../../../storage/keys.js';
+import { transferWithResult } from '../../../storage/reply-transfers.js';
+import { ByteWriter, KiB, MiB } from '../../bytes.js';
+import { encodeChangeList } from './backup-records.js';
+import { encodeRecord, type MigrationRecord } from '../migration/migration-step.js';
+import {
+  clipRanges,
+  encodeRecordCursor,
+  getKeyAfterCursor,
+  toMigrationRecord,
+} from './slot-export.js';
+
+/** The record kinds in a backup. Sessions are omitted, because they do not outlive the cluster. */
+const backupKinds = [KeyKind.value, KeyKind.element, KeyKind.garbage] as const;
+/** A slot is split into parts of about this size, and a read adds slots until it has this size. */
+const partBytes = MiB;
+const noBytes = new Uint8Array();
+
+/** Consecutive records of a slot, as one part of a backup. */
+export interface BackupPart {
+  readonly slot: number;
+  /** The records, each encoded by `encodeRecord`, or their change list. */
+  readonly records: Uint8Array;
+  /** The cursor from which to read the next part. */
+  readonly next: Uint8Array;
+  /** True if this is the slot's last part. */
+  readonly end: boolean;
+}
+
+interface PartsRequest {
+  /** The prefix of all engine keys of the replica. */
+  readonly prefix: Uint8Array;
+  readonly instances: readonly SlotInstance[];
+  /** The cursor in the first slot, or empty to start at its first record. */
+  readonly after: Uint8Array;
+  /** For change lists, the change number of each slot in the earlier backup. */
+  readonly since: readonly number[] | undefined;
+}
+
+/** Parts in one buffer, which crosses threads faster than many. Each part's cursor follows its records. */
+interface PackedParts {
+  readonly bytes: Uint8Array;
+  /** The size of the records that were read, including those that a change list omits. */
+  readonly readBytes: number;
+  readonly parts: readonly (readonly [
+    slot: number,
+    cursorStart: number,
+    cursorEnd: number,
+    end: boolean,
+  ])[];
+}
+
+export const readBackupParts: ScanJob<PartsRequest, PackedParts> = {
+  module: import.meta.url,
+  name: 'readBackupParts',
+  start: (reader) => (request) => {
+    const packed = packParts(reader, request);
+    const result = request.since === undefined ? packed : toChangeLists(packed, request);
+    transferWithResult(result.bytes);
+    return result;
+  },
+};
+
+function packParts(reader: RangeReader, { prefix, instances, after }: PartsRequest): PackedParts {
+  const writer = new ByteWriter(partBytes + 64 * KiB);
+  const parts: PackedParts['parts'][number][] = [];
+  for (const slotInstance of instances) {
+    const cursor = parts.length === 0 ? after : noBytes;
+    const sizeMax = writer.size + partBytes;
+    let last: MigrationRecord | undefined;
+    for (const pair of readSlot(reader, prefix, slotInstance, cursor)) {
+      last = toMigrationRecord(pair);
+      encodeRecord(writer, last);
+      if (writer.size >= sizeMax) break;
+    }
+    const cursorStart = writer.size;
+    writer.raw(last === undefined ? cursor : encodeRecordCursor(last));
+    parts.push([slotInstance.slot, cursorStart, writer.size, cursorStart < sizeMax]);
+    if (writer.size >= partBytes) break;
+  }
+  return { bytes: writer.view(), readBytes: writer.size, parts };
+}
+
+function toChangeLists(packed: PackedParts, { after, since }: PartsRequest): PackedParts {
+  const writer = new ByteWriter();
+  const parts = splitBackupParts(packed).map(({ slot, records, next, end }, n) => {
+    const isOnlyPart = end && (n > 0 || after.length === 0);
+    writer.raw(encodeChangeList(records, since?.[n] ?? 0, isOnlyPart));
+    const cursorStart = writer.size;
+    writer.raw(next);
+    return [slot, cursorStart, writer.size, end] as const;
+  });
+  return { ...packed, bytes: writer.view(), parts };
+}
+
+function* readSlot(
+  reader: RangeReader,
+  prefix: Uint8Array,
+  slotInstance: SlotInstance,
+  cursor: Uint8Array,
+): Generator<Pair, void, void> {
+  const all = backupKinds.map((kind) => kindRange(prefix, slotInstance, kind));
+  const ranges =
+    cursor.length === 0 ? all : clipRanges(getKeyAfterCursor(prefix, slotInstance, cursor), all);
+  for (const range of ranges) yield* reader.read(range);
+}
+
+/** Returns the parts of a result of `readBackupParts`, which alias its buffer. */
+export function splitBackupParts({ bytes, parts }: PackedParts): BackupPart[] {
+  let start = 0;
+  return parts.map(([slot, cursorStart, cursorEnd, end]) => {
+    const records = bytes.subarray(start, cursorStart);
+    start = cursorEnd;
+    return { slot, records, next: bytes.subarray(cursorStart, cursorEnd), end };
+  });
+}

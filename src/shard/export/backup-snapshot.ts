@@ -1,0 +1,196 @@
+/**
+ * A point-in-time snapshot of one shard, for a backup. The snapshots of several shards form a
+ * consistent cut if every shard keeps its write barrier until all snapshots are open.
+ *
+ * Invariant: if write A was acknowledged before write B began, a backup that contains B also
+ * contains A (D50), even if A went to another shard. This relies on no clock: `release` detects a
+ * barrier that ended too early. Each shard drains its transactions before its barrier, so a cut has
+ * all of a transaction or none (T9).
+ */
+import type { Term } from '../../../raft/index.js';
+import type { EngineScan } from '../../../storage/index.js';
+import { KvError } from '../../errors.js';
+import type { Group } from '../../group/group.js';
+import type { WriteBarrier } from '../../group/write-barrier.js';
+import type { Clock } from '../../observe/clock.js';
+import type { Slot } from '../../slots/slot.js';
+import type { ShardMachine } from '../apply/shard-machine.js';
+import { readBackupParts, splitBackupParts, type BackupPart } from './backup-scan.js';
+import { absentSlotState, type SlotState } from '../migration/slot-state.js';
+import { slotLockedError } from '../base/shard-errors.js';
+import type { Exclusion, Reservations } from '../transactions/participant/reservations.js';
+
+/**
+ * The maximum duration of draining and the write barrier together. After that, writes resume and
+ * the backup must start again.
+ */
+const barrierMsMax = 1000;
+
+/** One read covers at most this many slots, which bounds its time if the slots are nearly empty. */
+const slotsPerReadMax = 256;
+
+export interface BackupSource {
+  readonly group: Group<unknown>;
+  readonly machine: ShardMachine;
+  readonly clock: Pick<Clock, 'after' | 'monotonicMs'>;
+  readonly reservations: Pick<Reservations, 'exclude'>;
+}
+
+/**
+ * Drains a shard's rounds, and then opens a write barrier. Prepares are refused during the barrier,
+ * not deferred: a deferred one would keep its round's locks on other shards, which wait to drain.
+ */
+class Hold {
+  readonly sinceMs: number;
+  private readonly source: BackupSource;
+  private readonly exclusion: Exclusion;
+  private barrier: WriteBarrier | undefined;
+  private hasEnded = false;
+
+  constructor(source: BackupSource) {
+    this.source = source;
+    this.sinceMs = source.clock.monotonicMs();
+    this.exclusion = source.reservations.exclude(() => true);
+    source.clock.after(barrierMsMax, () => {
+      this.end();
+    });
+  }
+
+  /** True while no command has been appended since the barrier was opened. */
+  get isActive(): boolean {
+    return this.barrier?.isActive === true;
+  }
+
+  /** Resolves with true once the shard is drained and its whole log is applied. */
+  async takeEffect(): Promise<boolean> {
+    await this.exclusion.whenFree;
+    if (!this.hasEnded) this.barrier = this.source.group.openWriteBarrier();
+    return (await this.barrier?.applied) ?? false;
+  }
+
+  end(): void {
+    this.hasEnded = true;
+    this.barrier?.end();
+    this.exclusion.end();
+  }
+}
+
+export class BackupSnapshot {
+  readonly logTimeMs: number;
+  /** The states of the slots that were ever written or migrated on this shard. */
+  readonly states: ReadonlyMap<Slot, SlotState>;
+  /** The number of the shard's hash slots that are not in `states`. */
+  readonly untouched: number;
+  private readonly scan: EngineScan;
+  /** The prefix of all engine keys of this replica. */
+  private readonly prefix: Uint8Array;
+  private readonly group: Group<unknown>;
+  private readonly hold: Hold;
+  private readonly clock: BackupSource['clock'];
+  /**
+   * How long writes were blocked. Equals the maximum unless `release` ended the barrier earlier.
+   */
+  heldMs = barrierMsMax;
+  private readonly term: Term;
+
+  /** Requires an active barrier on the leader, with the whole log applied to the engine. */
+  private constructor({ group, machine, clock }: BackupSource, hold: Hold, scan: EngineScan) {
+    this.group = group;
+    this.hold = hold;
+    this.clock = clock;
+    this.term = group.term;
+    this.prefix = machine.prefix;
+    this.logTimeMs = machine.logTimeMs;
+    this.states = machine.knownSlots();
+    this.untouched = machine.untouchedSlots;
+    this.scan = scan;
+  }
+
+  /**
+   * Opens a snapshot, and defers the shard's writes until `release` or for one second at most.
+   * Rejects with KvError.
+   */
+  static async open(source: BackupSource): Promise<BackupSnapshot> {
+    const { group, machine } = source;
+    // A large scan needs a worker thread. Start it now, so that writes do not wait for that.
+    await (await machine.engine.openScan(machine.range)).close();
+    const { term } = group;
+    const hold = new Hold(source);
+    try {
+      const isUpToDate = (await hold.takeEffect()) && (await confirmLeadership(group));
+      // Draining has timed out, or the log held the prepare of an earlier leader.
+      const [locked] = machine.locks.rounds();
+      if (locked !== undefined) throw slotLockedError(locked.round.shard);
+      const isUnchanged = (): boolean => hold.isActive && group.isLeader && group.term === term;
+      if (isUpToDate && isUnchanged()) {
+        const scan = await machine.engine.openScan(machine.range);
+        // If the barrier has ended meanwhile, the scan may include writes that the states lack (D82).
+        if (isUnchanged()) return new BackupSnapshot(source, hold, scan);
+        await scan.close();
+      }
+      throw barrierUnavailableError(group.id);
+    } catch (error) {
+      hold.end();
+      throw error;
+    }
+  }
+
+  /**
+   * Ends the write barrier. Resolves with false if the snapshot may lack acknowledged writes,
+   * because the barrier had already ended or leadership had changed.
+   */
+  async release(): Promise<boolean> {
+    const { group, hold, term } = this;
+    if (!hold.isActive) return false;
+    hold.end();
+    this.heldMs = this.clock.monotonicMs() - hold.sinceMs;
+    // Check the role and term too: ReadIndex also succeeds on a deposed leader, through the new
+    // one.
+    return (await confirmLeadership(group)) && group.isLeader && group.term === term;
+  }
+
+  /**
+   * Reads one part of each of the first `slots`, about 1 MiB in all. The first part begins after
+   * the cursor `after`, unless that is empty. Only the last part may be incomplete. With `since`,
+   * which has a change number for each slot, the parts hold change lists (backup-records.ts).
+   */
+  async read(
+    slots: readonly Slot[],
+    after: Uint8Array,
+    since?: readonly number[],
+  ): Promise<{ readonly parts: BackupPart[]; readonly readBytes: number }> {
+    const instances = slots.slice(0, slotsPerReadMax).map((slot) => {
+      const { instance } = this.states.get(slot) ?? absentSlotState;
+      return { slot, instance };
+    });
+    const request = {
+      prefix: this.prefix,
+      instances,
+      after,
+      since: since?.slice(0, slotsPerReadMax),
+    };
+    const packed = await this.scan.run(readBackupParts, request);
+    return { parts: splitBackupParts(packed), readBytes: packed.readBytes };
+  }
+
+  close(): Promise<void> {
+    this.hold.end();
+    return this.scan.close();
+  }
+}
+
+/** Runs a new ReadIndex round, without the read lease, and resolves with whether a quorum answered. */
+function confirmLeadership(group: Group<unknown>): Promise<boolean> {
+  return new Promise((resolve) => {
+    group.readIndex({ lease: false }, ({ kind }) => {
+      resolve(kind === 'ready');
+    });
+  });
+}
+
+function barrierUnavailableError(shard: number): KvError {
+  return new KvError(
+    `shard ${shard} cannot be held now: its leader changes, or another backup begins: try again`,
+    { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 },
+  );
+}

@@ -1,0 +1,168 @@
+/** Proposes the commands that manage a shard: bootstrap, migration and pin steps, flush and hash. */
+import type { LogIndex } from '../../raft/index.js';
+import { checkClusterLevel, leaseLevel } from '../config/level.js';
+import type { KvError } from '../errors.js';
+import type { Group } from '../group/group.js';
+import { slotCount, slotOf, type Slot } from '../slots/slot.js';
+import { iterateSlots, mergeSpans, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
+import {
+  encodeAdvanceCommand,
+  encodeBootstrap,
+  encodeFlushCommand,
+  encodeHashCommand,
+  encodeMigrationStep,
+  encodePinCommand,
+} from './apply/codecs/command-codec.js';
+import type { CommandResult } from './apply/command.js';
+import type { ShardMachine } from './apply/shard-machine.js';
+import type { MigrationStep } from './migration/migration-step.js';
+import type { PinStep } from './migration/pin-step.js';
+import { isServing } from './migration/slot-state.js';
+import { notBootstrappedError, writeError } from './base/shard-errors.js';
+import type { LockWaits } from './locks/lock-waits.js';
+import type { Reservations } from './transactions/participant/reservations.js';
+
+export interface ShardCommandsOptions {
+  readonly group: Group<CommandResult>;
+  readonly machine: ShardMachine;
+  readonly reservations: Reservations;
+  readonly lockWaits: LockWaits;
+  /** Returns true once this leader has initialized its log time. */
+  readonly isLeading: () => boolean;
+  /** Returns the log time with which each command is stamped. */
+  readonly nowMs: () => number;
+  readonly level: () => number;
+  readonly initialSlots: () => readonly SlotSpan[] | undefined;
+}
+
+/** Applying an entry that changes the states of this many slots takes a few milliseconds. */
+const slotsPerAdvanceMax = 1024;
+
+export class ShardCommands {
+  private readonly options: ShardCommandsOptions;
+  private readonly group: Group<CommandResult>;
+  private readonly machine: ShardMachine;
+  private isBootstrapping = false;
+
+  constructor(options: ShardCommandsOptions) {
+    this.options = options;
+    this.group = options.group;
+    this.machine = options.machine;
+  }
+
+  /**
+   * Proposes a migration step, and resolves when it is applied; an outdated step has no effect. The
+   * result's `mismatchedSlots` lists the slots that were not handed over. Rejects with KvError.
+   */
+  proposeMigrationStep(step: MigrationStep): Promise<CommandResult> {
+    const encode = (logTimeMs: number): Uint8Array => encodeMigrationStep(step, logTimeMs);
+    if (step.kind !== 'freeze') return this.propose(encode);
+    return this.proposeWhenUnlocked(new Set(step.slots.map(({ slot }) => slot)), encode);
+  }
+
+  /**
+   * Proposes a step that moves keys to or from a pin (pin-step.ts), like `proposeMigrationStep`.
+   */
+  proposePinStep(step: PinStep): Promise<CommandResult> {
+    const slots = new Set([step.pin, this.findHashSlot(step)]);
+    return this.proposeWhenUnlocked(slots, (logTimeMs) => encodePinCommand(step, logTimeMs));
+  }
+
+  private findHashSlot(step: PinStep): Slot {
+    if (step.kind === 'pin') return slotOf(step.key);
+    if (step.kind !== 'pinned') return step.hashSlot;
+    const [rule] = this.machine.live.slotState(step.pin).pins;
+    return rule === undefined ? step.pin : slotOf(rule.key);
+  }
+
+  /** Excludes rounds from the slots first, because `apply` ignores a step on a locked slot (T2). */
+  private async proposeWhenUnlocked(
+    slots: ReadonlySet<Slot>,
+    encode: (logTimeMs: number) => Uint8Array,
+  ): Promise<CommandResult> {
+    const { lockWaits, reservations } = this.options;
+    const covers = (slot: Slot): boolean => slots.has(slot);
+    // Wait for locks before excluding, so that one stuck lock does not block rounds on the other slots.
+    if (this.machine.locks.size > 0) await lockWaits.waitForAll(covers);
+    const exclusion = reservations.exclude(covers);
+    try {
+      await exclusion.whenFree;
+      return await this.propose(encode);
+    } finally {
+      exclusion.end();
+    }
+  }
+
+  /** Deletes all keys of these hash slots, except locked and migrating ones (apply-flush.ts). */
+  async flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
+    const encode = (ms: number): Uint8Array => encodeFlushCommand(slots, ms, scope);
+    return this.options.level() < 5 ? [] : ((await this.propose(encode)).emptiedSlots ?? []);
+  }
+
+  /** Advances the served slots and pins, except `skipped`, and returns them (apply-advance.ts). */
+  async advanceRevisions(skipped: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
+    const refusal = checkClusterLevel('recover advance', {
+      has: this.options.level(),
+      needs: leaseLevel,
+    });
+    if (refusal !== undefined) throw refusal;
+    const served = new Set(iterateSlots([{ first: 0, last: slotCount - 1 }]));
+    for (const [slot] of this.machine.servedSlots()) served.add(slot);
+    for (const slot of iterateSlots(skipped)) served.delete(slot);
+    const slots = [...served].filter((slot) => isServing(this.machine.live.slotState(slot)));
+    const advanced: SlotSpan[] = [];
+    while (slots.length > 0) {
+      const spans = slotsToSpans(slots.splice(0, slotsPerAdvanceMax));
+      const result = await this.propose((ms) => encodeAdvanceCommand(spans, ms));
+      advanced.push(...(result.advancedSlots ?? []));
+    }
+    return mergeSpans(advanced);
+  }
+
+  /** Proposes a command, and resolves when it is applied. Rejects with KvError. */
+  propose(encode: (logTimeMs: number) => Uint8Array): Promise<CommandResult> {
+    return new Promise((resolve, reject) => {
+      if (!this.options.isLeading()) {
+        reject(writeError({ kind: 'notApplied', reason: 'notLeader' }));
+        return;
+      }
+      if (!this.machine.isInitialized) {
+        reject(notBootstrappedError());
+        return;
+      }
+      const logTimeMs = this.options.nowMs();
+      this.group.propose(encode(logTimeMs), (outcome) => {
+        if (outcome.kind === 'applied') resolve(outcome.result);
+        else reject(writeError(outcome));
+      });
+    });
+  }
+
+  /**
+   * Proposes a hash request, and calls `done` with the index at which every replica hashes its
+   * state.
+   */
+  proposeHash(done: (error: KvError | undefined, index: LogIndex) => void): void {
+    if (!this.options.isLeading()) {
+      done(writeError({ kind: 'notApplied', reason: 'notLeader' }), 0);
+      return;
+    }
+    this.group.propose(encodeHashCommand(this.options.nowMs()), (outcome) => {
+      if (outcome.kind === 'applied') done(undefined, outcome.index);
+      else done(writeError(outcome), 0);
+    });
+  }
+
+  /**
+   * Proposes the shard's initial slots. Any leader may do so; only the first such entry counts
+   * (rule D30).
+   */
+  proposeBootstrap(): void {
+    const slots = this.options.initialSlots();
+    if (slots === undefined || this.isBootstrapping) return;
+    this.isBootstrapping = true;
+    this.group.propose(encodeBootstrap(slots, this.options.nowMs()), () => {
+      this.isBootstrapping = false;
+    });
+  }
+}

@@ -1,0 +1,90 @@
+/** Loads the records of leases into a round. A lease's keys are known only once it has been read. */
+import { KeyKind } from '../../../../storage/index.js';
+import type { LeaseId, Write } from '../../apply/command.js';
+import { findLeaseIn, groupKeysByLease, mayOverflow } from '../../apply/leases/lease-applier.js';
+import {
+  decodeBucket,
+  encodeBucketKey,
+  findBucket,
+  isAttached,
+  listUsedBuckets,
+  type Lease,
+  type Member,
+} from '../../apply/leases/lease-codec.js';
+import type { RoundJob } from '../job.js';
+import type { RoundRecords } from './round-records.js';
+
+export interface LeaseContents {
+  readonly ttlMs: number;
+  /** The keys that are still attached, in byte order. */
+  readonly keys: readonly Uint8Array[];
+}
+
+/** Loads all lease records that evaluating `operation` may read. */
+export async function loadLeases(
+  records: RoundRecords,
+  operation: Write['operation'],
+  job: RoundJob,
+): Promise<void> {
+  if (operation.kind === 'revoke') {
+    const lease = findLeaseIn(records.read(operation.key), operation.revision);
+    if (lease !== undefined) await loadMembers(records, operation.key, lease, job);
+    return;
+  }
+  if (operation.kind !== 'transaction' && operation.kind !== 'put') return;
+  const operations =
+    operation.kind === 'put' ? [operation] : [...operation.then, ...operation.else];
+  for (const { id, keys } of groupKeysByLease(operations)) {
+    const lease = findLeaseIn(records.read(id.key), id.revision);
+    if (lease === undefined) continue;
+    const buckets = new Set(Array.from(keys, (key) => findBucket(Buffer.from(key, 'latin1'))));
+    await loadBuckets(records, id.key, lease, [...buckets]);
+    if (mayOverflow(lease, keys)) await loadMembers(records, id.key, lease, job);
+  }
+}
+
+export function countMembers(records: RoundRecords, { key, revision }: LeaseId): number {
+  return findLeaseIn(records.read(key), revision)?.memberCount ?? 0;
+}
+
+/** Returns undefined if the lease has ended. */
+export async function readLeaseContents(
+  records: RoundRecords,
+  { key, revision }: LeaseId,
+  job: RoundJob,
+): Promise<LeaseContents | undefined> {
+  const lease = findLeaseIn(records.read(key), revision);
+  if (lease === undefined) return undefined;
+  const members = await loadMembers(records, key, lease, job);
+  const attached = members.filter((member) => isAttached(member, records.read(member.key)));
+  const keys = attached.map((member) => member.key).sort((a, b) => Buffer.compare(a, b));
+  return { ttlMs: lease.ttlMs, keys };
+}
+
+/** Loads a lease's members without their values, so that large values do not exceed the read limit. */
+async function loadMembers(
+  records: RoundRecords,
+  leaseKey: Uint8Array,
+  lease: Lease,
+  job: RoundJob,
+): Promise<readonly Member[]> {
+  const bucketKeys = await loadBuckets(records, leaseKey, lease, listUsedBuckets(lease));
+  const members = bucketKeys.flatMap((key) =>
+    decodeBucket(records.getRecord(leaseKey, KeyKind.element, key)),
+  );
+  const keys = members.map(({ key }) => key);
+  await records.loadHeads(keys, job);
+  return members;
+}
+
+/** Loads the buckets, and returns their keys. */
+async function loadBuckets(
+  records: RoundRecords,
+  leaseKey: Uint8Array,
+  lease: Lease,
+  buckets: readonly number[],
+): Promise<readonly Uint8Array[]> {
+  const keys = buckets.map((bucket) => encodeBucketKey(lease, bucket));
+  await Promise.all(keys.map((key) => records.loadRecord(leaseKey, KeyKind.element, key)));
+  return keys;
+}

@@ -1,0 +1,209 @@
+/**
+ * Executes gRPC writes that span slots as jobs of a round: a Txn, a put with a lease of another slot,
+ * and the end of such a lease. They are evaluated by the same code that `apply` uses for one slot.
+ *
+ * Invariant (T7): a write with a session takes effect once. Its session record is in the slot of its
+ * first key, as if all its keys were there. So a retry finds the result even after a pin has split or
+ * joined the keys.
+ */
+import { KeyKind } from '../../../../storage/index.js';
+import { ByteWriter } from '../../../bytes.js';
+import { KvError } from '../../../errors.js';
+import { noKey } from '../../../slots/slot.js';
+import { encodeOperation } from '../../apply/codecs/command-codec.js';
+import type { LeaseId, Write, WriteResult } from '../../apply/command.js';
+import { encodeResult } from '../../apply/codecs/result-codec.js';
+import {
+  answerRetry,
+  classifyWrite,
+  computeFingerprint,
+  hasRoomForResult,
+  rememberResult,
+  trimRoundResult,
+} from '../../apply/sessions/sessions.js';
+import {
+  evaluateWrite,
+  omitIfOverBudget,
+  type ReserveBytes,
+} from '../../apply/commands/slot-write-applier.js';
+import { decodeSessionRecord, encodeSessionRecord } from '../../apply/codecs/value-codec.js';
+import {
+  growsData,
+  listChangedKeys,
+  listValueKeys,
+  listWriteKeys,
+  refused,
+} from '../../apply/commands/write-slot.js';
+import { tryReserve } from '../../base/reply-budget.js';
+import { fillSessionDeadlines } from '../../writes/session-deadlines.js';
+import { diskFullError } from '../../base/shard-errors.js';
+import type { AppliedWrites, ShardCall } from '../../writes/write-request.js';
+import type { RoundExecutor, RoundJob, RoundPosition, RoundRunner } from '../job.js';
+import {
+  countMembers,
+  loadLeases,
+  readLeaseContents,
+  type LeaseContents,
+} from './lease-records.js';
+import { RoundRecords } from './round-records.js';
+import { RoundStore } from './round-store.js';
+
+/** Reports a job's result, once its round is validated. */
+type Deliver = (position: RoundPosition | undefined) => void;
+
+interface TxnJob extends RoundJob {
+  /** The lease whose members the job reads, if it revokes or shows one. */
+  readonly lease: LeaseId | undefined;
+  /** Loads what the job needs besides its declared keys, unless that is loaded already. */
+  readonly load: (records: RoundRecords) => Promise<unknown>;
+  readonly execute: (records: RoundRecords) => Promise<Deliver>;
+}
+
+/** A round takes no further job once the leases that it revokes or shows have this many keys in total. */
+const leaseMembersMax = 10_000;
+
+const txnExecutor: RoundExecutor<TxnJob> = {
+  async execute(queued, reader) {
+    const records = new RoundRecords(reader);
+    const jobs: TxnJob[] = [];
+    let members = 0;
+    for (const job of queued) {
+      if (members >= leaseMembersMax) break;
+      members += job.lease === undefined ? 0 : countMembers(records, job.lease);
+      jobs.push(job);
+    }
+    // Load concurrently, so that the jobs share calls, and all find out at once if a shard is unavailable.
+    await Promise.all(jobs.map((job) => job.load(records)));
+    const finished = new Map<TxnJob, Deliver>();
+    for (const job of jobs) finished.set(job, await job.execute(records));
+    return { parts: records.listParts(), finished };
+  },
+};
+
+/**
+ * Runs a write in a round, and rejects with KvError. The result's `getPositions` ignores its
+ * argument, and returns the positions of all the write's slots.
+ */
+export function writeInRound(
+  runner: RoundRunner,
+  { operation, session: given, keepsLargeResult = false, namesLeases }: Write,
+  call: ShardCall,
+): Promise<AppliedWrites> {
+  const keys = listWriteKeys(operation);
+  const isReadOnly = listChangedKeys(operation).length === 0;
+  // A read needs no session, because it can safely be repeated.
+  const session = isReadOnly ? undefined : given;
+  return new Promise((resolve, reject) => {
+    const load = (records: RoundRecords): Promise<unknown> =>
+      Promise.all([
+        session && records.loadRecord(keys[0] ?? noKey, KeyKind.session, session.clientId),
+        loadLeases(records, operation, job),
+      ]);
+    const execute = async (records: RoundRecords): Promise<Deliver> => {
+      // An earlier job of the round may have filled a lease.
+      await loadLeases(records, operation, job);
+      // Only the last execution may use up the reply's budget.
+      const budget = call.replyBudget && { ...call.replyBudget };
+      const bytesBefore = budget?.bytes ?? 0;
+      const reserveBytes: ReserveBytes = (bytes) => tryReserve(budget, bytes);
+      const store = new RoundStore(records, namesLeases);
+      const result = executeWrite(
+        { records, store, reserveBytes },
+        { operation, session, keepsLargeResult },
+      );
+      if (result instanceof KvError)
+        return () => {
+          reject(result);
+        };
+      const results = [omitIfOverBudget(result, reserveBytes)];
+      return (position) => {
+        if (call.replyBudget && budget) call.replyBudget.bytes += budget.bytes - bytesBefore;
+        resolve({
+          results,
+          logTimeMs: position?.logTimeMs ?? 0,
+          getPositions: () => records.listPositions([...keys, ...store.changedKeys]),
+        });
+      };
+    };
+    const lease = operation.kind === 'revoke' ? operation : undefined;
+    const valueKeys = listValueKeys(operation);
+    const job: TxnJob = { keys, valueKeys, call, isReadOnly, lease, load, execute, reject };
+    runner.submit(job, txnExecutor);
+  });
+}
+
+/** Reads a lease and its keys at one instant. Resolves to undefined if the lease has ended. */
+export function readLeaseInRound(
+  runner: RoundRunner,
+  lease: LeaseId,
+  call: ShardCall,
+): Promise<LeaseContents | undefined> {
+  return new Promise((resolve, reject) => {
+    const load = (records: RoundRecords): Promise<LeaseContents | undefined> =>
+      readLeaseContents(records, lease, job);
+    const execute = async (records: RoundRecords): Promise<Deliver> => {
+      const contents = await load(records);
+      return () => {
+        resolve(contents);
+      };
+    };
+    const keys = [lease.key];
+    const job: TxnJob = { keys, call, isReadOnly: true, lease, load, execute, reject };
+    runner.submit(job, txnExecutor);
+  });
+}
+
+interface WriteContext {
+  readonly records: RoundRecords;
+  readonly store: RoundStore;
+  readonly reserveBytes: ReserveBytes;
+}
+
+/** Answers a retry from its session record, or else evaluates the write and records its result. */
+function executeWrite(context: WriteContext, write: Write): WriteResult | KvError {
+  const { records, store } = context;
+  const { operation } = write;
+  const [key = noKey] = listWriteKeys(operation);
+  const { logMs } = records.getSlot(key).time;
+  const stamped = fillSessionDeadlines([write], logMs);
+  if (stamped instanceof KvError) return stamped;
+  const isOnFullDisk = (each: Uint8Array): boolean => records.getSlot(each).isDiskFull;
+  if (growsData(operation) && listChangedKeys(operation).some(isOnFullDisk)) return diskFullError();
+  const session = stamped[0]?.session;
+  if (session === undefined) return evaluate(context, operation);
+
+  const stored = records.getRecord(key, KeyKind.session, session.clientId);
+  const record = stored && decodeSessionRecord(stored);
+  const writer = new ByteWriter();
+  encodeOperation(writer, operation);
+  const fingerprint = computeFingerprint(writer.finish());
+  const verdict = classifyWrite(record, session, fingerprint, logMs);
+  if (verdict.kind === 'refused') return refused(verdict.refusal);
+  if (verdict.kind === 'repeated') return answerRetry(operation, verdict.result);
+
+  const result = evaluate(context, operation);
+  const isKeptWhole = write.keepsLargeResult === true && hasRoomForResult(record, session, result);
+  const kept = isKeptWhole ? result : trimRoundResult(result, store.changedKeys.length > 0);
+  store.storeSessionResult(key, { session, fingerprint, result: encodeResult(kept), isKeptWhole });
+  // A retry may be among the later jobs of this round.
+  const change = store.getChangeNumber(key);
+  const remembered = rememberResult(record, session, fingerprint, {
+    result: kept,
+    change,
+    isKeptWhole,
+  });
+  records.setRecord(key, KeyKind.session, session.clientId, encodeSessionRecord(remembered));
+  return result;
+}
+
+/** Runs all steps at once, because every record is in memory. */
+function evaluate(
+  { store, reserveBytes }: WriteContext,
+  operation: Write['operation'],
+): WriteResult {
+  const steps = evaluateWrite(store, operation, reserveBytes);
+  for (;;) {
+    const step = steps.next();
+    if (step.done === true) return step.value;
+  }
+}

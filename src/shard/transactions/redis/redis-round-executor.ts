@@ -1,0 +1,215 @@
+/**
+ * Executes Redis jobs in a round, where their keys may lie in any slots. As in a batch of
+ * `OptimisticExecutor`, the jobs run in order on one keyspace, and each slot takes one change.
+ *
+ * A job that fails may have changed the keyspace. The jobs before it then run again on a fresh one,
+ * and the error is delivered only once the round is validated. A job that waits for many undeclared
+ * keys starts again too, once the round has prefetched them (see reconnaissance.ts).
+ */
+import { KeyKind } from '../../../../storage/index.js';
+import { noKey } from '../../../slots/slot.js';
+import { isExpired } from '../../apply/state/stored-values.js';
+import { diskFullError } from '../../base/shard-errors.js';
+import {
+  RoundInterrupted,
+  type Execution,
+  type RoundExecutor,
+  type RoundJob,
+  type RoundPosition,
+  type RoundReader,
+} from '../job.js';
+import { JobReceipts } from '../../executor/job-receipts.js';
+import type { Job } from '../../executor/job.js';
+import { asError, elementChangesPerBatchMax } from '../../executor/optimistic-executor.js';
+import { PredictionDue, predictKeys } from './reconnaissance.js';
+import { RoundKeyspace } from './round-keyspace.js';
+import { buildParts, type PlacedReceipt } from './round-parts.js';
+import { RoundSource, type KeyLister, type RoundEntry } from './round-source.js';
+
+export interface RedisRoundJob extends RoundJob {
+  readonly job: Job<unknown>;
+  /** True if the job fails when it changes a key on a shard whose disks are nearly full. */
+  readonly growsData: boolean;
+  readonly resolve: (result: unknown) => void;
+}
+
+export interface RedisRoundExecutorOptions {
+  readonly random: () => number;
+  /** Schedules `run` after other pending work, to yield to the event loop. */
+  readonly atEndOfTick: (run: () => void) => void;
+  readonly listKeys: KeyLister;
+}
+
+/**
+ * A job's keys are predicted after it has made this many calls for them. The number grows after each
+ * prediction, so a job whose keys cannot be predicted runs only a few times.
+ */
+const [firstFetchesMax, fetchesGrowth] = [32, 8];
+
+interface Failure {
+  readonly job: RedisRoundJob;
+  readonly error: Error;
+}
+
+type Delivery = (position: RoundPosition | undefined) => void;
+
+export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
+  private readonly options: RedisRoundExecutorOptions;
+
+  constructor(options: RedisRoundExecutorOptions) {
+    this.options = options;
+  }
+
+  async execute(
+    jobs: readonly RedisRoundJob[],
+    reader: RoundReader,
+  ): Promise<Execution<RedisRoundJob>> {
+    const entries = new Map<string, RoundEntry>();
+    const receipts = await readReceipts(jobs, reader);
+    let count = jobs.length;
+    let failure: Failure | undefined;
+    let fetchesMax = firstFetchesMax;
+    for (;;) {
+      const keyspace = this.createKeyspace(reader, entries, fetchesMax);
+      const batch = new Batch(keyspace, receipts);
+      // A failure may depend on all jobs before it, so those must not stop early.
+      const failed = await batch.run(jobs.slice(0, count), failure === undefined);
+      requireCurrentTime(keyspace, entries.values(), reader);
+      if (failed?.error instanceof PredictionDue) {
+        // End the round before this job. If it is the first, prefetch its keys and run it alone.
+        [count, failure] = [Math.max(1, batch.results.size), undefined];
+        if (batch.results.size === 0) await this.prefetchKeys(failed.job, reader);
+        fetchesMax *= fetchesGrowth;
+        continue;
+      }
+      if (failed !== undefined) {
+        [count, failure] = [batch.results.size, failed];
+        continue;
+      }
+      try {
+        const parts = await buildParts(keyspace, [...entries.values()], batch.buildReceipts());
+        return { parts, finished: batch.listDeliveries(failure) };
+      } catch (cause) {
+        const [job, second] = batch.results.keys();
+        if (cause instanceof RoundInterrupted || job === undefined) throw cause;
+        // The writes may be too large together, but small enough for half of the jobs.
+        count = Math.floor(batch.results.size / 2);
+        failure = second === undefined ? { job, error: asError(cause) } : undefined;
+      }
+    }
+  }
+
+  private createKeyspace(
+    reader: RoundReader,
+    entries: Map<string, RoundEntry>,
+    fetchesMax: number,
+  ): RoundKeyspace {
+    const { random, atEndOfTick, listKeys } = this.options;
+    const source = new RoundSource({ reader, entries, atEndOfTick, listKeys, fetchesMax });
+    return new RoundKeyspace(source, random);
+  }
+
+  private async prefetchKeys(job: RedisRoundJob, reader: RoundReader): Promise<void> {
+    reader.discardQueries();
+    const keys = await predictKeys(reader, job, (guessing) => {
+      const keyspace = this.createKeyspace(guessing, new Map(), Infinity);
+      keyspace.beginRoundJob(job);
+      return job.job.execute(keyspace);
+    });
+    reader.discardQueries();
+    await reader.prefetch(keys);
+  }
+}
+
+/** One execution of a round's jobs. */
+class Batch {
+  readonly results = new Map<RedisRoundJob, unknown>();
+  private readonly keyspace: RoundKeyspace;
+  private readonly receipts: JobReceipts;
+
+  constructor(keyspace: RoundKeyspace, receipts: JobReceipts) {
+    this.keyspace = keyspace;
+    this.receipts = receipts;
+  }
+
+  /** Executes jobs until one fails or, if `mayStopEarly` is set, until the round is full. */
+  async run(jobs: readonly RedisRoundJob[], mayStopEarly: boolean): Promise<Failure | undefined> {
+    const { keyspace, results } = this;
+    let changes = 0;
+    for (const job of jobs) {
+      try {
+        keyspace.beginRoundJob(job);
+        const result = await this.receipts.execute(job.job, keyspace);
+        const { changedKeys, elementChanges } = keyspace.summarizeJob();
+        if (job.growsData && changedKeys.some((key) => keyspace.findSlot(key).isDiskFull))
+          throw diskFullError();
+        changes += elementChanges;
+        results.set(job, result);
+      } catch (cause) {
+        if (cause instanceof RoundInterrupted) throw cause;
+        return { job, error: asError(cause) };
+      }
+      if (mayStopEarly && (changes >= elementChangesPerBatchMax || keyspace.isFull)) break;
+    }
+    return undefined;
+  }
+
+  /** Builds the receipts of all jobs except those that stay blocked. Throws like `JobReceipts`. */
+  buildReceipts(): readonly PlacedReceipt[] {
+    const done = [...this.results].flatMap(([{ job }, result]) =>
+      job.blocking?.isEmpty(result) === true ? [] : [[job, result] as const],
+    );
+    const keyBySession = new Map(done.map(([{ session, keys }]) => [session?.id, keys[0]]));
+    return this.receipts
+      .build(new Map(done))
+      .map((receipt) => [keyBySession.get(receipt.sessionId) ?? noKey, receipt]);
+  }
+
+  listDeliveries(failure: Failure | undefined): ReadonlyMap<RedisRoundJob, Delivery> {
+    const deliveries = new Map<RedisRoundJob, Delivery>();
+    for (const [roundJob, result] of this.results) {
+      const { job, keys, resolve } = roundJob;
+      const { slot } = this.keyspace.findSlot(keys[0] ?? noKey);
+      deliveries.set(roundJob, (position) => {
+        if (!this.receipts.isSettled(job))
+          job.onCommitted?.(position && { slot, index: position.index });
+        resolve(result);
+      });
+    }
+    if (failure !== undefined)
+      deliveries.set(failure.job, () => {
+        failure.job.reject(failure.error);
+      });
+    return deliveries;
+  }
+}
+
+/** Interrupts a read that depends on the time of a follower, which trails the leader's (rule D72). */
+function requireCurrentTime(
+  keyspace: RoundKeyspace,
+  entries: Iterable<RoundEntry>,
+  { time }: RoundReader,
+): void {
+  for (const { slot, stored } of entries) {
+    if (slot.isTimeCurrent) continue;
+    if (keyspace.hasUsedTime || (stored !== undefined && isExpired(stored, time.wallMs)))
+      throw new RoundInterrupted('only the leader of a shard knows its time');
+  }
+}
+
+/** Reads the session records of all jobs in one call, so that a job with a receipt does not run. */
+async function readReceipts(
+  jobs: readonly RedisRoundJob[],
+  reader: RoundReader,
+): Promise<JobReceipts> {
+  const records = new Map<Job<unknown>, Uint8Array | undefined>();
+  const receipts = new JobReceipts((job) => Promise.resolve(records.get(job)));
+  const read = async ({ job, keys }: RedisRoundJob): Promise<void> => {
+    if (job.session === undefined) return;
+    const query = { kind: 'record', recordKind: KeyKind.session, key: job.session.id } as const;
+    records.set(job, (await reader.find(keys[0] ?? noKey)?.slot.query(query))?.record);
+    receipts.lookUpFirst(job);
+  };
+  await Promise.all(jobs.map(read));
+  return receipts;
+}

@@ -1,0 +1,150 @@
+/**
+ * Reads the elements of an expanded collection from a slot that a round has reserved. Each read may
+ * be a call to another node, so elements are fetched together where the next ones are predictable.
+ * For example, HMGET of 1,000 fields needs one call.
+ */
+import { KeyKind, prefixUpperBound } from '../../../../storage/index.js';
+import { MiB } from '../../../bytes.js';
+import type { SlotSnapshot } from '../job.js';
+import { collectionIdBytes, decodeElementContent } from '../../values/element-codec.js';
+import { toMapKey } from '../../values/packed.js';
+import {
+  toBuffer,
+  type CleanupBudget,
+  type ElementBudget,
+  type ElementId,
+  type ElementRange,
+  type StoredElement,
+  type StoredElements,
+} from '../../values/stored-elements.js';
+
+/** Limits the elements that are fetched together, by number and by their average size. */
+const [fetchedElementsMax, fetchedBytesMax] = [2000, MiB];
+const noBytes = Buffer.alloc(0);
+
+export interface RoundElementsOptions {
+  readonly slot: SlotSnapshot;
+  readonly budget: ElementBudget;
+  /** The average size of the collection's elements. */
+  readonly elementBytes: number;
+}
+
+export class RoundElements implements StoredElements {
+  readonly collectionId: Buffer;
+  readonly slot: SlotSnapshot;
+  protected readonly budget: ElementBudget;
+  private readonly elementBytes: number;
+  /** The contents of the fetched elements, by id. An element that does not exist has none. */
+  private readonly fetched = new Map<string, Buffer | undefined>();
+  private expectedIds: Iterator<ElementId> | undefined;
+  private scorePage: { range: ElementRange; elements: readonly StoredElement[] } | undefined;
+
+  constructor(collectionId: Buffer, { slot, budget, elementBytes }: RoundElementsOptions) {
+    this.collectionId = collectionId;
+    this.slot = slot;
+    this.budget = budget;
+    this.elementBytes = Math.max(1, elementBytes);
+  }
+
+  get cleanup(): CleanupBudget {
+    return this.budget.cleanup;
+  }
+
+  expect(ids: Iterator<ElementId>): void {
+    this.expectedIds = ids;
+  }
+
+  prepareGet(getId: () => ElementId): Promise<void> | undefined {
+    const id = getId();
+    return this.fetched.has(toMapKey(id)) ? this.budget.yieldIfDue() : this.fetchWithExpected(id);
+  }
+
+  /** Returns how many elements of average size are within both limits, but at least 1. */
+  protected countFitting(lengthMax: number, bytesMax: number): number {
+    return Math.min(lengthMax, Math.ceil(bytesMax / this.elementBytes));
+  }
+
+  private async fetchWithExpected(id: ElementId): Promise<void> {
+    const ids = new Map([[toMapKey(id), id]]);
+    const lengthMax = this.countFitting(fetchedElementsMax, fetchedBytesMax);
+    while (ids.size < lengthMax) {
+      const next = this.expectedIds?.next();
+      if (next === undefined || next.done === true) break;
+      const name = toMapKey(next.value);
+      if (!this.fetched.has(name)) ids.set(name, next.value);
+    }
+    const fetchOne = async ([name, each]: [string, ElementId]): Promise<void> => {
+      const key = this.toRecordKey(each);
+      const { record } = await this.slot.query({
+        kind: 'record',
+        recordKind: KeyKind.element,
+        key,
+      });
+      this.budget.chargeRead(1, record?.length ?? 0);
+      this.fetched.set(name, record && toBuffer(decodeElementContent(record)));
+    };
+    await Promise.all([...ids].map(fetchOne));
+  }
+
+  get(id: ElementId): Buffer | undefined {
+    const name = toMapKey(id);
+    if (!this.fetched.has(name)) throw new Error('an element was read before it was fetched');
+    this.budget.countSkipped(1);
+    return this.fetched.get(name);
+  }
+
+  async page(range: ElementRange): Promise<readonly StoredElement[]> {
+    const elements = await this.skimPage(range);
+    this.budget.chargeRead(elements.length, measurePage(elements));
+    return elements;
+  }
+
+  async skimPage(range: ElementRange): Promise<readonly StoredElement[]> {
+    await this.budget.yieldIfDue();
+    return this.fetchPage(KeyKind.element, range);
+  }
+
+  async prepareScorePage(range: ElementRange): Promise<void> {
+    this.scorePage = { range, elements: await this.fetchPage(KeyKind.score, range) };
+  }
+
+  readScorePage(range: ElementRange): readonly StoredElement[] {
+    if (this.scorePage?.range !== range) throw new Error('a page was read before it was fetched');
+    return this.scorePage.elements;
+  }
+
+  countSkipped(records: number): void {
+    this.budget.countSkipped(records);
+  }
+
+  chargeRetained(bytes: number, records = 0): void {
+    this.budget.chargeRead(records, bytes);
+  }
+
+  requireRoom(bytes: number): void {
+    this.budget.requireRoom(bytes);
+  }
+
+  private async fetchPage(
+    kind: KeyKind,
+    { from = noBytes, to, reverse = false, lengthMax }: ElementRange,
+  ): Promise<readonly StoredElement[]> {
+    if (to !== undefined && from.compare(to) >= 0) return [];
+    const start = this.toRecordKey(from);
+    const end = to === undefined ? prefixUpperBound(this.collectionId) : this.toRecordKey(to);
+    const range = { kind, start, end, reverse, lengthMax };
+    const { pairs } = await this.slot.query({ kind: 'page', range });
+    return pairs.map(({ key, value }) => ({
+      id: toBuffer(key).subarray(collectionIdBytes),
+      content: kind === KeyKind.score ? noBytes : toBuffer(decodeElementContent(value)),
+    }));
+  }
+
+  private toRecordKey(id: ElementId): Buffer {
+    return Buffer.concat([this.collectionId, id]);
+  }
+}
+
+export function measurePage(elements: readonly StoredElement[]): number {
+  return elements.reduce((sum, { id, content }) => sum + id.length + content.length, 0);
+}

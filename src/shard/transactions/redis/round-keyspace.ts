@@ -1,0 +1,90 @@
+/** A keyspace whose keys may lie in any slots. Redis command handlers use it like a single-slot one. */
+import { findDatabase } from '../../../slots/databases.js';
+import { slotOf } from '../../../slots/slot.js';
+import { decodeCursor, type ScanPosition } from '../../reads/scan-cursor.js';
+import type { KeyPage, KeyPageRange } from '../../values/key-source.js';
+import { toMapKey } from '../../values/packed.js';
+import type { Awaitable } from '../../values/awaitable.js';
+import { TransactionKeyspace } from '../../values/keyspace.js';
+import type { RoundJob, SlotSnapshot } from '../job.js';
+import type { RoundSource } from './round-source.js';
+
+const positionSeparator = ',';
+
+export class RoundKeyspace extends TransactionKeyspace {
+  private readonly round: RoundSource;
+
+  constructor(source: RoundSource, random: () => number) {
+    super({ nowMs: source.reader.time.wallMs, found: [], source, random, readBudget: source });
+    this.round = source;
+  }
+
+  /** Starts the next job, and makes its declared keys accessible. */
+  beginRoundJob(job: RoundJob): void {
+    this.beginJob();
+    this.round.job = job;
+    for (const key of job.keys) if (!this.hasAll([key])) this.addKey(this.round.decode(key));
+  }
+
+  override load(keys: readonly Uint8Array[]): Promise<void> | undefined {
+    const fetching = this.round.fetch(keys.map((key) => this.toStoredKey(key)));
+    return fetching?.then(() => super.load(keys)) ?? super.load(keys);
+  }
+
+  override get reach(): 'anySlot' {
+    return 'anySlot';
+  }
+
+  /** A page of database 0 comes from all shards, and includes the changes of this round (rule D185). */
+  override async scan(range: KeyPageRange): Promise<KeyPage> {
+    if (this.database !== 0) return super.scan(range);
+    const { keys, last } = await this.round.listKeys(range);
+    const [start, end] = [range.after, last].map((cursor) => cursor && decodeCursor(cursor));
+    const [prefix, database] = [toMapKey(range.prefix), findDatabase(range.prefix)];
+    const isInPage = (name: string, key: Uint8Array): boolean =>
+      name.startsWith(prefix) &&
+      findDatabase(key) === database &&
+      (start === undefined || !isBefore(key, start)) &&
+      (end === undefined || isBefore(key, end));
+    return { keys: this.mergeOwnKeys(keys, isInPage), last };
+  }
+
+  /** Returns the slot of a stored key that is declared or loaded. */
+  findSlot(key: Uint8Array): SlotSnapshot {
+    return this.round.getEntry(key).slot;
+  }
+
+  /**
+   * Switches to the time of the key's shard. A command without keys, such as TIME, uses the coordinator's.
+   */
+  override useTimeOf(key: Uint8Array | undefined): void {
+    const { time } = key === undefined ? this.round.reader : this.findSlot(this.toStoredKey(key));
+    this.wallClockMs = time.wallMs;
+  }
+
+  override sharesSlot(one: Uint8Array, other: Uint8Array): boolean {
+    return this.findSlot(one).slot === this.findSlot(other).slot;
+  }
+
+  /** Lists the positions of all slots of the current job, because a pin may have split its keys. */
+  override get position(): string {
+    const positions = this.round.job?.keys.map((key) => this.findSlot(key).historyPosition);
+    return [...new Set(positions)].join(positionSeparator);
+  }
+
+  override hadValueSince(positions: string, name: Uint8Array): Awaitable<boolean> {
+    const { key, expiredRevision: storedRevision } = this.touchKey(name);
+    const slot = this.findSlot(key);
+    const position = positions
+      .split(positionSeparator)
+      .find((each) => each.startsWith(`${slot.slot}:`));
+    if (position === undefined) return true;
+    if (position === slot.historyPosition) return false;
+    const answer = slot.query({ kind: 'history', key, position, storedRevision });
+    return answer.then(({ hadValue }) => hadValue);
+  }
+}
+
+function isBefore(key: Uint8Array, { slot, from }: ScanPosition): boolean {
+  return (slotOf(key) - slot || Buffer.compare(key, from)) < 0;
+}

@@ -1,0 +1,177 @@
+/**
+ * Gives a keyspace the keys of a round, which may lie in any slots, and remembers what it has read.
+ *
+ * Invariant: a key expires by the time of its own shard (rule D176). For example, a key that has
+ * expired on the coordinator's clock is still visible if its shard's clock is behind.
+ */
+import { KeyKind, prefixUpperBound } from '../../../../storage/index.js';
+import { keySuccessor } from '../../../slots/pins.js';
+import { isExpired } from '../../apply/state/stored-values.js';
+import { decodeValue, type StoredValue } from '../../apply/codecs/value-codec.js';
+import type { RoundJob, RoundReader, SlotSnapshot } from '../job.js';
+import type { Awaitable } from '../../values/awaitable.js';
+import { readAverageElementBytes } from '../../values/collections.js';
+import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../../values/key-source.js';
+import type { ReadBudget } from '../../values/keyspace.js';
+import { toMapKey } from '../../values/packed.js';
+import { ElementBudget } from '../../values/stored-elements.js';
+import { toKeyEntry, type SnapshotEntry } from '../../executor/key-snapshot.js';
+import type { JobCall } from '../../executor/job.js';
+import {
+  loadedBytesMax,
+  loadedKeysMax,
+  readTooMuchError,
+  scannedKeysMax,
+} from '../../executor/snapshot-loader.js';
+import { PredictionDue } from './reconnaissance.js';
+import { RoundElements } from './round-elements.js';
+import { RoundStreamRecords } from './round-stream-records.js';
+
+export interface RoundEntry extends SnapshotEntry {
+  readonly slot: SlotSnapshot;
+}
+
+/** Lists a page of database 0 on all shards, without reserving or validating anything. */
+export type KeyLister = (range: KeyPageRange, call: JobCall) => Promise<KeyPage>;
+
+export interface RoundSourceOptions {
+  readonly reader: RoundReader;
+  /** The keys that the round has read, by `toMapKey`. All executions of one batch add to this map. */
+  readonly entries: Map<string, RoundEntry>;
+  readonly atEndOfTick: (run: () => void) => void;
+  readonly listKeys: KeyLister;
+  /** A job that needs more calls for its undeclared keys is stopped with `PredictionDue`. */
+  readonly fetchesMax: number;
+}
+
+export class RoundSource implements KeySource, ReadBudget {
+  /** The job that is running, which the round leaves out if one of its slots is unavailable. */
+  job: RoundJob | undefined;
+  readonly reader: RoundReader;
+  private readonly options: RoundSourceOptions;
+  private readonly budget: ElementBudget;
+  private used = { keys: 0, bytes: 0, fetches: 0, scannedKeys: 0 };
+
+  constructor(options: RoundSourceOptions) {
+    this.reader = options.reader;
+    this.options = options;
+    this.budget = new ElementBudget(() => new Promise(options.atEndOfTick));
+  }
+
+  beginJob(): void {
+    this.budget.beginJob();
+    this.used = { keys: 0, bytes: 0, fetches: 0, scannedKeys: 0 };
+  }
+
+  get isExhausted(): boolean {
+    return this.budget.isExhausted || this.reader.isFull;
+  }
+
+  isInSlot(): boolean {
+    return true;
+  }
+
+  /** Returns a key that the round has fetched, and adds it to the read set. */
+  getEntry(key: Uint8Array): RoundEntry {
+    const name = toMapKey(key);
+    const known = this.options.entries.get(name);
+    if (known !== undefined) return known;
+    const found = this.reader.find(key);
+    if (found === undefined) throw new RangeError('a key was asked for that is not loaded');
+    const { slot, record, isHead } = found;
+    const stored = record && (isHead === true ? decodeHead(record) : decodeValue(record));
+    const entry =
+      stored !== undefined && isExpired(stored, slot.time.logMs)
+        ? { key, slot, stored: undefined, expired: stored }
+        : { key, slot, stored };
+    this.options.entries.set(name, entry);
+    return entry;
+  }
+
+  /** Decodes a key that the round has fetched. Each call returns a new collection object. */
+  decode(name: Uint8Array): FoundKey {
+    const { key, slot, stored, expired } = this.getEntry(name);
+    const { budget } = this;
+    const decodeStored = (value: StoredValue): FoundKey[1] => {
+      const openElements = (collectionId: Buffer): RoundElements => {
+        const elementBytes = readAverageElementBytes(value.bytes);
+        const Elements = value.type === 'stream' ? RoundStreamRecords : RoundElements;
+        return new Elements(collectionId, { slot, budget, elementBytes });
+      };
+      return toKeyEntry(value, { openElements }, slot.time.scale);
+    };
+    return [key, stored && decodeStored(stored), expired?.revision];
+  }
+
+  /** Reserves and reads those keys that the round lacks, with one call for each shard. */
+  fetch(keys: readonly Uint8Array[]): Promise<void> | undefined {
+    const missing = keys.filter((key) => this.reader.find(key) === undefined);
+    if (missing.length === 0 || this.job === undefined) return undefined;
+    if (this.used.keys + missing.length > loadedKeysMax)
+      throw readTooMuchError('undeclared keys', loadedKeysMax);
+    if (++this.used.fetches > this.options.fetchesMax) throw new PredictionDue();
+    return this.reader.load(missing, this.job);
+  }
+
+  load(key: Uint8Array): Awaitable<FoundKey> {
+    const waiting = this.fetch([key]) ?? this.budget.yieldIfDue();
+    if (++this.used.keys > loadedKeysMax) throw readTooMuchError('undeclared keys', loadedKeysMax);
+    this.budget.countSkipped(1);
+    const decode = (): FoundKey => {
+      // The reader does not count the keys that it has prefetched.
+      this.used.bytes += this.reader.find(key)?.record?.length ?? 0;
+      if (this.used.bytes > loadedBytesMax)
+        throw readTooMuchError('bytes of undeclared keys', loadedBytesMax);
+      return this.decode(key);
+    };
+    return waiting?.then(decode) ?? decode();
+  }
+
+  async listKeys(range: KeyPageRange): Promise<KeyPage> {
+    if (this.job === undefined) throw new Error('keys were listed outside of a job');
+    const page = await this.options.listKeys(range, this.job.call);
+    this.countScanned(page.keys.length);
+    return page;
+  }
+
+  private countScanned(keys: number): void {
+    this.used.scannedKeys += keys;
+    if (this.used.scannedKeys > scannedKeysMax)
+      throw readTooMuchError('keys in scans', scannedKeysMax);
+  }
+
+  /** Lists keys of a numbered database, whose prefix determines the slot. */
+  async scan({ prefix, after, lengthMax }: KeyPageRange): Promise<KeyPage> {
+    await this.fetch([prefix]);
+    const { slot } = this.getEntry(prefix);
+    const next = after && keySuccessor(after);
+    const start = next !== undefined && Buffer.compare(next, prefix) > 0 ? next : prefix;
+    const end = prefixUpperBound(prefix);
+    if (Buffer.compare(start, end) >= 0) return { keys: [], last: undefined };
+    const range = { kind: KeyKind.value, start, end, reverse: false, lengthMax };
+    const { pairs } = await slot.query({ kind: 'page', range });
+    this.countScanned(pairs.length);
+    const found = pairs.map(({ key, value }) => ({ key, stored: decodeValue(value) }));
+    const isGone = ({ stored }: (typeof found)[number]): boolean =>
+      isExpired(stored, slot.time.logMs);
+    // Add the key that expired last to the read set, so that log time passes all these expiries (D22).
+    const [latest] = found
+      .filter(isGone)
+      .sort((a, b) => b.stored.expiresAtMs - a.stored.expiresAtMs);
+    if (latest !== undefined) await this.load(latest.key);
+    const keys = found
+      .filter((each) => !isGone(each))
+      .map(({ key, stored }) => ({ key, type: stored.type ?? ('string' as const) }));
+    return { keys, last: found.at(-1)?.key };
+  }
+
+  readLease(): never {
+    throw new RangeError('no Redis command reads the keys of a lease');
+  }
+}
+
+/** Decodes a record without its value as an empty string. */
+function decodeHead(record: Uint8Array): StoredValue {
+  const { revision, ordinal, expiresAtMs } = decodeValue(record);
+  return { revision, ordinal, expiresAtMs, bytes: new Uint8Array() };
+}

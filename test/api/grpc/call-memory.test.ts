@@ -1,0 +1,149 @@
+import type { ClientHttp2Session } from 'node:http2';
+import { expect } from 'chai';
+import { BatchPipeline, type BatchExecutor } from '../../../src/api/services/batch-pipeline.js';
+import { KiB, MiB } from '../../../src/bytes.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { CallMemory, progressIntervalMs, UnreadReplies } from '../../../src/router/call-memory.js';
+import { Deadlines } from '../../../src/router/deadlines.js';
+import type { UnaryDone, UnaryMethod } from '../../../src/router/unary.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { ManualClock } from '../../support/manual-clock.js';
+import {
+  connectTo,
+  endpointKinds,
+  framed,
+  openPort,
+  RawCall,
+  waitUntil,
+  type TestPort,
+} from '../client-port.js';
+
+const small = Buffer.of(1);
+const large = Buffer.alloc(200 * KiB);
+const kv = { key: small, value: large, revision: 1, expiresAtMs: 0 };
+
+for (const kind of endpointKinds)
+  describe(`the memory of all gRPC calls on the ${kind} endpoint`, () => {
+    let clock: ManualClock;
+    let memory: CallMemory;
+    let port: TestPort;
+    let sessions: ClientHttp2Session[];
+    /** The unary calls that wait for the test to answer them. */
+    let running: UnaryDone[];
+
+    beforeEach(async () => {
+      [clock, sessions, running] = [new ManualClock(), [], []];
+      memory = new CallMemory(MiB, clock, () => undefined);
+      const hold: UnaryMethod = (_request, _call, done) => {
+        running.push(done);
+      };
+      const terms = { clock, memory, limits: defaultLimits, deadlines: new Deadlines(clock) };
+      const readLarge: BatchExecutor = (_request, call, done) => {
+        call.reservation?.grow(large.length);
+        done({ results: [{ get: { found: true, kv } }] });
+      };
+      port = await openPort({
+        kind,
+        clock,
+        memory,
+        unaryMethods: new Map([rpc.get, rpc.put, rpc.renew].map(({ path }) => [path, hold])),
+        streamMethods: {
+          pipeline: (requests, sink) => new BatchPipeline(terms, readLarge, sink).serve(requests),
+          range: async (_request, sink) => {
+            while (!sink.ended) await sink.send({ kvs: [kv] });
+          },
+        },
+      });
+    });
+
+    afterEach(async () => {
+      for (const session of sessions) session.destroy();
+      await port.close();
+      await waitUntil(
+        'all memory is released',
+        () => memory.bytes === 0 && memory.expectedBytes === 0,
+      );
+    });
+
+    /** Makes a call on a new connection, whose client reads nothing if `windowBytes` is 0. */
+    function call(path: string, messages: readonly Uint8Array[], windowBytes?: number): RawCall {
+      const session = connectTo(port.port, windowBytes);
+      sessions.push(session);
+      return new RawCall(session, path, Buffer.concat(messages.map((each) => framed(each))));
+    }
+
+    async function awaitEviction(): Promise<void> {
+      await waitUntil('the memory is full', () => memory.bytes >= MiB);
+      for (let check = 0; check < 3; check++) {
+        await clock.settle();
+        clock.jump(progressIntervalMs);
+      }
+      await waitUntil('stalled readers are gone', () => memory.bytes <= 0.75 * MiB);
+    }
+
+    it('D261: rejects large requests beyond the limit with the reason, and still runs small ones', async () => {
+      const puts = Array.from({ length: 10 }, () => call(rpc.put.path, [large]));
+      const listRejected = (): RawCall[] => puts.filter(({ status }) => status !== undefined);
+      await waitUntil('all have arrived', () => running.length + listRejected().length === 10);
+      expect(running).to.have.length(6);
+      expect(listRejected()[0]?.headers['grpc-message']).to.contain('--memory-mib');
+      call(rpc.put.path, [small]);
+      await waitUntil('the small put runs', () => running.length === 7);
+    });
+
+    it('never rejects the renewal of a lease', async () => {
+      const others = memory.reserve(10 * MiB);
+      call(rpc.renew.path, [small]);
+      await waitUntil('the renewal runs', () => running.length === 1);
+      others.release();
+    });
+
+    it('bounds the unread replies of many connections, and disconnects some of them', async () => {
+      for (let n = 0; n < 20; n++) call(rpc.get.path, [small], 0);
+      await waitUntil('all run', () => running.length === 20);
+      for (const done of running) done(undefined, large);
+      expect(memory.bytes).to.be.at.most(MiB + large.length);
+      const others = memory.reserve(100 * KiB);
+      await awaitEviction();
+      others.release();
+    });
+
+    it('resets a Pipeline stream whose client never reads', async () => {
+      const batch = rpc.batch.request.encode({ operations: [{ get: { key: small } }] });
+      const { closed } = call(
+        rpc.pipeline.path,
+        Array.from({ length: 100 }, () => batch),
+        0,
+      );
+      const others = memory.reserve((0.7 * MiB) | 0);
+      await awaitEviction();
+      await closed;
+      others.release();
+    });
+
+    it('resets a Range stream whose client never reads', async () => {
+      const { closed } = call(rpc.range.path, [rpc.range.request.encode({})], 0);
+      await awaitEviction();
+      await closed;
+    });
+  });
+
+describe('the choice of the gRPC readers to disconnect', () => {
+  it('takes the largest that make no progress, and only as many as needed', () => {
+    const clock = new ManualClock();
+    const memory = new CallMemory(10 * MiB, clock, () => undefined);
+    const disconnected: number[] = [];
+    for (const mib of [1, 5, 3]) {
+      const replies: UnreadReplies = new UnreadReplies(memory, {
+        flushedBytes: () => (mib === 5 ? clock.monotonicMs() * KiB : 0),
+        disconnect: () => {
+          disconnected.push(mib);
+          replies.set(0);
+        },
+      });
+      replies.set(mib * MiB);
+    }
+    for (let check = 0; check < 5; check++) clock.jump(progressIntervalMs);
+    expect(disconnected).to.deep.equal([3]);
+  });
+});
