@@ -46,13 +46,15 @@ import { WriteBatcher } from './writes/write-batcher.js';
 import { ShardCommands } from './shard-commands.js';
 import { ShardWrites } from './writes/shard-writes.js';
 import { SlotTurns } from './locks/slot-turns.js';
-import type { ShardCall, WriteCallback } from './writes/write-request.js';
+import type { ShardCall } from './base/shard-call.js';
+import type { WriteCallback } from './writes/write-request.js';
 
 export type { ReadLevel } from './reads/read-gate.js';
 export type { ReadCallback, ReadResult } from './reads/shard-reads.js';
 export type { ReplyBudget } from './base/reply-budget.js';
 export type { ScanPage, ScanPageRequest } from './reads/shard-scans.js';
-export type { AppliedWrites, ShardCall } from './writes/write-request.js';
+export type { AppliedWrites } from './writes/write-request.js';
+export type { ShardCall } from './base/shard-call.js';
 export type { Job, JobCall } from './executor/optimistic-executor.js';
 
 export interface ShardOptions {

@@ -16,7 +16,7 @@ import { findGiveUpMs } from '../../wire/give-up-time.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { slotInUseError, slotLockedError, writeError } from '../base/shard-errors.js';
 import { mergedWaitMsMax } from './lock-waits.js';
-import type { ShardCall } from '../writes/write-request.js';
+import type { ShardCall } from '../base/shard-call.js';
 
 /** The longest wait of a request for its slot. It is the same as during a migration. */
 export const slotWaitMsMax = 5000;

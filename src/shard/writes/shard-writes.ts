@@ -31,10 +31,10 @@ import type { ShardTime } from '../base/time-scale.js';
 import type { WriteBatcher } from './write-batcher.js';
 import type { SlotTurns } from '../locks/slot-turns.js';
 import { convertTtls } from './wall-clock-ttl.js';
+import type { ShardCall } from '../base/shard-call.js';
 import {
   splitWrites,
   type AppliedWrites,
-  type ShardCall,
   type WriteCallback,
   type WriteRequest,
 } from './write-request.js';

@@ -2,7 +2,7 @@
 import type { KvError } from '../../errors.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import { listWriteKeys, refused } from '../apply/commands/write-slot.js';
-import type { ReplyBudget } from '../base/reply-budget.js';
+import type { ShardCall } from '../base/shard-call.js';
 import type { SlotPosition } from '../reads/slot-position.js';
 import { toMapKey } from '../values/packed.js';
 
@@ -16,21 +16,6 @@ export interface AppliedWrites extends CommandResult {
 }
 
 export type WriteCallback = (error: KvError | undefined, result: AppliedWrites | undefined) => void;
-
-/** The state of the request on whose behalf the shard works. */
-export interface ShardCall {
-  readonly deadlineMs: number;
-  /** True once the request was cancelled or has timed out. */
-  readonly ended?: boolean;
-  /** Set before the command is proposed. From then on, a timeout has an unknown outcome. */
-  mayHaveApplied: boolean;
-  /**
-   * Limits the total size of the values in the reply. Undefined for a reply with a single value.
-   */
-  readonly replyBudget?: ReplyBudget;
-  /** True if independent callers share the reply, so that a blocked slot must not delay it (D243). */
-  readonly isMerged?: boolean;
-}
 
 export interface WriteRequest {
   readonly writes: readonly Write[];
