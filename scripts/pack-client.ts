@@ -47,7 +47,7 @@ kv.close();
 \`\`\`
 
 TypeScript programs need \`@types/node\`. The gRPC definitions are exported as \`quorate-client/proto/*\`.
-The \`quorate\` package contains the server, the CLI, \`quorate/testing\` and the guide, docs/client.md.
+The \`quorate\` package contains the server, the CLI, \`quorate/testing\` and the guide, docs/develop/client.md.
 `;
 
 const readProjectFile = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');

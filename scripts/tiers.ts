@@ -162,7 +162,7 @@ const defineSimulation = (name: string, flags: string): TierPart => ({
 
 /**
  * Simulations use a virtual clock, so they can run alongside all tiers at the lowest priority. They
- * run as many seeds as the idle CPU time allows; docs/reliability.md has the commands for longer
+ * run as many seeds as the idle CPU time allows; docs/internals/reliability.md has the commands for longer
  * runs.
  */
 export const simulations: readonly TierPart[] = [

@@ -169,7 +169,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The log time of shard {{ $labels.shard }} is ahead of its clocks
-          description: Most of its clocks were ahead or are now behind. See "Expiry" in docs/guarantees.md.
+          description: Most of its clocks were ahead or are now behind. See "Expiry" in docs/concepts/guarantees.md.
 
   - name: quorate-resources
     rules:
@@ -251,11 +251,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The certificate of {{ $labels.instance }} or a CA in its chain expires in {{ $value | printf "%.0f" }} days
-          description: See "Renew a certificate" in docs/security.md.
+          description: See "Renew a certificate" in docs/operate/security.md.
 
       - alert: QuorateExposedWithoutTls
         expr: quorate_exposed_without_tls == 1
         labels: { severity: warning }
         annotations:
           summary: Other machines can reach {{ $labels.instance }} without TLS
-          description: Anyone who reaches its ports can read and change everything. See docs/security.md.
+          description: Anyone who reaches its ports can read and change everything. See docs/operate/security.md.

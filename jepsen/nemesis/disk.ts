@@ -24,7 +24,7 @@ const exitAfterDiskFailureMsMax = 10_000;
 
 /**
  * Matches failed writes that a node may survive, because no acknowledgement depends on these files
- * (docs/architecture.md, "Failures").
+ * (docs/internals/architecture.md, "Failures").
  */
 export const harmlessFailurePattern = /\/(topology|identity)\.json\.new failed$/;
 

@@ -35,7 +35,7 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
   KV_SESSION_EXPIRED: ['unknown', 'The write arrived after its `not_after_ms`: read to find out'],
   KV_SESSION_FORGOTTEN: [
     'either',
-    'The client already reported this write as finished: read to find out. With `succeeded`: the result was [too large to store](../../proto/README.md#sessions)',
+    'The client already reported this write as finished: read to find out. With `succeeded`: the result was [too large to store](../develop/grpc.md#sessions)',
   ],
   KV_SESSION_MISMATCH: ['notApplied', 'Client bug: the sequence number belongs to another write'],
   KV_TOKEN_MISMATCH: [
@@ -64,7 +64,7 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
   KV_CANCELLED: ['either', 'The client cancelled the request, or was closed'],
   KV_UNIMPLEMENTED: [
     'notApplied',
-    'The server version or the [cluster level](../upgrade.md) is too low',
+    'The server version or the [cluster level](../operate/upgrade.md) is too low',
   ],
   KV_INTERNAL: ['unknown', "A bug in Quorate: please report it with the node's log"],
 };
@@ -80,7 +80,7 @@ export function renderErrorsPage(): string {
     meaning,
   ]);
   return renderPage('Errors', [
-    'In gRPC, the code and the [outcome](../guarantees.md#writes) are in `quorate.v1.ErrorDetail`, the first detail of the\n' +
+    'In gRPC, the code and the [outcome](../concepts/guarantees.md#writes) are in `quorate.v1.ErrorDetail`, the first detail of the\n' +
       '`google.rpc.Status` in the trailer `grpc-status-details-bin`.',
     renderTable(['code', 'gRPC status', 'outcome', 'meaning and remedy'], rows),
   ]);

@@ -51,7 +51,7 @@ export function renderMetricsPage(): string {
     ]);
   return renderPage('Metrics', [
     'Every node serves these metrics at `/metrics` on its HTTP port, together with the standard `process_*` and\n' +
-      '`nodejs_*` metrics. Shard 0 is the metadata group. [Monitoring](../monitoring.md) recommends alerts.',
+      '`nodejs_*` metrics. Shard 0 is the metadata group. [Monitoring](../operate/monitoring.md) recommends alerts.',
     renderTable(['metric', 'type', 'labels', 'description'], rows),
   ]);
 }

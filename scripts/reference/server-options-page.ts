@@ -15,7 +15,7 @@ export function renderServerOptionsPage(): string {
     'Lists are separated by commas. In TOML, a list can also be an array, as in `seeds = ["a:7400", "b:7400"]`, and labels\n' +
       'can be a table, as in `labels = { zone = "a" }`.',
     'Boolean options take `true` or `false`. `--print-config` prints the effective values and exits.\n' +
-      '[Tuning](../tuning.md) explains when to change them.',
+      '[Tuning](../operate/tuning.md) explains when to change them.',
     renderTable(['option', 'description'], rows),
   ]);
 }

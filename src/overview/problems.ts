@@ -44,7 +44,7 @@ const lockAgeMsMax = 5000;
 
 export const unservedSlotsRemedy =
   'Requests for these slots fail. If the cluster was created from a backup, the restore is incomplete: wait for ' +
-  '`quorate backup restore`, or repeat the same command to resume it. After a forced recovery, see docs/recovery.md.';
+  '`quorate backup restore`, or repeat the same command to resume it. After a forced recovery, see docs/operate/recovery.md.';
 
 /** Lists all problems, the most severe first. */
 export function listProblems({ nodes, groups }: ClusterOverview): readonly Problem[] {

@@ -6,13 +6,13 @@ import { projectRoot } from '../../scripts/project-root.js';
 
 const toLines = (text: string): string[] => text.split('\n').map((line) => line.trim());
 
-describe('docs/coordination.md', () => {
+describe('docs/develop/coordination.md', () => {
   it('quotes each block of code from one of its example programs', () => {
     const directory = join(projectRoot, 'docs/examples/coordination');
     const programs = readdirSync(directory)
       .filter((name) => /\.(mts|py)$/.test(name))
       .map((name) => toLines(readFileSync(join(directory, name), 'utf8')));
-    const page = readFileSync(join(projectRoot, 'docs/coordination.md'), 'utf8');
+    const page = readFileSync(join(projectRoot, 'docs/develop/coordination.md'), 'utf8');
     const blocks = Array.from(page.matchAll(/^```\w+\n(.*?)^```/gms), ([, code = '']) => code);
     expect(blocks).to.have.length.above(2);
     const unquoted = blocks.filter(

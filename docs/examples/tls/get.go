@@ -1,4 +1,4 @@
-// Reads a key over TLS with the certificate of the user ann, as in docs/security.md. First run protoc
+// Reads a key over TLS with the certificate of the user ann, as in docs/operate/security.md. First run protoc
 // with --go_out and --go-grpc_out. In a module, prefix the import of quorate/v1 with the module path.
 package main
 

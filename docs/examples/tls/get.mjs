@@ -1,4 +1,4 @@
-// Reads a key over TLS with the certificate of the user ann, as in docs/security.md.
+// Reads a key over TLS with the certificate of the user ann, as in docs/operate/security.md.
 import { readFileSync } from 'node:fs';
 import { credentials, loadPackageDefinition } from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';

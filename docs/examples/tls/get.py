@@ -1,4 +1,4 @@
-# Reads a key over TLS with the certificate of the user ann, as in docs/security.md. First run:
+# Reads a key over TLS with the certificate of the user ann, as in docs/operate/security.md. First run:
 #   protoc -I node_modules/quorate/proto --python_out=. quorate/v1/kv.proto quorate/v1/errors.proto
 import grpc
 from quorate.v1 import kv_pb2

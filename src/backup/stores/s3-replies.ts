@@ -77,7 +77,7 @@ const hintsByErrorCode: ReadonlyMap<string | undefined, string> = new Map([
   ['InvalidToken', 'check AWS_SESSION_TOKEN'],
   ['ExpiredToken', 'get credentials that last for the whole command'],
   ['RequestTimeTooSkewed', "correct this machine's clock"],
-  ['AccessDenied', 'check the credentials, and their permissions (docs/backup.md)'],
+  ['AccessDenied', 'check the credentials, and their permissions (docs/operate/backup.md)'],
 ]);
 
 /** Converts an error reply to an S3Failure with the service's code and message, and a remedy. */

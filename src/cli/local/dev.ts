@@ -62,7 +62,10 @@ export function createDevCommand(): Command {
       '--secure',
       'enable TLS and access control with generated certificates; stays enabled for this data',
     )
-    .option('--faults', 'inject faults on request: JSON lines on standard input (docs/testing.md)')
+    .option(
+      '--faults',
+      'inject faults on request: JSON lines on standard input (docs/develop/testing.md)',
+    )
     .action(runDev);
 }
 

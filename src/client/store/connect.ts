@@ -1,4 +1,4 @@
-/** `connect()`, the high-level client API. docs/client.md is its guide. */
+/** `connect()`, the high-level client API. docs/develop/client.md is its guide. */
 import { invalid, messageOf } from '../../errors.js';
 import type { ClientOptions } from '../client-options.js';
 import { isLingerMs, lingerRange } from '../batching/write-linger.js';

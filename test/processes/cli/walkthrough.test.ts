@@ -1,4 +1,4 @@
-/** The steps of docs/recovery.md, as a newcomer would take them. */
+/** The steps of docs/operate/recovery.md, as a newcomer would take them. */
 import { expect } from 'chai';
 import { spawn, type ChildProcess } from 'node:child_process';
 import { mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
@@ -11,7 +11,7 @@ const section = '## Five nodes on one machine, step by step';
 
 /** Returns all shell commands of the page's section. */
 function linesToType(): string {
-  const text = readFileSync(join(projectRoot, 'docs/recovery.md'), 'utf8');
+  const text = readFileSync(join(projectRoot, 'docs/operate/recovery.md'), 'utf8');
   const from = text.indexOf(section);
   const end = text.indexOf('\n## ', from + section.length);
   const blocks = [...text.slice(from, end).matchAll(/```sh\n(.*?)```/gs)];
@@ -50,7 +50,7 @@ function killNodes(directory: string): void {
   }
 }
 
-describe('the steps of docs/recovery.md', function () {
+describe('the steps of docs/operate/recovery.md', function () {
   this.timeout(600_000);
 
   it('start five nodes with 16 shards, kill two and replace one, without losing a record', async () => {

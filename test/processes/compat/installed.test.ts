@@ -49,11 +49,11 @@ async function compile(project: string, ...files: string[]): Promise<void> {
   await run(project, tsc, ...strict, '--typeRoots', types, '--types', 'node', ...files);
 }
 
-/** Returns the first code block of docs/testing.md in this language. */
+/** Returns the first code block of docs/develop/testing.md in this language. */
 function readTestingExample(language: string): string {
-  const page = readFileSync(join(projectRoot, 'docs/testing.md'), 'utf8');
+  const page = readFileSync(join(projectRoot, 'docs/develop/testing.md'), 'utf8');
   const [, code] = new RegExp(`^\`\`\`${language}\\n([^]*?)^\`\`\``, 'm').exec(page) ?? [];
-  if (code === undefined) throw new Error(`docs/testing.md has no ${language} example`);
+  if (code === undefined) throw new Error(`docs/develop/testing.md has no ${language} example`);
   return code;
 }
 
@@ -148,13 +148,13 @@ describe('an installed package', function () {
     }
   });
 
-  it('runs the quorate/testing example of docs/testing.md, with correct types', async () => {
+  it('runs the quorate/testing example of docs/develop/testing.md, with correct types', async () => {
     writeFileSync(join(app, 'faults.mts'), readTestingExample('ts'));
     await compile(app, 'faults.mts');
     expect(await run(app, 'node', 'faults.mjs')).to.equal('300 operations are linearizable\n');
   });
 
-  it('answers the requests of docs/testing.md in quorate dev --faults', async () => {
+  it('answers the requests of docs/develop/testing.md in quorate dev --faults', async () => {
     const port = await findFreeBasePort(3);
     const args = ['quorate', 'dev', '--faults', '--data', 'faults', '--port', String(port)];
     const dev = execute('npx', args, { cwd: app });

@@ -116,7 +116,7 @@ describe('as processes', function () {
     });
   });
 
-  describe('quorate.service, together with the command of docs/deployment.md', () => {
+  describe('quorate.service, together with the command of docs/operate/deployment.md', () => {
     usePlatform();
     const [q0, q1, q2] = [readUnitWorkload('q0'), readManualWorkload('q1'), readUnitWorkload('q2')];
 

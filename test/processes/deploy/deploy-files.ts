@@ -129,9 +129,12 @@ export function readUnitWorkload(host: string): Workload {
   };
 }
 
-/** Returns what the server command of docs/deployment.md starts on the machine with this name. */
+/** Returns what the server command of docs/operate/deployment.md starts on the machine with this name. */
 export function readManualWorkload(host: string): Workload {
-  const page = readFileSync(join(projectRoot, 'docs/deployment.md'), 'utf8').replaceAll('\\\n', '');
+  const page = readFileSync(join(projectRoot, 'docs/operate/deployment.md'), 'utf8').replaceAll(
+    '\\\n',
+    '',
+  );
   const command = required(/^npx (quorate server .*)/m.exec(page)?.[1], 'the server command');
   const certificate = '/certificate';
   const line = command.replace('--tls $NAME', `--tls ${certificate}`).replaceAll('$NAME', host);

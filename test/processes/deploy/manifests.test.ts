@@ -26,7 +26,7 @@ describe('the files of docs/deploy', () => {
   it('name the version of the package', () => {
     const texts = [
       ...['Dockerfile', 'compose.yaml', 'quorate.service', 'helm/Chart.yaml'].map(readDeployFile),
-      readFileSync(join(projectRoot, 'docs/deployment.md'), 'utf8'),
+      readFileSync(join(projectRoot, 'docs/operate/deployment.md'), 'utf8'),
     ];
     const versions = texts.join().match(/(?<=(quorate[-:]|version(=|: )))\d+\.\d+\.\d+/gi);
     expect([...new Set(versions)]).to.deep.equal([packageVersion]);

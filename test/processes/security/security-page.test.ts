@@ -1,4 +1,4 @@
-/** Runs what docs/security.md prints: a cluster with TLS and rights, and its clients. */
+/** Runs what docs/operate/security.md prints: a cluster with TLS and rights, and its clients. */
 import { expect } from 'chai';
 import { execFile, execFileSync, spawnSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
@@ -22,7 +22,7 @@ function hasProgram(name: string, args = ['--version']): boolean {
 const hasPython = (): boolean =>
   hasProgram(python, ['-c', 'import grpc, google.protobuf']) && hasProgram('protoc');
 
-describe('the steps of docs/security.md', function () {
+describe('the steps of docs/operate/security.md', function () {
   this.timeout(180_000);
 
   let stdout = '';
@@ -42,7 +42,7 @@ describe('the steps of docs/security.md', function () {
     for (const name of ['get.mjs', 'get.py', 'get.go'])
       writeFileSync(join(directory, name), readAdapted(`examples/tls/${name}`));
     symlinkSync(quorate, join(directory, 'quorate.js'));
-    const blocks = [...readAdapted('security.md').matchAll(/^```(sh|yaml)\n(.*?)^```/gms)];
+    const blocks = [...readAdapted('operate/security.md').matchAll(/^```(sh|yaml)\n(.*?)^```/gms)];
     for (const [, , text = ''] of blocks) {
       const [, name] = /^# ([a-z]+\.\w+)\n/.exec(text) ?? [];
       if (name !== undefined) writeFileSync(join(directory, name), text);

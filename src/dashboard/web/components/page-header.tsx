@@ -55,7 +55,8 @@ function ViewOnlyDialog(): JSX.Element {
     <Dialog title="View only" summary="This node offers no actions, and shows no keys.">
       <p>
         Both are available by default once the cluster has access control, because users must then
-        log in. Create an administrator first, as <code>docs/security.md</code> describes, and run:
+        log in. Create an administrator first, as <code>docs/operate/security.md</code> describes,
+        and run:
       </p>
       <Command text="quorate auth enable" />
       <p>
