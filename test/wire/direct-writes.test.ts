@@ -9,7 +9,6 @@ import { setImmediate as nextTick } from 'node:timers/promises';
 import { expect } from 'chai';
 import { KiB } from '../../src/bytes.js';
 import { enableDirectWrites, findDescriptor } from '../../src/wire/direct-writes.js';
-import { enableSharedReads } from '../../src/wire/shared-reads.js';
 
 describe('a socket with direct writes', () => {
   let server: Server;
@@ -25,7 +24,7 @@ describe('a socket with direct writes', () => {
     const accepted = once(server, 'connection') as Promise<[Socket]>;
     const [[socket]] = await Promise.all([accepted, once(reader, 'connect')]);
     writer = socket;
-    enableSharedReads(writer);
+    enableDirectWrites(writer);
     streamWrites = 0;
     const write = writer._write.bind(writer);
     writer._write = (...args): void => {

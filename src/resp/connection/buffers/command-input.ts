@@ -25,7 +25,7 @@ export class CommandInput {
   private commandBytes = 0;
   /** The rest of the current chunk. It is empty whenever `commands` is. */
   private unparsed = emptyBuffer;
-  /** Chunks are copied into blocks, because each small chunk retains a slab of Node's buffer pool. */
+  /** Chunks are copied into blocks, because a small chunk takes far more memory than its length. */
   private backlog: { readonly bytes: Buffer; length: number }[] = [];
 
   constructor(limits: ReaderLimits) {
