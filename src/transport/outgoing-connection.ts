@@ -12,7 +12,6 @@ import type { Log } from '../observe/log.js';
 import { parseAddress, type Address } from '../config/address.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
-import { enableDirectWrites } from '../wire/direct-writes.js';
 import { explainTlsFailure } from '../wire/tls-problem.js';
 import { callChannelLevel, CallChannel, type CallHandlers } from './call-channel.js';
 import {
@@ -246,7 +245,6 @@ export class OutgoingConnection {
         socket.destroy(new Error(`no handshake within ${limits.handshakeMsMax} ms`));
     });
     onceConnected(socket, () => {
-      enableDirectWrites(socket);
       socket.write(encodeHelloFrame(this.options, 'raft'));
     });
     socket.on('data', (chunk) => {

@@ -27,7 +27,6 @@ import type {
   Transport,
   TransportReceiver,
 } from './transport.js';
-import { enableDirectWrites } from '../wire/direct-writes.js';
 
 export const defaultConnectionLimits: ConnectionLimits = {
   queueBytesMax: 64 * 1024 * 1024,
@@ -355,7 +354,6 @@ export class TcpTransport implements Transport {
   private listen(receiver: TransportReceiver): Promise<void> {
     const options = this.buildIncomingOptions(receiver);
     this.server.on('connection', (socket) => {
-      enableDirectWrites(socket);
       this.accept(socket, options);
     });
     return new Promise((resolve, reject) => {

@@ -44,7 +44,6 @@ import type { UnaryMethod } from '../../router/unary.js';
 import { copyBytes } from '../../bytes.js';
 import { systemClock } from '../../observe/clock.js';
 import { AcceptBatch } from '../../wire/accept-batch.js';
-import { enableDirectWrites } from '../../wire/direct-writes.js';
 import { rpc } from '../../wire/rpc.js';
 import { PipelineStream } from './pipeline-stream.js';
 import { WatchAllowance } from './watch-allowance.js';
@@ -104,7 +103,6 @@ export class LeanListener implements ListeningPort {
     const sockets = { ...socketOptions, highWaterMark: socketBufferBytes };
     const batch = new AcceptBatch(systemClock);
     const server = createServer(sockets, (socket) => {
-      enableDirectWrites(socket);
       batch.add(socket);
       this.acceptConnection(socket);
     });

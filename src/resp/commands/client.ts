@@ -5,7 +5,6 @@
  * another user (rule D120). To such a user, those connections do not exist.
  */
 import { KiB } from '../../bytes.js';
-import { findDescriptor } from '../../wire/direct-writes.js';
 import {
   CommandError,
   type ClientState,
@@ -67,7 +66,8 @@ function formatClient(client: ConnectedClient, nowMs: number): string {
     id: client.id,
     addr: formatEndpoint(socket, 'remote'),
     laddr: formatEndpoint(socket, 'local'),
-    fd: findDescriptor(socket),
+    // Node.js has no public way to get a socket's descriptor. Redis shows -1 for a client without one.
+    fd: -1,
     name: client.name,
     age: Math.floor((nowMs - details.connectedAtMs) / 1000),
     idle: Math.floor((nowMs - details.lastInputAtMs) / 1000),

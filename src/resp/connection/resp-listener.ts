@@ -15,7 +15,6 @@ import type { ConnectionLimits } from './limits.js';
 import { systemClock } from '../../observe/clock.js';
 import { silentLog } from '../../observe/log.js';
 import { AcceptBatch } from '../../wire/accept-batch.js';
-import { enableDirectWrites } from '../../wire/direct-writes.js';
 
 export interface RespListenerOptions {
   readonly address: Address;
@@ -73,7 +72,6 @@ export class RespListener {
     const options = { context: { ...context, clients, slowLog }, limits, buffers };
     const batch = new AcceptBatch(systemClock);
     const server = createServer(socketOptions, (socket) => {
-      enableDirectWrites(socket);
       batch.add(socket);
       // A socket error affects only this connection, and the 'close' event that follows cleans up.
       socket.on('error', () => undefined);
