@@ -7,7 +7,6 @@ import {
 } from '../../config/level.js';
 import { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';
-import type { Clock } from '../../observe/clock.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
 import { encodeEnableJournalCommand } from '../apply/codecs/command-codec.js';
@@ -42,7 +41,6 @@ import {
 export interface ShardWritesOptions {
   readonly group: Group<CommandResult>;
   readonly machine: ShardMachine;
-  readonly clock: Pick<Clock, 'atEndOfTick'>;
   readonly writeBatcher: WriteBatcher;
   readonly turns: SlotTurns;
   readonly readGate: ReadGate;
@@ -61,11 +59,6 @@ export interface ShardWritesOptions {
 const writesBeforeJournal = 64;
 /** The session buffer has room for few clients, so those that send fewer writes at once stay out. */
 const busyClientWritesMin = 4;
-/**
- * A larger put is not prefetched. It probably replaces a record that is too large for the record
- * cache, so the apply would read that record again.
- */
-const prefetchedPutBytesMax = 2048;
 
 export class ShardWrites {
   private readonly options: ShardWritesOptions;
@@ -112,7 +105,6 @@ export class ShardWrites {
     }
     this.maybeEnableJournal(writes.length);
     call.mayHaveApplied = true;
-    const loneWrite = this.writeBatcher.isIdle && writes.length === 1 ? writes[0] : undefined;
     const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
     const converted = convertTtls(stamped, this.options.now(), this.options.level);
     const marked = this.markLargeResult(this.markBusyClient(this.markLeasedPuts(converted)));
@@ -126,21 +118,6 @@ export class ShardWrites {
       done(writeError(outcome), undefined);
     });
     this.turns.onWriteProposed();
-    if (loneWrite !== undefined) this.prefetchDuringSync(loneWrite);
-  }
-
-  /**
-   * Loads the record that a small put replaces into the record cache, while the shard only waits for
-   * the log. The read waits for the end of the tick, so that it does not delay a proposal in this tick.
-   */
-  private prefetchDuringSync({ operation }: Write): void {
-    if (operation.kind !== 'put' || operation.value.length > prefetchedPutBytesMax) return;
-    const { machine } = this;
-    const key = machine.valueKey(machine.findSlot(operation.key), operation.key);
-    this.options.clock.atEndOfTick(() => {
-      // A failure needs no handling here, because applying the put repeats the read and reports it.
-      machine.engine.getManyWithinBytes([key], 1).catch(() => undefined);
-    });
   }
 
   /** Makes the values that are attached to a lease name it, once every node can read such records. */
