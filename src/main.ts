@@ -26,7 +26,7 @@ import { MiB } from './bytes.js';
 import { loadNodeClass } from './node/load.js';
 import type { QuorateNode } from './node/node.js';
 import { detectResources, listMemoryWarnings } from './config/resources.js';
-import { longLivedAfterMs, lowerOptimizationThreshold, tuneRuntime } from './config/runtime.js';
+import { tuneRuntime } from './config/runtime.js';
 
 /** The server exits with 1 after a failure at run time, and with 2 for invalid options or an unsupported platform. */
 const exitCode = { failed: 1, usage: 2 } as const;
@@ -161,7 +161,6 @@ async function serve(
     exitOnFatalError(log, error);
     return;
   }
-  systemClock.after(longLivedAfterMs, lowerOptimizationThreshold);
   const stopped = waitForStop(node, log);
   process.off('SIGTERM', exitWhileStarting).off('SIGINT', exitWhileStarting);
   await stopped;

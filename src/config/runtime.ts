@@ -32,21 +32,6 @@ export function tuneRuntime(): void {
   Object.defineProperty(globalThis, 'Buffer', { value: Buffer, writable: true });
 }
 
-/**
- * A node calls `lowerOptimizationThreshold` at this age. A process that ends sooner would spend more
- * time compiling than the optimized code saves.
- */
-export const longLivedAfterMs = 60_000;
-
-/**
- * Makes V8 optimize a function after about an eighth of the usual calls. Much of a node's code runs
- * only once per log entry, and would otherwise stay unoptimized for the first minute of a load.
- * Later versions of Node.js lack the flag.
- */
-export function lowerOptimizationThreshold(): void {
-  if (process.versions.node.startsWith('20.')) setUnlessGiven('--interrupt-budget=8000');
-}
-
 function setUnlessGiven(flag: string): void {
   if (!process.execArgv.map(parseFlagName).includes(parseFlagName(flag))) setFlagsFromString(flag);
 }
