@@ -5,6 +5,9 @@
  * and a read 8 us, while an asynchronous read costs 45 us of CPU and, on a corrupt file, throws an uncaught
  * exception and never settles. This class also adds two guarantees that the binding lacks: `close` first
  * closes open iterators, and a failed write breaks the engine permanently.
+ *
+ * Writes therefore block the event loop, but for far less than the election timeout, and a worker thread would
+ * compete for the same cores. No caller depends on this choice, because the interface is asynchronous.
  */
 import type { RocksBatch, RocksIterator, RocksLevel } from 'rocksdb';
 import {

@@ -105,6 +105,9 @@ export class Replication {
    * Sends pending entries and commit updates. Called once per `ready()`, so that all proposals of an
    * event-loop tick share one append. The leader does not wait for its own disk, so followers write in
    * parallel with it (thesis §10.2.1).
+   *
+   * All followers get an entry at once. Serving only a quorum first would save CPU time, but one stalled
+   * follower would then delay writes, and only the preferred followers could become leader.
    */
   flush(): void {
     const { log, commitThrottle } = this.replica;

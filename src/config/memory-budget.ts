@@ -59,7 +59,10 @@ export function chooseCacheSizes(memoryMib: number): CacheSizes {
   };
 }
 
-/** Returns the size of the record cache, which a node allocates in addition to the engine's memory. */
+/**
+ * Returns the size of the record cache, which a node allocates in addition to the engine's memory.
+ * Each miss loads a whole block into the block cache, so a smaller one can cost more memory than it saves.
+ */
 export function recordCacheMib(engineMemoryMib: number): number {
   return Math.min(engineMemoryMib / 2, 384);
 }

@@ -1,6 +1,9 @@
 /**
  * Tunes V8 for the workload of a node and of the backup commands: a small heap, many buffers, and
  * objects that live only as long as a request.
+ *
+ * V8's memory reducer stays on, because its flag has no effect in a running process. It is the likely
+ * reason why a lightly loaded node recompiles its hot functions about every 100 s, and is slower for 3 s.
  */
 import { setFlagsFromString } from 'node:v8';
 

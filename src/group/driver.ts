@@ -429,6 +429,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   // ---- Processing a `Ready`
 
+  /** Starts replication and the log write first, so that they overlap with applying and replying. */
   private handleReady(ready: Ready): void {
     for (const message of ready.messages) this.send(message);
     this.persist(ready);

@@ -406,6 +406,7 @@ export class Host {
     this.scheduleGroupProcessing();
   }
 
+  /** A microtask would run sooner, but could not batch the messages of different sockets. */
   private scheduleGroupProcessing(): void {
     if (this.isProcessingScheduled) return;
     this.isProcessingScheduled = true;

@@ -2,6 +2,9 @@
  * The disk interface of the Raft log, and its implementation on `node:fs`. Tests substitute a simulated disk
  * that loses, tears and corrupts writes.
  *
+ * Writes run in the thread pool. On the event loop they would take 5 to 10 % less CPU time, but a slow disk would
+ * then block heartbeats and reads.
+ *
  * Every failure rejects, and the log treats it as fatal. After a failed sync the disk contents are unknown,
  * and a retry may falsely report success (fsyncgate).
  */

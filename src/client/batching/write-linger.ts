@@ -4,6 +4,7 @@
  * make many batches of two or three, and the nodes would spend their time on the fixed costs.
  *
  * Writes linger only behind many others of this client, so a lightly loaded client never waits.
+ * Simply allowing one batch in flight per shard would cost 64 writers 15 % of their rate.
  */
 import { inspect } from 'node:util';
 import type { Operation } from './operation.js';
@@ -14,7 +15,10 @@ import type { Operation } from './operation.js';
  */
 export const lingerMsDefault = 20;
 export const lingerRange = 'a whole number of milliseconds from 0 to 1000';
-/** New writes wait for a larger batch only while more than this many writes are in flight. */
+/**
+ * New writes wait for a larger batch only while more than this many writes are in flight. With 64
+ * writers, a lower limit gains nothing, and a limit of 28 loses 5 %.
+ */
 const writesInFlightMax = 16;
 /** The queued writes are sent without further waiting once they reach this count or size. */
 const [lengthMax, bytesMax] = [128, 64 * 1024];

@@ -5,6 +5,9 @@
  * Invariant: each write keeps its order and its own result. For example, puts from 64 clients cost
  * one append, send, sync and apply, and a failed condition in one of them does not affect the
  * others.
+ *
+ * Each shard paces its own entries. Releasing those of all local leaders together would share more
+ * syncs, but is not measurably faster.
  */
 import type { Group, ProposeOutcome } from '../../group/group.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
@@ -169,6 +172,8 @@ export class WriteBatcher {
       if (outcome.kind === 'applied')
         this.lingerPolicy.onCommandAnswered(budgets.length + this.encoder.count);
       this.commandsInFlight--;
+      // Proposing the next command right here would help a single client. But it would miss the
+      // other writes of this tick, which costs 64 clients 8 % of their rate.
       this.scheduleProposal();
       if (outcome.kind !== 'applied') {
         for (const { done } of requests) done(outcome);

@@ -4,6 +4,9 @@
  * c. A handover compares checksums to detect lost, extra or stale records. This guards against
  * bugs, not against forged records.
  *
+ * The checksum is maintained at all times, for at most 3 % of a write's CPU time. Otherwise each
+ * migration would have to scan its slots in `apply`.
+ *
  * Each record contributes 48 bits derived from two CRC-32 values. Addition is modulo 2^48, so the
  * result is exact in a JavaScript number.
  */

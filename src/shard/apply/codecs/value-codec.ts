@@ -1,5 +1,6 @@
 /**
- * Binary encoding of value records and session records in the engine.
+ * Binary encoding of value records and session records in the engine. A key's revision and expiry
+ * are stored with its value, so that a put writes one record.
  *
  *   value      = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream,
  *                7 lease), u32 (0), revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
