@@ -6,9 +6,12 @@ import { formatCode, renderPage, renderTable } from './markdown.js';
 const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', string]>> = {
   KV_INVALID: [
     'notApplied',
-    'Malformed request. With `limit` and `size`: `not_after_ms` is `size` ms ahead of log time',
+    'The request is malformed, or the cluster has rejected an administrative change. If `limit` and `size` are set, `not_after_ms` is `size` ms ahead of log time',
   ],
-  KV_TOO_LARGE: ['notApplied', 'See `limit` and `size`'],
+  KV_TOO_LARGE: [
+    'notApplied',
+    'The request or its reply exceeds a [limit](limits.md). `limit` and `size` have the numbers',
+  ],
   KV_NOT_LEADER: ['notApplied', 'The request asked for redirects: use `leader_address`'],
   KV_WRONG_SHARD: [
     'notApplied',
@@ -16,7 +19,7 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
   ],
   KV_MOVING: [
     'notApplied',
-    'The slot is being handed over. Nodes and the client library retry automatically',
+    'The slot is being handed over, or is locked by a transaction or a slow script. Nodes and the client library retry automatically. If it persists, `quorate cluster status` names the shard that has no leader',
   ],
   KV_UNAVAILABLE: [
     'notApplied',
@@ -59,7 +62,7 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
   ],
   KV_SLOW_CLIENT: [
     'unknown',
-    'The client did not read a Pipeline for 30 to 60 s, or a scan for 5 to 10 minutes. Resume a scan at its last `cursor`. A watch is ended only if unread replies exceed 128 MiB on its node',
+    'The client did not read a Pipeline for 30 to 60 s, or a scan for 5 to 10 minutes. Resume a scan at its last `cursor`. A watch is ended only if unread replies exceed their [limit](limits.md#watches-ranges-and-leases) on its node',
   ],
   KV_CANCELLED: ['either', 'The client cancelled the request, or was closed'],
   KV_UNIMPLEMENTED: [
@@ -80,8 +83,11 @@ export function renderErrorsPage(): string {
     meaning,
   ]);
   return renderPage('Errors', [
-    'In gRPC, the code and the [outcome](../concepts/guarantees.md#writes) are in `quorate.v1.ErrorDetail`, the first detail of the\n' +
-      '`google.rpc.Status` in the trailer `grpc-status-details-bin`.',
+    'Every error has a code, an outcome and a message. Match on the code, because messages may change. The\n' +
+      '[outcome](../concepts/guarantees.md#writes) says what became of a write: `notApplied` means that it has no effect, now or later,\n' +
+      'and `unknown` that it may have taken effect, or still may. Where the table says "either", read the outcome from the error.',
+    'The client library throws a `KvError` with these fields. In gRPC, they are in `quorate.v1.ErrorDetail`, the first detail of the\n' +
+      '`google.rpc.Status` in the trailer `grpc-status-details-bin`. Redis clients get [Redis errors](../develop/redis.md) instead.',
     renderTable(['code', 'gRPC status', 'outcome', 'meaning and remedy'], rows),
   ]);
 }

@@ -2,6 +2,7 @@
 import { renderCliPage } from './cli-page.js';
 import { renderClusterSettingsPage } from './cluster-settings-page.js';
 import { renderErrorsPage } from './errors-page.js';
+import { renderLimitsPage } from './limits-page.js';
 import { renderMetricsPage } from './metrics-page.js';
 import { renderRedisCommandsPage } from './redis-commands-page.js';
 import { renderServerOptionsPage } from './server-options-page.js';
@@ -14,6 +15,7 @@ export const referencePages: ReadonlyMap<string, RenderPage> = new Map<string, R
   ['docs/reference/server-options.md', renderServerOptionsPage],
   ['docs/reference/cluster-settings.md', renderClusterSettingsPage],
   ['docs/reference/errors.md', renderErrorsPage],
+  ['docs/reference/limits.md', renderLimitsPage],
   ['docs/reference/metrics.md', renderMetricsPage],
   ['docs/reference/redis-commands.md', renderRedisCommandsPage],
 ]);

@@ -18,7 +18,7 @@ const descriptorShareForConnections = 0.5;
 /** The share of the budget for clients that have logged in. */
 const clientShare = 0.75;
 /** The limit for anonymous connections when logins are required. Each can buffer about 200 KiB. */
-const anonymousConnectionsMax = 2048;
+export const anonymousConnectionsMax = 2048;
 
 type PeerKind = 'client' | 'node';
 

@@ -35,7 +35,7 @@ import { validateSeedOptions } from './seed-options.js';
 export type { ClusterMember } from './option-parsers.js';
 
 /** The limit on --instances equals the maximum number of nodes in a cluster. */
-const instancesMax = 256;
+export const instancesMax = 256;
 
 const configSchema = z
   .strictObject({

@@ -21,7 +21,7 @@ export interface BootstrapOptions {
 }
 
 /** The seeds are the first voters of the metadata group, which has at most this many. */
-const seedsMax = 7;
+export const seedsMax = 7;
 const defaultReplicas = 3;
 
 /**

@@ -39,7 +39,7 @@ export type MigrationStatsSource = (
 ) => Iterable<readonly [id: number, MigrationStats]>;
 
 /** The size above which a shard should be split. */
-const shardGibMax = 16;
+export const shardGibMax = 16;
 
 const permissionsOffWarning =
   'requires TLS, but permissions are off, so everyone who reaches it may read and write all keys: create users, ' +

@@ -36,7 +36,7 @@ import type { Cancel } from '../observe/clock.js';
  * each command may read a 1 MiB value.
  */
 const commandsInFlightMax = 128;
-const unreadReplyBytesPerClientMax = 32 * MiB;
+export const unreadReplyBytesPerClientMax = 32 * MiB;
 /** The allowance for a command's name and options, on top of its keys and values. */
 const commandOverheadBytes = 64 * KiB;
 /**
@@ -45,7 +45,7 @@ const commandOverheadBytes = 64 * KiB;
  */
 const redisClusterLevelMin = 4;
 /** The connection limit per port, equal to Redis' default `maxclients`. */
-const connectionsMax = 10_000;
+export const connectionsMax = 10_000;
 /** The default offset from a node's client port to its HTTP port. */
 const httpPortOffset = 2;
 /**

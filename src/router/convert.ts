@@ -43,10 +43,10 @@ import { toErrorDetail, detailToError } from '../wire/status.js';
 
 const sequenceMax = Number.MAX_SAFE_INTEGER;
 const clientIdBytes = 16;
-const leaseTtlMsMin = 1000;
-const leaseTtlMsMax = 86_400_000;
+export const leaseTtlMsMin = 1000;
+export const leaseTtlMsMax = 86_400_000;
 /** A put may rewrite all members of its lease, and a migration must send a change in one piece. */
-const leasesPerTransactionMax = 4;
+export const leasesPerTransactionMax = 4;
 
 /** `option` is the server option that sets the limit, if there is one. */
 export function overLimitError(

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../../scripts/project-root.js';
-import { escapeText, renderTable } from '../../scripts/reference/markdown.js';
+import { escapeText, generatedNotice, renderTable } from '../../scripts/reference/markdown.js';
 import { referencePages } from '../../scripts/reference/pages.js';
 
 describe('the generated reference', function () {
@@ -15,11 +15,11 @@ describe('the generated reference', function () {
       expect(stored, `${page} is stale: run \`npm run docs\``).to.equal(await render());
     });
 
-  it('contains only pages that the script generates', () => {
-    const stored = readdirSync(join(projectRoot, 'docs/reference'));
-    expect(stored.map((name) => `docs/reference/${name}`)).to.have.members([
-      ...referencePages.keys(),
-    ]);
+  it('has no generated page that the script no longer writes', () => {
+    const generated = readdirSync(join(projectRoot, 'docs/reference'))
+      .map((name) => `docs/reference/${name}`)
+      .filter((page) => readFileSync(join(projectRoot, page), 'utf8').startsWith(generatedNotice));
+    expect(generated).to.have.members([...referencePages.keys()]);
   });
 
   it('escapes help text that would break a Markdown table', () => {

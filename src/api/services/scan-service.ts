@@ -26,8 +26,8 @@ import { readRequestOptions } from './request-header.js';
 const { request: requestCodec, reply: replyCodec } = rpc.scanPage;
 
 const pageBytesDefault = 256 * 1024;
-const pageBytesMax = 1024 * 1024;
-const keysPerPageMax = 10_000;
+export const pageBytesMax = 1024 * 1024;
+export const keysPerPageMax = 10_000;
 
 export interface ScanServiceOptions {
   readonly dispatch: Dispatch;

@@ -45,8 +45,8 @@ const valuesPerBatchMin = 32;
  * largest recent one.
  */
 const valueSizeSafetyFactor = 8;
-const pendingOperationsMax = 200_000;
-const pendingBytesMax = 256 * 1024 * 1024;
+export const pendingOperationsMax = 200_000;
+export const pendingBytesMax = 256 * 1024 * 1024;
 
 /** The operations that wait to be sent to one node for one shard. */
 interface BatchQueue {

@@ -33,7 +33,7 @@ const reconcileIntervalMs = 200;
  * The number of changes that a paused migration may accumulate. Each changed record costs its key
  * plus about 30 bytes in the engine.
  */
-const pausedChangesMax = 10_000_000;
+export const pausedChangesMax = 10_000_000;
 
 export class MigrationDrivers {
   private readonly options: MigrationDriversOptions;

@@ -19,7 +19,7 @@ import { createShard } from './shard-commands.js';
 import { countSlots, splitSlotsEvenly } from '../../slots/slot-spans.js';
 import type { OperationRecord, Topology } from '../topology/topology.js';
 
-const splitShardsMax = 64;
+export const splitShardsMax = 64;
 /** Applies only below cluster level 5, because transactions need the id of every removed shard (T6). */
 const removedShardHistoryMax = 1000;
 

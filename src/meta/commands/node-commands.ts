@@ -33,8 +33,8 @@ import {
 /** The maximum number of nodes in a cluster, not counting removed ones. */
 export const nodesMax = 256;
 const weightMax = 1000;
-const labelsMax = 16;
-const labelBytesMax = 128;
+export const labelsMax = 16;
+export const labelBytesMax = 128;
 
 type NodeFields = Pick<
   NodeRecord,

@@ -15,7 +15,11 @@ import {
   type PermissionCommand,
 } from './permission-schema.js';
 
-const [rolesMax, usersMax, tokensMax, prefixesMax, userRolesMax] = [1000, 10_000, 20_000, 100, 100];
+export const rolesMax = 1000;
+export const usersMax = 10_000;
+export const tokensMax = 20_000;
+export const prefixesMax = 100;
+export const userRolesMax = 100;
 
 /** User and role names have the form of a DNS label, because user names appear in certificates. */
 const namePattern = /^[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?$/;

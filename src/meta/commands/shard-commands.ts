@@ -28,7 +28,7 @@ import {
 } from '../topology/topology.js';
 
 /** The maximum number of shards, which equals the number of hash slots. */
-const shardsMax = 16_384;
+export const shardsMax = 16_384;
 
 export function applyAddReplica(
   topology: Topology,

@@ -32,8 +32,10 @@ interface Script extends Pick<ScriptExecution, 'code' | 'hash' | 'isReadOnly'> {
   readonly declaresWrites: boolean;
 }
 
+export const scriptCacheBytesMax = 32 * MiB;
+
 const scriptCache = new LRUCache<string, Script>({
-  maxSize: 32 * MiB,
+  maxSize: scriptCacheBytesMax,
   sizeCalculation: ({ code, source, hash }) => code.length + source.byteLength + hash.length,
 });
 

@@ -10,13 +10,13 @@ import type { Login } from './login.js';
  * The limits that Redis 7.0 applies before AUTH. Redis applies the byte limit to each argument, and
  * Quorate to their sum.
  */
-const preAuthArgumentsMax = 10;
-const preAuthCommandBytesMax = 16 * KiB;
+export const preAuthArgumentsMax = 10;
+export const preAuthCommandBytesMax = 16 * KiB;
 /**
  * The most commands that a client may send before it authenticates. This limit bounds both its
  * unread replies and its attempts to guess a token.
  */
-const preAuthCommandsMax = 256;
+export const preAuthCommandsMax = 256;
 
 export class AdmissionControl {
   /**

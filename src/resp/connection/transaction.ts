@@ -85,8 +85,8 @@ type TransactionDecision =
       readonly readKeys?: readonly Buffer[];
     };
 
-const queuedCommandsMax = 10_000;
-const watchedKeysMax = 10_000;
+export const queuedCommandsMax = 10_000;
+export const watchedKeysMax = 10_000;
 
 export class Transaction implements TransactionState {
   /** The limit on the total size of the queued commands. */

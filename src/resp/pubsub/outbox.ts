@@ -10,7 +10,7 @@ import type { Message, PubSubBroker } from './broker.js';
 import type { KeyspaceNotifier } from './keyspace-notifier.js';
 
 /** Limits the channels and payloads of one job together. */
-const outboxBytesMax = 4 * MiB;
+export const outboxBytesMax = 4 * MiB;
 /** Further keyspace notifications of a job are dropped, because they must not make it fail. */
 const eventsMax = 100_000;
 

@@ -52,10 +52,10 @@ export interface InterpreterOptions {
 /** A time limit is needed because a running script delays all other jobs on its slot. */
 export const scriptTimeoutMs = 5000;
 export const timeoutReason = `over the limit of ${scriptTimeoutMs} ms: do less in one script`;
-const stepsMax = 10_000_000;
+export const stepsMax = 10_000_000;
 const hostCallSteps = 1000;
 /** Limits the nesting of a result, because the node converts and encodes it recursively. */
-const resultDepthMax = 200;
+export const resultDepthMax = 200;
 const cachedSourceBytesMax = 2 * MiB;
 const uncollectedBytesMax = 16 * MiB;
 /** The depth of C calls in a script's own coroutine, outside any callback. */

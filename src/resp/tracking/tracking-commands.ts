@@ -10,7 +10,7 @@ import { parseIntegerArg, syntaxError, toUpperCase } from '../protocol/arguments
 import { array, bulk, integer, ok } from '../protocol/reply.js';
 import type { ClientTracking, TrackingSettings } from './client-tracking.js';
 
-const prefixesMax = 128;
+export const prefixesMax = 128;
 const flagNames = ['BCAST', 'OPTIN', 'OPTOUT', 'NOLOOP'];
 
 interface TrackingOptions {

@@ -20,7 +20,7 @@ import {
  */
 const [packedLengthMax, packedBytesMax] = [128, 2048];
 /** The size limit of a write set. A single large value may exceed it. */
-const writeSetBytesMax = 4 * MiB;
+export const writeSetBytesMax = 4 * MiB;
 /**
  * The allowance for data that accompanies a single large value, such as its collection's metadata.
  */

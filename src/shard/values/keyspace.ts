@@ -86,12 +86,12 @@ interface FirstAccess {
  * Limits the total size of the values that one job has stored and not yet overwritten. A short
  * command can build a large value.
  */
-const storedBytesMax = 128 * MiB;
+export const storedBytesMax = 128 * MiB;
 /**
  * Limits the total size of all values that one job stores, including those it overwrites. Each one
  * costs a copy, and a reply may keep it in memory.
  */
-const copiedBytesMax = 512 * MiB;
+export const copiedBytesMax = 512 * MiB;
 /** Once this many bytes were stored in a keyspace, no further job may share it. */
 const allJobsBytesMax = 32 * MiB;
 

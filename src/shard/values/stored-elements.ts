@@ -19,7 +19,7 @@ import { KvError } from '../../errors.js';
 import { collectionIdBytes, decodeElementContent } from './element-codec.js';
 
 /** The bytes that one job may read from expanded collections, which bounds its memory use. */
-const readBytesPerJobMax = 40 * MiB;
+export const readBytesPerJobMax = 40 * MiB;
 /** The estimated memory of one engine entry in addition to its bytes. */
 export const entryOverheadBytes = 100;
 /** The number of entries read before yielding to the event loop. */

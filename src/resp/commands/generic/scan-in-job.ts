@@ -16,7 +16,7 @@ import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 
 const keysPerPage = 1000;
 /** KEYS returns all matches in one reply, so their size is limited. */
-const keysReplyBytesMax = 40 * MiB;
+export const keysReplyBytesMax = 40 * MiB;
 
 export function checkKeysReplySize(bytes: number): void {
   if (bytes > keysReplyBytesMax)

@@ -213,7 +213,7 @@ function sortElements(
  * Limits the size of SORT's result, which repeated GET options would otherwise multiply without
  * bound.
  */
-const resultElementsMax = 1_000_000;
+export const resultElementsMax = 1_000_000;
 
 const sort: SlotHandler = async ([key = emptyBuffer, ...args], keyspace, job) => {
   const order = parseSortOptions(args);

@@ -21,7 +21,7 @@ export const deliveredEntriesMax = 2000;
 /** Commands that a client repeats to get more entries end their reply after this many bytes. */
 export const deliveredBytesMax = 4 * MiB;
 
-const limits = {
+export const streamLimits = {
   'bytes in the name of a group or consumer': 512,
   'groups per stream': 10_000,
   'consumers per group': 100_000,
@@ -29,8 +29,9 @@ const limits = {
 };
 
 /** Throws CommandError if `count` exceeds the named limit. */
-export function checkLimit(name: keyof typeof limits, count: number): void {
-  if (count > limits[name]) throw new CommandError(`ERR the limit is ${limits[name]} ${name}`);
+export function checkLimit(name: keyof typeof streamLimits, count: number): void {
+  if (count > streamLimits[name])
+    throw new CommandError(`ERR the limit is ${streamLimits[name]} ${name}`);
 }
 
 /** Throws CommandError if the consumer is new and cannot be created. */

@@ -11,7 +11,7 @@ const define = createCommandBuilder('string');
  * The largest table that LCS may fill. A table of this size takes 64 MiB, and blocks the event loop
  * for about 0.1 s.
  */
-const tableCellsMax = 2 ** 24;
+export const tableCellsMax = 2 ** 24;
 
 /** A run of bytes that both strings contain, with its offset in each string. */
 interface CommonRun {

@@ -5,7 +5,7 @@ import { Glob } from '../../protocol/glob.js';
 
 const defaultScanCount = 10;
 /** A pattern may be as long as the longest key. */
-const patternBytesMax = 4096;
+export const patternBytesMax = 4096;
 const matchAllGlob = new Glob(Buffer.from('*'));
 
 export interface ScanOptions {

@@ -25,7 +25,7 @@ export const resultBytesMax = 4096;
  * A result that is large only because of its many operations is kept while the client's unacknowledged
  * results in the slot stay within this size. The result of 10,000 increments has 170 KB.
  */
-const largeResultsBytesMax = MiB;
+export const largeResultsBytesMax = MiB;
 /** The maximum number of acknowledged entries that one write drops. */
 const droppedEntriesPerWriteMax = 256;
 

@@ -35,7 +35,7 @@ export interface CoordinatorOptions extends RoundOptions {
   readonly level: () => number;
 }
 
-const waitingJobsMax = 10_000;
+export const waitingJobsMax = 10_000;
 const decisionRecordsMax = 10_000;
 /** After a round with at least 64 slots, the next one is delayed by up to 10 ms; see `awaitClients`. */
 const [wideRoundSlotsMin, clientWaitMsMax] = [64, 10];

@@ -35,7 +35,7 @@ import { jobTooLargeError, slotBusyError } from './round-errors.js';
 
 /** Limits the keys of a job, and the declared keys of a round. */
 export const jobKeysMax = 10_000;
-const readBytesMax = 40 * MiB;
+export const readBytesMax = 40 * MiB;
 /** A round takes no further job once its execution has read this much. */
 const executionBytesMax = 8 * MiB;
 /**

@@ -1,0 +1,365 @@
+/**
+ * Generates docs/reference/limits.md. Every value comes from the constant or the option that
+ * enforces it, so only the descriptions are written here.
+ */
+import { KiB, MiB } from '../../src/bytes.js';
+import { keysPerPageMax, pageBytesMax } from '../../src/api/services/scan-service.js';
+import { anonymousConnectionsMax } from '../../src/auth/connection-budget.js';
+import { pendingBytesMax, pendingOperationsMax } from '../../src/client/batching/batcher.js';
+import { timeoutMsMax as clientTimeoutMsMax } from '../../src/client/client-options.js';
+import { pausedChangesMax } from '../../src/cluster/migration/drivers.js';
+import { instancesMax, loadConfig } from '../../src/config/config.js';
+import { defaultLimits } from '../../src/config/limits.js';
+import { divideMemory } from '../../src/config/memory-budget.js';
+import { seedsMax } from '../../src/config/seed-options.js';
+import { openRequestsMax, requestMsMax } from '../../src/dashboard/dashboard.js';
+import { requestBytesMax as dashboardRequestBytesMax } from '../../src/dashboard/http-body.js';
+import { waitingRequestsMax as livePagesMax } from '../../src/dashboard/key-changes.js';
+import { replicationMax, shardCountMax } from '../../src/meta/commands/init-command.js';
+import { splitShardsMax } from '../../src/meta/commands/merge-split-commands.js';
+import { openMigrationsMax } from '../../src/meta/commands/migration-commands.js';
+import { labelBytesMax, labelsMax, nodesMax } from '../../src/meta/commands/node-commands.js';
+import { shardsMax } from '../../src/meta/commands/shard-commands.js';
+import * as permissions from '../../src/meta/commands/permission-commands.js';
+import { pinKeyBytesMax, pinsMax, pinsPerSlotMax } from '../../src/meta/topology/pins.js';
+import { shardGibMax } from '../../src/node/node-status.js';
+import { connectionsMax, unreadReplyBytesPerClientMax } from '../../src/node/redis-port.js';
+import { keysReplyBytesMax } from '../../src/resp/commands/generic/scan-in-job.js';
+import { resultElementsMax } from '../../src/resp/commands/generic/sort.js';
+import { scriptCacheBytesMax } from '../../src/resp/commands/scripting.js';
+import {
+  deliveredBytesMax,
+  deliveredEntriesMax,
+  streamLimits,
+} from '../../src/resp/commands/stream/support.js';
+import { tableCellsMax } from '../../src/resp/commands/string/lcs.js';
+import { patternBytesMax } from '../../src/resp/commands/support/scan-options.js';
+import {
+  preAuthArgumentsMax,
+  preAuthCommandBytesMax,
+  preAuthCommandsMax,
+} from '../../src/resp/connection/admission.js';
+import { queuedCommandsMax, watchedKeysMax } from '../../src/resp/connection/transaction.js';
+import { outboxBytesMax } from '../../src/resp/pubsub/outbox.js';
+import {
+  resultDepthMax,
+  scriptTimeoutMs,
+  stepsMax,
+} from '../../src/resp/scripts/lua-interpreter.js';
+import { memoryBytesMax } from '../../src/resp/scripts/lua-values.js';
+import { prefixesMax } from '../../src/resp/tracking/tracking-commands.js';
+import { leasesPerTransactionMax, leaseTtlMsMax, leaseTtlMsMin } from '../../src/router/convert.js';
+import { permitsMax, waitingCallsMax } from '../../src/router/views/view-permits.js';
+import { leaseKeyBytesMax, leaseKeysMax } from '../../src/shard/apply/leases/lease-codec.js';
+import { largeResultsBytesMax, resultBytesMax } from '../../src/shard/apply/sessions/sessions.js';
+import { sessionDeadlineMsMax } from '../../src/shard/base/shard-errors.js';
+import { receiptBytesMax } from '../../src/shard/executor/job-receipts.js';
+import { loadedBytesMax, loadedKeysMax } from '../../src/shard/executor/snapshot-loader.js';
+import { writeSetBytesMax } from '../../src/shard/executor/write-set.js';
+import { waitingJobsMax } from '../../src/shard/transactions/coordinator/coordinator.js';
+import { jobKeysMax, readBytesMax } from '../../src/shard/transactions/coordinator/slot-reader.js';
+import { preparedBytesMax } from '../../src/shard/transactions/participant/participant.js';
+import { changedElementsMax } from '../../src/shard/values/collection-value.js';
+import { copiedBytesMax, storedBytesMax } from '../../src/shard/values/keyspace.js';
+import { readBytesPerJobMax } from '../../src/shard/values/stored-elements.js';
+import { databaseCount } from '../../src/slots/databases.js';
+import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
+import { keyWatchersMax } from '../../src/watch/watch-service.js';
+import { formatCode, renderPage, renderTable } from './markdown.js';
+
+type Row = readonly [limit: string, value: string, beyond: string, option?: string];
+
+/** The options of a node in a container of 2 GiB. Some limits are a part of the node's memory. */
+const config = loadConfig(
+  {
+    flags: { clusterId: 'docs', dataDirectory: 'data', seeds: 'q0' },
+    environment: {},
+    file: undefined,
+  },
+  { cores: 2, memoryMib: 2048, isMemoryLimited: true },
+);
+const memory = divideMemory(config);
+
+const count = (value: number): string => value.toLocaleString('en');
+
+function size(bytes: number): string {
+  if (bytes % MiB === 0) return `${count(bytes / MiB)} MiB`;
+  return bytes % KiB === 0 ? `${count(bytes / KiB)} KiB` : `${count(bytes)} bytes`;
+}
+
+function duration(ms: number): string {
+  const hourMs = 3_600_000;
+  return ms % hourMs === 0 ? `${ms / hourMs} h` : `${ms / 1000} s`;
+}
+
+const tooLarge = '`KV_TOO_LARGE`';
+const overloaded = '`KV_OVERLOADED`';
+const tooLargeOrErr = '`KV_TOO_LARGE`, or `ERR` in Redis';
+const overloadedOrTryAgain = '`KV_OVERLOADED`, or `TRYAGAIN` in Redis';
+const rejected = 'The command is rejected';
+
+const requests: readonly Row[] = [
+  ['key', size(config.keyBytesMax), `${tooLargeOrErr}. A key cannot be empty`, '--key-bytes-max'],
+  ['value', size(config.valueBytesMax), tooLargeOrErr, '--value-bytes-max'],
+  [
+    'request, or message of a stream',
+    size(config.requestBytesMax),
+    tooLargeOrErr,
+    '--request-bytes-max',
+  ],
+  [
+    'operations in a batch or transaction',
+    count(config.batchLengthMax),
+    tooLarge,
+    '--batch-length-max',
+  ],
+  [
+    'reply to a batch or transaction',
+    `${size(defaultLimits.replyBytesMax)}; on a Pipeline and in the client library ${size(defaultLimits.largeReplyBytesMax)}`,
+    `Values that do not fit, and all later reads of a batch, return ${tooLarge}. Writes are still applied`,
+  ],
+  ['gRPC counter', `±${count(Number.MAX_SAFE_INTEGER)}`, '`KV_OUT_OF_RANGE`'],
+  [
+    'duration of a call',
+    `${duration(defaultLimits.timeoutMsDefault)} without a deadline, and at most ${duration(defaultLimits.timeoutMsMax)}; in the client library at most ${duration(clientTimeoutMsMax)}`,
+    '`KV_DEADLINE`',
+  ],
+  [
+    'page of a scan',
+    `${count(keysPerPageMax)} keys, ${size(pageBytesMax)}`,
+    'The scan continues in the next page',
+  ],
+  [
+    "time for which a session keeps a write's result",
+    duration(sessionDeadlineMsMax),
+    'A later retry fails with `KV_SESSION_EXPIRED`',
+  ],
+  [
+    'result that a session keeps',
+    `${size(resultBytesMax)} of values; ${size(largeResultsBytesMax)} of transaction results per client and slot`,
+    'A retry fails with `KV_SESSION_FORGOTTEN`',
+  ],
+  [
+    'operations queued in one client of the library',
+    `${count(pendingOperationsMax)}, ${size(pendingBytesMax)}`,
+    overloaded,
+  ],
+  [
+    'uncommitted writes of a shard',
+    size(config.uncommittedMib * MiB),
+    overloadedOrTryAgain,
+    '--uncommitted-mib',
+  ],
+  [
+    'free disk space of a node',
+    `at least ${size(config.diskReserveMib * MiB)}`,
+    'The node gives up its leaderships. If most replicas are that full, writes get `KV_DISK_FULL`, or `OOM` in Redis',
+    '--disk-reserve-mib',
+  ],
+];
+
+const transactions: readonly Row[] = [
+  ['keys of a transaction', count(jobKeysMax), tooLargeOrErr],
+  ['data that a transaction or Redis command writes', size(writeSetBytesMax), tooLargeOrErr],
+  ['data that a transaction reads', size(readBytesMax), tooLargeOrErr],
+  [
+    'changed elements of large collections, per transaction or command',
+    count(changedElementsMax),
+    `${tooLargeOrErr}. LTRIM and LPOP remove any number if at most that many remain`,
+  ],
+  ['transactions that wait at one shard', count(waitingJobsMax), overloadedOrTryAgain],
+  ['prepared transactions of one shard', size(preparedBytesMax), overloadedOrTryAgain],
+  ['commands in MULTI', count(queuedCommandsMax), '`ERR`, and EXEC fails'],
+  ['keys in WATCH, per connection', count(watchedKeysMax), '`ERR`'],
+];
+
+const coordination: readonly Row[] = [
+  ['watches per node', count(keyWatchersMax), overloaded],
+  [
+    'history from which watches resume, per node',
+    size(config.watchHistoryMib * MiB),
+    'The watch gets `reset`, or `KV_COMPACTED` if it is strict',
+    '--watch-history-mib',
+  ],
+  [
+    'unread replies of watches, per node',
+    size(memory.watchOutputBytes),
+    'The watches that have stalled longest end with `KV_SLOW_CLIENT`, and can resume',
+    '--memory-mib',
+  ],
+  [
+    'open ranges per node',
+    count(permitsMax),
+    `Up to ${count(waitingCallsMax)} more wait, and the rest get ${overloaded}`,
+  ],
+  ['TTL of a lease', `${duration(leaseTtlMsMin)} to ${duration(leaseTtlMsMax)}`, '`KV_INVALID`'],
+  ['keys of a lease', `${count(leaseKeysMax)}, with ${size(leaseKeyBytesMax)} of names`, tooLarge],
+  ['leases in one transaction', count(leasesPerTransactionMax), tooLarge],
+];
+
+const redis: readonly Row[] = [
+  ['arguments of a command', count(config.batchLengthMax), '`ERR`', '--batch-length-max'],
+  [
+    'databases',
+    count(databaseCount),
+    '`ERR`. Each database other than 0 is one slot, and cannot outgrow one shard',
+  ],
+  ['pattern', size(patternBytesMax), '`ERR`'],
+  [
+    'data that a command reads from large collections',
+    size(readBytesPerJobMax),
+    '`ERR`: use HSCAN, SSCAN, ZSCAN or ranges',
+  ],
+  ['reply of KEYS', size(keysReplyBytesMax), '`ERR`: use SCAN'],
+  [
+    'new values per command, transaction or script',
+    `${size(storedBytesMax)} held, ${size(copiedBytesMax)} built in total`,
+    '`ERR`. Each SETBIT, SETRANGE or APPEND copies its string',
+  ],
+  ['elements in the result of SORT', count(resultElementsMax), '`ERR`: use LIMIT'],
+  ['product of the lengths in LCS', count(tableCellsMax), '`ERR`'],
+  ...Object.entries(streamLimits).map(([name, limit]): Row => [
+    `streams: ${name}`,
+    count(limit),
+    '`ERR`',
+  ]),
+  [
+    'reply of XREAD, XREADGROUP or XAUTOCLAIM',
+    `${size(deliveredBytesMax)}; for the last two also ${count(deliveredEntriesMax)} entries`,
+    'The reply ends early: call again',
+  ],
+  [
+    'run time of a script',
+    `${duration(scriptTimeoutMs)}, ${count(stepsMax)} Lua steps`,
+    'The script is aborted without effect',
+  ],
+  ['memory of a script', size(memoryBytesMax), 'The script is aborted without effect'],
+  ["nested tables in a script's result", count(resultDepthMax), '`ERR`'],
+  ['undeclared keys of a script', `${count(loadedKeysMax)}, ${size(loadedBytesMax)}`, '`ERR`'],
+  ['messages that a script publishes', size(outboxBytesMax), '`ERR`'],
+  [
+    'cached scripts per node',
+    size(scriptCacheBytesMax),
+    'The least recently used are evicted, and EVALSHA gets `NOSCRIPT`',
+  ],
+  ['reply that a node recovers after a leader fails', size(receiptBytesMax), '`UNKNOWN`'],
+  [
+    'keys that CLIENT TRACKING remembers, per node',
+    size(config.redisTrackingMib * MiB),
+    'The oldest keys are invalidated',
+    '--redis-tracking-mib',
+  ],
+  ['prefixes of CLIENT TRACKING, per connection', count(prefixesMax), '`ERR`'],
+];
+
+const connections: readonly Row[] = [
+  [
+    'gRPC calls in flight per connection',
+    count(defaultLimits.streamsMax),
+    'Further calls wait in the client',
+  ],
+  [
+    'unread gRPC replies per connection',
+    size(defaultLimits.unreadBytesMax),
+    `Reads wait. A client that then reads nothing for ${duration(defaultLimits.unreadMsMax)} is disconnected`,
+  ],
+  [
+    'partly received gRPC requests per node',
+    size(memory.grpcInputBytes),
+    `Stalled requests fail with ${overloaded}, and then new ones`,
+    '--memory-mib',
+  ],
+  [
+    'running gRPC calls and their replies, per node',
+    size(memory.grpcCallBytes),
+    `Large calls get ${overloaded}`,
+    '--memory-mib',
+  ],
+  [
+    'clients to which a node streams the topology',
+    count(defaultLimits.watchersMax),
+    `${overloaded}: ask another node`,
+  ],
+  [
+    'Redis clients per port',
+    `${count(connectionsMax)}, within the [connection budget](../operate/security.md#limits-before-authentication)`,
+    '`ERR max number of clients reached`',
+  ],
+  [
+    'unread replies per Redis client',
+    size(unreadReplyBytesPerClientMax),
+    'Its commands wait, and a subscriber is disconnected',
+  ],
+  [
+    'unauthenticated connections per node, with access control',
+    count(anonymousConnectionsMax),
+    'The oldest one of the address that has the most is closed',
+  ],
+  [
+    'Redis commands before authentication',
+    `${count(preAuthCommandsMax)}, each with ${preAuthArgumentsMax} arguments and ${size(preAuthCommandBytesMax)}`,
+    '`NOAUTH`, or a protocol error',
+  ],
+  [
+    'dashboard requests per node',
+    `${count(openRequestsMax)} at a time, each with ${size(dashboardRequestBytesMax)} and ${duration(requestMsMax)}`,
+    'The request fails',
+  ],
+  ['live dashboard pages per node', count(livePagesMax), 'Further pages do not follow changes'],
+];
+
+const cluster: readonly Row[] = [
+  ['nodes, counting each instance', count(nodesMax), 'The node cannot join'],
+  ['seeds', count(seedsMax), 'The server does not start. Other nodes join through the seeds'],
+  ['instances per machine', count(instancesMax), 'The server does not start'],
+  ['labels per node', `${labelsMax}, each with a value of ${size(labelBytesMax)}`, rejected],
+  [
+    'shards',
+    `${count(shardsMax)}, of which a new cluster can start with ${count(shardCountMax)}`,
+    rejected,
+  ],
+  ['replicas per shard', count(replicationMax), rejected],
+  ['data per shard', `${shardGibMax} GiB, as advice`, '`cluster status` recommends a split'],
+  ['shards that one split produces', count(splitShardsMax), rejected],
+  ['unfinished migrations', count(openMigrationsMax), rejected],
+  ['changes that a paused migration records', count(pausedChangesMax), 'The migration fails'],
+  [
+    'pins',
+    `${count(pinsMax)}; ${pinsPerSlotMax} per hash slot; ${count(pinSlotMax - slotCount + 1)} over the life of a cluster`,
+    rejected,
+  ],
+  ['pinned key or prefix', size(pinKeyBytesMax), rejected],
+  ['users', count(permissions.usersMax), rejected],
+  ['roles', `${count(permissions.rolesMax)}; ${permissions.userRolesMax} per user`, rejected],
+  [
+    'prefixes per role',
+    `${permissions.prefixesMax} for reading, and as many for writing`,
+    rejected,
+  ],
+  ['auth tokens', count(permissions.tokensMax), rejected],
+];
+
+function renderSection(title: string, rows: readonly Row[]): string {
+  const cells = rows.map(([limit, value, beyond, option]) => [
+    limit,
+    value,
+    beyond,
+    option === undefined ? '' : formatCode(option),
+  ]);
+  return `## ${title}\n\n${renderTable(['limit', 'value', 'beyond it', 'option'], cells)}`;
+}
+
+export function renderLimitsPage(): string {
+  return renderPage('Limits', [
+    'This page lists the limits that an application or an operator can meet. The last column names the\n' +
+      '[server option](server-options.md) that changes a limit, and the others are fixed. [Errors](errors.md) explains the codes.',
+    `Some limits follow the node's memory. They are given for \`--memory-mib ${config.memoryMib}\`, and\n` +
+      '[tuning](../operate/tuning.md#the-memory-limit) shows how a node divides its memory. Redis collections have no size limit.',
+    renderSection('Keys and requests', requests),
+    renderSection('Transactions', transactions),
+    renderSection('Watches, ranges and leases', coordination),
+    renderSection('Redis commands', redis),
+    renderSection('Connections', connections),
+    renderSection('Cluster', cluster),
+  ]);
+}
