@@ -1,7 +1,7 @@
 /**
  * Restores a backup into a new cluster by reusing slot migration, with the backup as the source.
  * The new shards start without slots, and each imports its slots as a migration target does (see
- * docs/internals/architecture.md). The shards store the progress of each slot, so a restore can be killed and
+ * docs/internals/slot-migration.md). The shards store the progress of each slot, so a restore can be killed and
  * repeated. A slot serves requests as soon as it is complete.
  */
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';

@@ -1,7 +1,7 @@
 /**
  * The life cycle of a pin record in the topology. A pin is a dedicated slot for one key or prefix.
  * The record holds the operator's intent and the progress that shards have reported; the shard's
- * Raft log decides which keys belong to the pin (docs/internals/architecture.md, "Slot migration").
+ * Raft log decides which keys belong to the pin (docs/internals/slot-migration.md, "Pins").
  *
  *   pinning -> pinned      the keys have moved from their hash slot to the pin, within one shard
  *   pinned -> unpinning    the pin migrates to the shard of its hash slot, and its keys return to that slot
