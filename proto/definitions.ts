@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs';
 import type { MethodDefinition, ServiceDefinition } from '@grpc/grpc-js';
 import { protobuf, schema } from './embedded.js';
 import type { Codec, RpcMethod } from './rpc-method.js';
+import type { RpcMessages } from './services.js';
 
 export type { Codec, RpcMethod };
 
@@ -36,10 +37,7 @@ export function lookupMessageType(name: string): protobuf.Type {
   return root.lookupType(name);
 }
 
-/**
- * Creates the codec of a message type. The compiler cannot verify that `T` matches the .proto file,
- * so a test does.
- */
+/** Creates the codec of a message type. The compiler cannot verify that `T` is the type of `name`. */
 export function createCodec<T extends object>(name: string): Codec<T> {
   return createCodecForType(root.lookupType(name));
 }
@@ -68,13 +66,10 @@ function createCodecForType<T extends object>(type: protobuf.Type): Codec<T> {
   };
 }
 
-/**
- * Looks up a gRPC method by a name such as "KV/Put". As with `createCodec`, the compiler cannot
- * verify the message types.
- */
-export function lookupRpcMethod<Request extends object, Reply extends object>(
-  name: `${'KV' | 'Admin' | 'Backup'}/${string}`,
-): RpcMethod<Request, Reply> {
+/** Looks up a gRPC method by a name such as "KV/Put". */
+export function lookupRpcMethod<Name extends keyof RpcMessages>(
+  name: Name,
+): RpcMethod<RpcMessages[Name]['request'], RpcMessages[Name]['reply']> {
   const [service = '', method = ''] = name.split('/');
   const found = root.lookupService(`quorate.v1.${service}`).methods[method];
   if (found === undefined) throw new Error(`proto/ has no call ${name}`);

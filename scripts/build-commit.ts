@@ -63,6 +63,8 @@ function buildIntoDirectory(commit: string, folder: string): string | undefined 
   } catch (error) {
     return `the packages of commit ${commit} cannot be installed: ${String(error)}`;
   }
+  // Releases up to 0.3.0 have no generated sources, and so lack this script.
+  runCommand(unfinished, 'npm', 'run', '--if-present', 'protos');
   // Compile only the product, and skip the type check, which the commit has already passed.
   const steps = ['scripts/embed-protos', 'scripts/bundle-node', 'scripts/bundle-client'];
   const include = ['proto', 'raft', 'storage', 'src', ...steps.map((step) => `${step}.ts`)];

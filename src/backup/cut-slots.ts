@@ -2,7 +2,7 @@
  * Decides from which shard's engine snapshot a backup reads each slot. During a migration two
  * shards know the same slot, and exactly one copy must be chosen.
  */
-import type { ReleaseViewReply, SlotInView } from '../../proto/backup-messages.js';
+import type { ReleaseViewReply, SlotInView } from '../../proto/messages.js';
 import { slotCount } from '../slots/slot.js';
 import type { SlotMetadata } from './slot-source.js';
 

@@ -8,7 +8,7 @@
  * contains A, even when they went to different shards.
  */
 import type { RpcMethod } from '../../proto/definitions.js';
-import type { ReadViewReply, ReadViewRequest } from '../../proto/backup-messages.js';
+import type { ReadViewReply, ReadViewRequest } from '../../proto/messages.js';
 import { KvError, messageOf } from '../errors.js';
 import { rpc } from '../wire/rpc.js';
 import { Unhealthy } from '../command-errors.js';

@@ -2,7 +2,7 @@
  * Reads slots, with prefetching, from the engine snapshot that a shard leader has opened for a
  * backup.
  */
-import type { ReadViewReply, SlotPart } from '../../proto/backup-messages.js';
+import type { ReadViewReply, SlotPart } from '../../proto/messages.js';
 
 /**
  * The maximum number of slots in one request. Reading a slot takes the node about 50 microseconds,

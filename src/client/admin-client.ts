@@ -1,5 +1,7 @@
 /** The base class of `QuorateClient`: its connections and routes, and the calls that administer a cluster. */
 import type {
+  AdvanceRevisionsReply,
+  AdvanceRevisionsRequest,
   ChangeClusterReply,
   InitClusterRequest,
   PlanRebalanceReply,
@@ -17,10 +19,6 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import type {
-  AdvanceRevisionsReply,
-  AdvanceRevisionsRequest,
-} from '../../proto/shard-call-messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';

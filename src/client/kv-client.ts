@@ -3,28 +3,26 @@
  * their deadline. Errors report whether a write may have been applied, and what each endpoint answered.
  */
 import type {
-  GrantReply,
-  GrantRequest,
-  RenewReply,
-  RevokeReply,
-  RangeReply,
-  ShowLeaseReply,
-} from '../../proto/coordination-messages.js';
-import type {
   DeleteReply,
   DeleteRequest,
   GetReply,
   GetRequest,
+  GrantReply,
+  GrantRequest,
   IncrementReply,
   IncrementRequest,
   OperationMessage,
   OperationResultMessage,
   PutReply,
   PutRequest,
+  RangeReply,
+  RenewReply,
   ReplyHeader,
+  RevokeReply,
   ScanReply,
   ScanRequest,
   SessionMessage,
+  ShowLeaseReply,
   TxnReply,
   TxnRequest,
 } from '../../proto/messages.js';

@@ -1,5 +1,5 @@
 /** Reads a range of keys in key order. A broken stream continues on another node after its last key. */
-import type { RangeReply, RangeRequest } from '../../proto/coordination-messages.js';
+import type { RangeReply, RangeRequest } from '../../proto/messages.js';
 import {
   findIntervalSlot,
   isEmptyInterval,

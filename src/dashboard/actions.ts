@@ -8,9 +8,8 @@
  */
 import { createHash } from 'node:crypto';
 import { LRUCache } from 'lru-cache';
-import type { PreviewChangeReply } from '../../proto/dashboard-messages.js';
+import type { ChangeClusterReply, PlannedMove, PreviewChangeReply } from '../../proto/messages.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
-import type { ChangeClusterReply, PlannedMove } from '../../proto/messages.js';
 import { messageOf } from '../errors.js';
 import { findShard } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';

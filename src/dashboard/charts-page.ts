@@ -2,7 +2,7 @@
  * Builds the reply for the charts from the samples of all nodes. Percentiles cannot be averaged, so
  * the histograms are added up first. A node is asked only for the samples that are new.
  */
-import type { StatsSample } from '../../proto/dashboard-messages.js';
+import type { StatsSample } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
 import {
   estimatePercentileMs,

@@ -1,8 +1,10 @@
 /** What the dashboard needs from the node that serves it. */
-import type { KeyWatchRequest } from '../../proto/coordination-messages.js';
+import type {
+  ChangeClusterReply,
+  KeyWatchRequest,
+  PreviewChangeReply,
+} from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/definitions.js';
-import type { PreviewChangeReply } from '../../proto/dashboard-messages.js';
-import type { ChangeClusterReply } from '../../proto/messages.js';
 import type { AccessControl, UserPermissions } from '../auth/access.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { ScanPosition } from '../shard/reads/scan-cursor.js';

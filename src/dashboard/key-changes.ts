@@ -3,7 +3,7 @@
  * page's resume token, and closes it with the reply. The node thus keeps nothing between requests,
  * each request passes the dashboard's guards, and the page sets the pace.
  */
-import { KeyEventKind } from '../../proto/coordination-messages.js';
+import { KeyEventKind } from '../../proto/messages.js';
 import type { UserPermissions } from '../auth/access.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';

@@ -1,12 +1,11 @@
 /** Mounts the dashboard on the HTTP port, and connects it to the node's services. */
 import type { RpcMethod } from '../../proto/definitions.js';
-import type { ChangeClusterReply } from '../../proto/messages.js';
+import type { ChangeClusterReply, PreviewChangeReply } from '../../proto/messages.js';
 import type { HttpEndpoint } from '../api/grpc/http-endpoint.js';
 import type { AdminMethods } from '../api/grpc/relay/grpc-server.js';
 import { deadlineError } from '../api/grpc/unary-call.js';
 import { toMethodLabel } from '../api/grpc/client-listener.js';
 import { previewChange } from '../api/services/change-preview.js';
-import type { PreviewChangeReply } from '../../proto/dashboard-messages.js';
 import type { UserPermissions } from '../auth/access.js';
 import { formatAddress, isWildcardHost } from '../config/address.js';
 import type { ClusterSource } from '../dashboard/cluster-source.js';

@@ -9,18 +9,16 @@ import type { MigrationStatsSource, NodeStatus } from './node-status.js';
 import type { AdminGroup } from '../router/leader-calls.js';
 import { metadataGroup } from '../meta/topology/topology.js';
 import type {
+  AdvanceRevisionsReply,
+  AdvanceRevisionsRequest,
   FlushShardReply,
   FlushShardRequest,
   ShardFiguresReply,
   ShardFiguresRequest,
-  StepMigrationRequest,
+  ShardReplicationReply,
   StepMigrationReply,
+  StepMigrationRequest,
 } from '../../proto/messages.js';
-import type {
-  AdvanceRevisionsReply,
-  AdvanceRevisionsRequest,
-} from '../../proto/shard-call-messages.js';
-import type { ShardReplicationReply } from '../../proto/replication-messages.js';
 import type { Group } from '../group/group.js';
 import { readError } from '../shard/base/shard-errors.js';
 import { buildShardStats } from '../router/shard-stats.js';

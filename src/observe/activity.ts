@@ -3,7 +3,7 @@
  * count every operation of a batch, and count a forwarded request only on the node where it entered
  * the cluster. The histograms of all nodes have the same buckets, so they can be added up.
  */
-import type { Activity, StatsReply, StatsSample } from '../../proto/dashboard-messages.js';
+import type { Activity, StatsReply, StatsSample } from '../../proto/messages.js';
 import type { Cancel, Clock } from './clock.js';
 
 export const sampleIntervalMs = 5000;

@@ -5,10 +5,10 @@
  * Decoded byte fields alias the receive buffer. No copies are needed: a write is encoded into its
  * command before the RPC ends, and a read keeps its key only until it is answered.
  */
-import type { GrantRequest } from '../../proto/coordination-messages.js';
 import type {
   CompareMessage,
   DeleteRequest,
+  GrantRequest,
   IncrementRequest,
   OperationMessage,
   OperationResultMessage,

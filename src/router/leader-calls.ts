@@ -3,6 +3,8 @@
  * hop if it is not the leader.
  */
 import type {
+  AdvanceRevisionsReply,
+  AdvanceRevisionsRequest,
   FlushShardReply,
   FlushShardRequest,
   GroupStatusMessage,
@@ -10,6 +12,8 @@ import type {
   ReplicaHashRequest,
   ShardFiguresReply,
   ShardFiguresRequest,
+  ShardReplicationReply,
+  ShardReplicationRequest,
   StepMigrationReply,
   StepMigrationRequest,
   TakeHashReply,
@@ -17,14 +21,6 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import type {
-  ShardReplicationReply,
-  ShardReplicationRequest,
-} from '../../proto/replication-messages.js';
-import type {
-  AdvanceRevisionsReply,
-  AdvanceRevisionsRequest,
-} from '../../proto/shard-call-messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
 import { KvError, invalid } from '../errors.js';
 import type { HashAt, ReplicaHash } from '../group/group.js';

@@ -1,16 +1,20 @@
 /** The client for admin RPCs to other nodes. It shares its connections with forwarded requests. */
 import { type RpcMethod } from '../../proto/definitions.js';
-import type { DiscoverReply } from '../../proto/discover-messages.js';
 import type {
+  AdvanceRevisionsReply,
+  AdvanceRevisionsRequest,
   ChangeClusterReply,
   ChangeClusterRequest,
+  DiscoverReply,
   FlushShardReply,
   FlushShardRequest,
   JoinReply,
   JoinRequest,
-  StatusReply,
   ShardFiguresReply,
   ShardFiguresRequest,
+  ShardReplicationReply,
+  ShardReplicationRequest,
+  StatusReply,
   StepMigrationReply,
   StepMigrationRequest,
   TakeHashReply,
@@ -19,14 +23,6 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import type {
-  ShardReplicationReply,
-  ShardReplicationRequest,
-} from '../../proto/replication-messages.js';
-import type {
-  AdvanceRevisionsReply,
-  AdvanceRevisionsRequest,
-} from '../../proto/shard-call-messages.js';
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';

@@ -1,88 +1,22 @@
 /**
- * Authorization of the gRPC API: the permission that each RPC requires, and that each operation
- * requires on its key.
+ * Authorization of the gRPC API: checks the permission that an RPC's row in `wire/rpc.ts` requires,
+ * and the one that each operation requires on its key.
  */
 import type { GetRequest, TxnRequest } from '../../proto/messages.js';
-import type { UserPermissions, Permission } from '../auth/access.js';
+import type { UserPermissions } from '../auth/access.js';
 import { KvError } from '../errors.js';
 import type { OperationBody } from '../wire/operations.js';
+import { rpcsByPath } from '../wire/rpc.js';
 import { requireOperationBody } from './convert.js';
 
-/**
- * The permission for an RPC. `keys` means that the service checks each key, and `user` admits any
- * authenticated user.
- */
-export type RpcPermission = 'keys' | 'user' | Exclude<Permission, 'read' | 'write'>;
-
 const rpcPathPrefix = '/quorate.v1.';
-
-const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcPermission>>>> = {
-  KV: {
-    Get: 'keys',
-    Put: 'keys',
-    Delete: 'keys',
-    Increment: 'keys',
-    Txn: 'keys',
-    Batch: 'keys',
-    Pipeline: 'keys',
-    Scan: 'keys',
-    ScanPage: 'keys',
-    Command: 'keys',
-    Range: 'keys',
-    ShardView: 'node',
-    Watch: 'keys',
-    ReadEvents: 'node',
-    Grant: 'keys',
-    Renew: 'keys',
-    Revoke: 'keys',
-    ShowLease: 'keys',
-  },
-  Topology: { Watch: 'user' },
-  Admin: {
-    Status: 'user',
-    GetTopology: 'user',
-    PlanRebalance: 'user',
-    ShardFigures: 'user',
-    Stats: 'user',
-    ReplicaHash: 'operate',
-    TakeHash: 'operate',
-    TransferLeader: 'operate',
-    InitCluster: 'operate',
-    ChangeCluster: 'operate',
-    PreviewChange: 'operate',
-    GetRights: 'operate',
-    // Restoring a backup also uses this RPC.
-    StepMigration: 'operate',
-    AdvanceRevisions: 'operate',
-    Discover: 'node',
-    Join: 'node',
-    FlushShard: 'node',
-    ShardReplication: 'node',
-  },
-  Backup: {
-    Open: 'backup',
-    Release: 'backup',
-    Read: 'backup',
-    ReadChanges: 'backup',
-    Close: 'backup',
-  },
-};
-
-export const rpcPermissions: ReadonlyMap<string, RpcPermission> = new Map(
-  Object.entries(permissionsByService).flatMap(([service, methods]) =>
-    Object.entries(methods).map(([name, permission]) => [
-      `${rpcPathPrefix}${service}/${name}`,
-      permission,
-    ]),
-  ),
-);
 
 /**
  * Throws KvError if the user may not call this RPC. Health checks and reflection need no
  * permission.
  */
 export function authorizeRpc(access: UserPermissions, path: string): void {
-  const permission = rpcPermissions.get(path);
+  const permission = rpcsByPath.get(path)?.permission;
   if (permission === 'keys' || permission === 'user') return;
   if (permission !== undefined) access.require(permission);
   else if (path.startsWith(rpcPathPrefix))

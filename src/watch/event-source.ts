@@ -3,11 +3,7 @@
  * KV.ReadEvents, for those of other nodes. Events are filtered here, so a long poll is not woken by
  * events that no watcher wants.
  */
-import type {
-  ReadEventsReply,
-  ReadEventsRequest,
-  SlotActivation,
-} from '../../proto/watch-messages.js';
+import type { ReadEventsReply, ReadEventsRequest, SlotActivation } from '../../proto/messages.js';
 import { ByteWriter, KiB } from '../bytes.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import { KvError } from '../errors.js';

@@ -1,5 +1,5 @@
 /** Builds and encodes the events of KV.Watch. */
-import { KeyEventKind, type KeyEvent } from '../../proto/coordination-messages.js';
+import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import type { KeyChange } from '../shard/watch/shard-event.js';
 import { framePrefixBytes } from '../wire/grpc-frame.js';
 import { rpc } from '../wire/rpc.js';

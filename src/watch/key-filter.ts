@@ -5,7 +5,7 @@
  * The filter is an append-only list, and a request carries only the part that its receiver lacks.
  * Keys without a watcher stay until `compact` starts a new list.
  */
-import type { FilterUpdate } from '../../proto/watch-messages.js';
+import type { FilterUpdate } from '../../proto/messages.js';
 import { asBuffer } from '../bytes.js';
 import { PrefixTree } from './prefix-tree.js';
 import type { WatchedKeys } from './watch-types.js';

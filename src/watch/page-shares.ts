@@ -2,7 +2,7 @@
  * Divides a page of a shard's history among the subscriptions of a node. The work depends on the
  * number of events, and not on the number of watchers.
  */
-import type { KeyEvent } from '../../proto/coordination-messages.js';
+import type { KeyEvent } from '../../proto/messages.js';
 import { isKeyChange, type Mark } from '../shard/watch/shard-event.js';
 import type { EventPage } from './event-source.js';
 import { measureEvent, toKeyEvent } from './key-events.js';

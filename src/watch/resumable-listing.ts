@@ -7,7 +7,7 @@
  * that position are sent first. For example, `a` is listed, the view is lost, and a transaction
  * writes `a` and `b`. The client then gets the change of `a`, and `b` with its new value.
  */
-import type { KeyEvent } from '../../proto/coordination-messages.js';
+import type { KeyEvent } from '../../proto/messages.js';
 import type { ViewCall } from '../router/views/view-permits.js';
 import { toKvError } from '../wire/status.js';
 import { unavailableError } from './event-source.js';

@@ -7,7 +7,7 @@
  * it has seen the `handover` (slots-in-transit.ts). A watch of one slot follows one shard, and jumps
  * from the `handover` to the `activate`.
  */
-import type { KeyEvent } from '../../proto/coordination-messages.js';
+import type { KeyEvent } from '../../proto/messages.js';
 import { KiB } from '../bytes.js';
 import type { Mark, TransferMark } from '../shard/watch/shard-event.js';
 import type { Slot } from '../slots/slot.js';

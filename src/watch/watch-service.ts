@@ -2,7 +2,7 @@
  * Serves the watches of the clients that are connected to this node. It admits them, shares one
  * feed per shard among them, and sends their heartbeats.
  */
-import type { KeyWatchRequest } from '../../proto/coordination-messages.js';
+import type { KeyWatchRequest } from '../../proto/messages.js';
 import { MiB } from '../bytes.js';
 import { checkClusterLevel, decodeClusterLevel } from '../config/level.js';
 import { invalid, KvError, noClusterMessage } from '../errors.js';

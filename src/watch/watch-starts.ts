@@ -2,7 +2,7 @@
  * Finds the position at which a watch starts. At that position each watched slot has exactly one
  * owner (D155), so no slot is in transit.
  */
-import { KeyEventKind, type KeyEvent } from '../../proto/coordination-messages.js';
+import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import type { RangeViews } from '../router/views/range-views.js';
 import type { ViewCall } from '../router/views/view-permits.js';
 import type { ViewPosition } from '../shard/reads/views/view-position.js';

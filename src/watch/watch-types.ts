@@ -1,5 +1,5 @@
 /** The interface between a watch and its consumer: a gRPC stream, or code inside the node. */
-import type { KeyEvent } from '../../proto/coordination-messages.js';
+import type { KeyEvent } from '../../proto/messages.js';
 import type { UserPermissions } from '../auth/access.js';
 import type { KvError } from '../errors.js';
 

@@ -5,7 +5,7 @@
  * Invariant (W2): a gap is never silent. The watcher gets RESET and starts again with the existing
  * keys, or fails with KV_COMPACTED if it is strict.
  */
-import { KeyEventKind, type KeyEvent } from '../../proto/coordination-messages.js';
+import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Slot } from '../slots/slot.js';

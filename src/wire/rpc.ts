@@ -1,91 +1,125 @@
 /**
- * The table of RPCs that clients and nodes send, each with its path and its request and reply
- * codecs.
+ * The table of all RPCs. The .proto files give an RPC its messages, and its row here says how nodes
+ * treat it. Clients import this table too, so it holds only data, and no handlers.
  */
-import { lookupRpcMethod } from '../../proto/definitions.js';
-import type * as backup from '../../proto/backup-messages.js';
-import type * as command from '../../proto/command-messages.js';
-import type * as coordination from '../../proto/coordination-messages.js';
-import type * as dashboard from '../../proto/dashboard-messages.js';
-import type * as discovery from '../../proto/discover-messages.js';
-import type * as message from '../../proto/messages.js';
-import type * as replication from '../../proto/replication-messages.js';
-import type * as view from '../../proto/view-messages.js';
-import type * as shardCall from '../../proto/shard-call-messages.js';
-import type * as watch from '../../proto/watch-messages.js';
+import { lookupRpcMethod, type RpcMethod } from '../../proto/definitions.js';
+import type { RpcMessages } from '../../proto/services.js';
+
+/**
+ * The permission that an RPC requires. `keys` means that the service checks each key, and `user`
+ * admits any authenticated user. Only nodes have `node`.
+ */
+export type RpcPermission = 'keys' | 'user' | 'backup' | 'operate' | 'node';
+
+export interface RpcOptions<GroupField = string> {
+  readonly permission: RpcPermission;
+  /** If true, the node that a caller contacts writes the request to its audit log. */
+  readonly audited?: boolean;
+  /**
+   * The request field with the id of the Raft group whose leader executes the RPC. Any other node
+   * forwards the request there (`router/leader-calls.ts`).
+   */
+  readonly leaderOf?: GroupField;
+  /** How long a node waits for another node's reply, if not for the default of `router/node-link.ts`. */
+  readonly timeoutMs?: number;
+  /** If true, a node sends the RPC as a client would, so that the receiver may forward it. */
+  readonly asOrigin?: boolean;
+}
+
+/** A row of the table. */
+export type Rpc<Request extends object, Reply extends object> = RpcMethod<Request, Reply> &
+  RpcOptions;
+
+function defineRpc<
+  Name extends keyof RpcMessages,
+  const Options extends RpcOptions<keyof RpcMessages[Name]['request']>,
+>(
+  name: Name,
+  options: Options,
+): RpcMethod<RpcMessages[Name]['request'], RpcMessages[Name]['reply']> &
+  Options & { readonly name: Name } {
+  return { ...lookupRpcMethod(name), ...options, name };
+}
 
 export const rpc = {
-  get: lookupRpcMethod<message.GetRequest, message.GetReply>('KV/Get'),
-  put: lookupRpcMethod<message.PutRequest, message.PutReply>('KV/Put'),
-  delete: lookupRpcMethod<message.DeleteRequest, message.DeleteReply>('KV/Delete'),
-  increment: lookupRpcMethod<message.IncrementRequest, message.IncrementReply>('KV/Increment'),
-  txn: lookupRpcMethod<message.TxnRequest, message.TxnReply>('KV/Txn'),
-  batch: lookupRpcMethod<message.BatchRequest, message.BatchReply>('KV/Batch'),
-  pipeline: lookupRpcMethod<message.BatchRequest, message.BatchReply>('KV/Pipeline'),
-  command: lookupRpcMethod<command.CommandRequest, command.CommandReply>('KV/Command'),
-  scanPage: lookupRpcMethod<message.ScanRequest, message.ScanReply>('KV/ScanPage'),
+  get: defineRpc('KV/Get', { permission: 'keys' }),
+  put: defineRpc('KV/Put', { permission: 'keys' }),
+  delete: defineRpc('KV/Delete', { permission: 'keys' }),
+  increment: defineRpc('KV/Increment', { permission: 'keys' }),
+  txn: defineRpc('KV/Txn', { permission: 'keys' }),
+  batch: defineRpc('KV/Batch', { permission: 'keys' }),
+  pipeline: defineRpc('KV/Pipeline', { permission: 'keys' }),
+  command: defineRpc('KV/Command', { permission: 'keys' }),
+  scan: defineRpc('KV/Scan', { permission: 'keys' }),
+  scanPage: defineRpc('KV/ScanPage', { permission: 'keys' }),
+  range: defineRpc('KV/Range', { permission: 'keys' }),
+  shardView: defineRpc('KV/ShardView', { permission: 'node' }),
+  watch: defineRpc('KV/Watch', { permission: 'keys' }),
+  readEvents: defineRpc('KV/ReadEvents', { permission: 'node' }),
+  grant: defineRpc('KV/Grant', { permission: 'keys' }),
+  renew: defineRpc('KV/Renew', { permission: 'keys' }),
+  revoke: defineRpc('KV/Revoke', { permission: 'keys' }),
+  showLease: defineRpc('KV/ShowLease', { permission: 'keys' }),
 
-  range: lookupRpcMethod<coordination.RangeRequest, coordination.RangeReply>('KV/Range'),
-  shardView: lookupRpcMethod<view.ShardViewRequest, view.ShardViewReply>('KV/ShardView'),
-  watch: lookupRpcMethod<coordination.KeyWatchRequest, coordination.KeyWatchReply>('KV/Watch'),
-  readEvents: lookupRpcMethod<watch.ReadEventsRequest, watch.ReadEventsReply>('KV/ReadEvents'),
-  grant: lookupRpcMethod<coordination.GrantRequest, coordination.GrantReply>('KV/Grant'),
-  renew: lookupRpcMethod<coordination.RenewRequest, coordination.RenewReply>('KV/Renew'),
-  revoke: lookupRpcMethod<coordination.RevokeRequest, coordination.RevokeReply>('KV/Revoke'),
-  showLease: lookupRpcMethod<coordination.ShowLeaseRequest, coordination.ShowLeaseReply>(
-    'KV/ShowLease',
-  ),
+  watchTopology: defineRpc('Topology/Watch', { permission: 'user' }),
 
-  status: lookupRpcMethod<message.StatusRequest, message.StatusReply>('Admin/Status'),
-  discover: lookupRpcMethod<discovery.DiscoverRequest, discovery.DiscoverReply>('Admin/Discover'),
-  join: lookupRpcMethod<message.JoinRequest, message.JoinReply>('Admin/Join'),
-  initCluster: lookupRpcMethod<message.InitClusterRequest, message.TopologyReply>(
-    'Admin/InitCluster',
-  ),
-  getTopology: lookupRpcMethod<message.GetTopologyRequest, message.TopologyReply>(
-    'Admin/GetTopology',
-  ),
-  getRights: lookupRpcMethod<message.GetRightsRequest, message.GetRightsReply>('Admin/GetRights'),
-  changeCluster: lookupRpcMethod<message.ChangeClusterRequest, message.ChangeClusterReply>(
-    'Admin/ChangeCluster',
-  ),
-  previewChange: lookupRpcMethod<dashboard.PreviewChangeRequest, dashboard.PreviewChangeReply>(
-    'Admin/PreviewChange',
-  ),
-  stats: lookupRpcMethod<dashboard.StatsRequest, dashboard.StatsReply>('Admin/Stats'),
-  planRebalance: lookupRpcMethod<message.PlanRebalanceRequest, message.PlanRebalanceReply>(
-    'Admin/PlanRebalance',
-  ),
-  transferLeader: lookupRpcMethod<message.TransferLeaderRequest, message.TransferLeaderReply>(
-    'Admin/TransferLeader',
-  ),
-  takeHash: lookupRpcMethod<message.TakeHashRequest, message.TakeHashReply>('Admin/TakeHash'),
-  replicaHash: lookupRpcMethod<message.ReplicaHashRequest, message.ReplicaHashReply>(
-    'Admin/ReplicaHash',
-  ),
-  shardFigures: lookupRpcMethod<message.ShardFiguresRequest, message.ShardFiguresReply>(
-    'Admin/ShardFigures',
-  ),
-  flushShard: lookupRpcMethod<message.FlushShardRequest, message.FlushShardReply>(
-    'Admin/FlushShard',
-  ),
-  advanceRevisions: lookupRpcMethod<
-    shardCall.AdvanceRevisionsRequest,
-    shardCall.AdvanceRevisionsReply
-  >('Admin/AdvanceRevisions'),
-  shardReplication: lookupRpcMethod<
-    replication.ShardReplicationRequest,
-    replication.ShardReplicationReply
-  >('Admin/ShardReplication'),
-  stepMigration: lookupRpcMethod<message.StepMigrationRequest, message.StepMigrationReply>(
-    'Admin/StepMigration',
-  ),
+  status: defineRpc('Admin/Status', { permission: 'user' }),
+  discover: defineRpc('Admin/Discover', { permission: 'node', asOrigin: true }),
+  join: defineRpc('Admin/Join', { permission: 'node', asOrigin: true }),
+  initCluster: defineRpc('Admin/InitCluster', { permission: 'operate', audited: true }),
+  getTopology: defineRpc('Admin/GetTopology', { permission: 'user' }),
+  getRights: defineRpc('Admin/GetRights', { permission: 'operate' }),
+  changeCluster: defineRpc('Admin/ChangeCluster', { permission: 'operate', audited: true }),
+  previewChange: defineRpc('Admin/PreviewChange', { permission: 'operate' }),
+  stats: defineRpc('Admin/Stats', { permission: 'user' }),
+  planRebalance: defineRpc('Admin/PlanRebalance', { permission: 'user' }),
+  transferLeader: defineRpc('Admin/TransferLeader', {
+    permission: 'operate',
+    audited: true,
+    leaderOf: 'groupId',
+  }),
+  takeHash: defineRpc('Admin/TakeHash', { permission: 'operate', leaderOf: 'groupId' }),
+  replicaHash: defineRpc('Admin/ReplicaHash', { permission: 'operate' }),
+  shardFigures: defineRpc('Admin/ShardFigures', { permission: 'user', leaderOf: 'shardId' }),
+  flushShard: defineRpc('Admin/FlushShard', {
+    permission: 'node',
+    leaderOf: 'shardId',
+    // A flush reads the session records of every slot, which can take long on a slow disk.
+    timeoutMs: 60_000,
+  }),
+  advanceRevisions: defineRpc('Admin/AdvanceRevisions', {
+    permission: 'operate',
+    leaderOf: 'shardId',
+    timeoutMs: 5000,
+  }),
+  shardReplication: defineRpc('Admin/ShardReplication', {
+    permission: 'node',
+    leaderOf: 'shardId',
+  }),
+  // Restoring a backup also uses this RPC, so it is not reserved for nodes.
+  stepMigration: defineRpc('Admin/StepMigration', {
+    permission: 'operate',
+    leaderOf: 'shardId',
+    timeoutMs: 5000,
+  }),
 
-  openView: lookupRpcMethod<backup.OpenViewRequest, backup.OpenViewReply>('Backup/Open'),
-  releaseView: lookupRpcMethod<backup.ViewRequest, backup.ReleaseViewReply>('Backup/Release'),
-  readView: lookupRpcMethod<backup.ReadViewRequest, backup.ReadViewReply>('Backup/Read'),
-  readChanges: lookupRpcMethod<backup.ReadChangesRequest, backup.ReadViewReply>(
-    'Backup/ReadChanges',
-  ),
-  closeView: lookupRpcMethod<backup.ViewRequest, backup.CloseViewReply>('Backup/Close'),
+  openView: defineRpc('Backup/Open', { permission: 'backup' }),
+  releaseView: defineRpc('Backup/Release', { permission: 'backup' }),
+  readView: defineRpc('Backup/Read', { permission: 'backup' }),
+  readChanges: defineRpc('Backup/ReadChanges', { permission: 'backup' }),
+  closeView: defineRpc('Backup/Close', { permission: 'backup' }),
 } as const;
+
+type Table = typeof rpc;
+
+/** The keys of the rows that have the given shape, such as `{ audited: true }`. */
+export type RpcKey<Shape = unknown> = {
+  [Key in keyof Table]: Table[Key] extends Shape ? Key : never;
+}[keyof Table];
+export type RpcRequest<Key extends keyof Table> = RpcMessages[Table[Key]['name']]['request'];
+export type RpcReply<Key extends keyof Table> = RpcMessages[Table[Key]['name']]['reply'];
+
+/** The options of every RPC, by its HTTP/2 path. */
+export const rpcsByPath: ReadonlyMap<string, RpcOptions> = new Map(
+  Object.values(rpc).map((row) => [row.path, row]),
+);

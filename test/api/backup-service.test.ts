@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { OpenViewReply, ReadViewReply } from '../../proto/backup-messages.js';
+import type { OpenViewReply, ReadViewReply } from '../../proto/messages.js';
 import { BackupService } from '../../src/api/services/backup-service.js';
 import { BulkRateLimit } from '../../src/group/bulk-rate-limit.js';
 import type { BackupSnapshot } from '../../src/shard/export/backup-snapshot.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { SlotInView } from '../../proto/backup-messages.js';
+import type { SlotInView } from '../../proto/messages.js';
 import {
   retryClusterSnapshot,
   takeClusterSnapshot,

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { RenewResult } from '../../proto/coordination-messages.js';
+import type { RenewResult } from '../../proto/messages.js';
 import { LeaseKeeper, type Lease, type LeaseCalls } from '../../src/client/coordination/lease.js';
 import { detailToError } from '../../src/wire/status.js';
 import { ManualClock } from '../support/manual-clock.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { RenewReply } from '../../proto/coordination-messages.js';
+import type { RenewReply } from '../../proto/messages.js';
 import { formatLeaseId, parseLeaseId } from '../../src/client/index.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { bytes, errorOf, withNodes } from './support/fake-cluster.js';

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { getEventListeners } from 'node:events';
-import { KeyEventKind, type KeyEvent } from '../../proto/coordination-messages.js';
+import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import { Connections } from '../../src/client/connections.js';
 import { WatchCursor } from '../../src/client/coordination/watch.js';
 import type { KeyWatchEvent, Watch } from '../../src/client/index.js';

@@ -2,15 +2,16 @@
 import { once } from 'node:events';
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import type { KeyWatchRequest } from '../../proto/coordination-messages.js';
-import type { RpcMethod } from '../../proto/definitions.js';
-import type { PreviewChangeReply, StatsSample } from '../../proto/dashboard-messages.js';
 import type {
   ChangeClusterReply,
+  KeyWatchRequest,
+  PreviewChangeReply,
   ScanRequest,
   ShardFiguresRequest,
+  StatsSample,
   TopologyReply,
 } from '../../proto/messages.js';
+import type { RpcMethod } from '../../proto/definitions.js';
 import { buildOperatorReply } from '../../src/api/services/admin-service.js';
 import { previewChange } from '../../src/api/services/change-preview.js';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';

@@ -1,6 +1,6 @@
 import { once } from 'node:events';
 import { expect } from 'chai';
-import { KeyEventKind, type KeyEvent } from '../../proto/coordination-messages.js';
+import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import {
   changedKeysMax,
   collectMs,

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { StatsSample } from '../../proto/dashboard-messages.js';
+import type { StatsSample } from '../../proto/messages.js';
 import { KiB } from '../../src/bytes.js';
 import type { KeyPage } from '../../src/dashboard/protocol.js';
 import { invalid, KvError } from '../../src/errors.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { Activity } from '../../proto/dashboard-messages.js';
+import type { Activity } from '../../proto/messages.js';
 import {
   ActivityCounter,
   ActivityHistory,

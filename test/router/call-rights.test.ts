@@ -3,13 +3,9 @@ import { join } from 'node:path';
 import { expect } from 'chai';
 import { protoFiles, protoDirectory } from '../../proto/files.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
-import {
-  rpcPermissions,
-  authorizeOperation,
-  authorizeTransaction,
-  type RpcPermission,
-} from '../../src/router/rpc-permissions.js';
+import { authorizeOperation, authorizeTransaction } from '../../src/router/rpc-permissions.js';
 import type { OperationBody } from '../../src/wire/operations.js';
+import { rpcsByPath, type RpcPermission } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 
 /** The permission that each RPC requires. Add a line for every new RPC. */
@@ -80,7 +76,8 @@ describe('the permissions that RPCs require', () => {
     expect(calls).to.include('KV/Pipeline').and.include('Topology/Watch');
     expect(Object.keys(expected)).to.include.members(calls);
     const stated = Object.entries(expected).map(([name, right]) => [`/quorate.v1.${name}`, right]);
-    expect(Object.fromEntries(rpcPermissions)).to.deep.equal(Object.fromEntries(stated));
+    const declared = [...rpcsByPath].map(([path, { permission }]) => [path, permission]);
+    expect(Object.fromEntries(declared)).to.deep.equal(Object.fromEntries(stated));
   });
 
   it('include read permission if the reply reveals information about the key', () => {

@@ -2,7 +2,7 @@
  * Watch services over real histories, whose logs a test writes by hand. Each shard has a replica on
  * nodes 1 and 2, and node 3 has none.
  */
-import { KeyEventKind, type KeyWatchRequest } from '../../proto/coordination-messages.js';
+import { KeyEventKind, type KeyWatchRequest } from '../../proto/messages.js';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import type { UserPermissions } from '../../src/auth/access.js';
 import { MiB } from '../../src/bytes.js';

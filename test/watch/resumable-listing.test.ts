@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { KeyEventKind, type KeyWatchRequest } from '../../proto/coordination-messages.js';
+import { KeyEventKind, type KeyWatchRequest } from '../../proto/messages.js';
 import { viewLostError } from '../../src/router/views/range-view.js';
 import type { WatchPosition } from '../../src/watch/resume-token.js';
 import { WatchStarts } from '../../src/watch/watch-starts.js';

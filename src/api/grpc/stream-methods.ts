@@ -3,13 +3,11 @@
  * implementation that carries them.
  */
 import type {
+  BatchReply,
+  BatchRequest,
   KeyWatchRequest,
   RangeReply,
   RangeRequest,
-} from '../../../proto/coordination-messages.js';
-import type {
-  BatchReply,
-  BatchRequest,
   ScanReply,
   ScanRequest,
   WatchRequest,

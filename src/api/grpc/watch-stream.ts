@@ -5,7 +5,7 @@
 import type { UserPermissions } from '../../auth/access.js';
 import { ByteWriter, copyIfShared, KiB } from '../../bytes.js';
 import { invalid, KvError, messageOf } from '../../errors.js';
-import type { KeyWatchRequest } from '../../../proto/coordination-messages.js';
+import type { KeyWatchRequest } from '../../../proto/messages.js';
 import { frameWatchReply } from '../../watch/key-events.js';
 import type { Watch, WatchReply, WatchSink } from '../../watch/watch-types.js';
 import type { DeadlineWaiter } from '../../router/deadlines.js';

@@ -6,8 +6,10 @@ import type { Permissions } from '../../auth/permissions.js';
 import { invalid, noClusterMessage } from '../../errors.js';
 import { formatClusterIdentity } from '../../router/cluster-guard.js';
 import type {
+  AdvanceRevisionsRequest,
   ChangeClusterReply,
   ChangeClusterRequest,
+  FlushShardRequest,
   GetTopologyRequest,
   InitClusterRequest,
   JoinRequest,
@@ -15,24 +17,20 @@ import type {
   PinInfo,
   PlanRebalanceReply,
   PlanRebalanceRequest,
+  PreviewChangeReply,
+  PreviewChangeRequest,
   ReplicaHashRequest,
-  FlushShardRequest,
-  SlotSpanMessage,
   ShardFiguresRequest,
+  ShardReplicationRequest,
+  SlotSpanMessage,
+  StatsReply,
+  StatsRequest,
   StatusReply,
   StepMigrationRequest,
   TakeHashRequest,
   TopologyReply,
   TransferLeaderRequest,
 } from '../../../proto/messages.js';
-import type { AdvanceRevisionsRequest } from '../../../proto/shard-call-messages.js';
-import type { ShardReplicationRequest } from '../../../proto/replication-messages.js';
-import type {
-  PreviewChangeReply,
-  PreviewChangeRequest,
-  StatsReply,
-  StatsRequest,
-} from '../../../proto/dashboard-messages.js';
 import { openMigrationsMax as migrationsOpenMax } from '../../meta/commands/migration-commands.js';
 import { listOpenMigrations } from '../../meta/topology/migrations.js';
 import { decodePinKey } from '../../meta/topology/pins.js';

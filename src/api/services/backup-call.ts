@@ -2,7 +2,7 @@
  * Serves the Read RPC of backups on the unary endpoint. Relaying its large replies through grpc-js
  * would double the time that a backup takes from the event loop.
  */
-import type { ReadViewReply } from '../../../proto/backup-messages.js';
+import type { ReadViewReply } from '../../../proto/messages.js';
 import type { UnaryMethod } from '../../router/unary.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';

@@ -11,7 +11,7 @@ import type {
   ReleaseViewReply,
   SlotInView,
   ViewRequest,
-} from '../../../proto/backup-messages.js';
+} from '../../../proto/messages.js';
 import { invalid, KvError, messageOf } from '../../errors.js';
 import type { BulkRateLimit } from '../../group/bulk-rate-limit.js';
 import type { Cancel, Clock } from '../../observe/clock.js';

@@ -3,7 +3,7 @@
  * node's copy of the state, and describes the difference. Nothing is proposed or forwarded, so a
  * preview needs no quorum, and no node of an older release can mistake it for a change.
  */
-import type { PreviewChangeReply } from '../../../proto/dashboard-messages.js';
+import type { PreviewChangeReply } from '../../../proto/messages.js';
 import type { Permissions } from '../../auth/permissions.js';
 import { invalid } from '../../errors.js';
 import { applyCommand } from '../../meta/commands/apply-command.js';

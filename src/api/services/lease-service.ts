@@ -2,7 +2,7 @@
  * Implements KV.Renew and KV.ShowLease. Each renewal is a write of its own, so it is routed and
  * retried like any other. The shard's leader combines those of one event-loop tick into one entry.
  */
-import type { RenewResult } from '../../../proto/coordination-messages.js';
+import type { RenewResult } from '../../../proto/messages.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError, type ErrorCode } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';

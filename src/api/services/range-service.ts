@@ -2,7 +2,7 @@
  * Implements the Range RPC, which streams keys in key order, as fast as the client consumes them. If a
  * view is lost, for example with its node, the range continues in a new view after its last key.
  */
-import type { RangeReply, RangeRequest } from '../../../proto/coordination-messages.js';
+import type { RangeReply, RangeRequest } from '../../../proto/messages.js';
 import { checkClusterLevel } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError } from '../../errors.js';

@@ -4,8 +4,7 @@
  * cluster does, even if their clocks run at slightly different rates (D164).
  */
 import { randomBytes } from 'node:crypto';
-import type { GrantReply, RenewReply } from '../../../proto/coordination-messages.js';
-import type { LeaseId } from '../../../proto/messages.js';
+import type { GrantReply, LeaseId, RenewReply } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
 import { detailToError } from '../../wire/status.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';

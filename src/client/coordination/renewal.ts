@@ -2,8 +2,7 @@
  * Retries KV.Renew like any other write, although its errors can hide in a successful reply, where each lease has a
  * result of its own. A renewal therefore succeeds whenever a put would (D200).
  */
-import type { RenewReply, RenewResult } from '../../../proto/coordination-messages.js';
-import type { LeaseId } from '../../../proto/messages.js';
+import type { LeaseId, RenewReply, RenewResult } from '../../../proto/messages.js';
 import type { KvError } from '../../errors.js';
 import { rpc } from '../../wire/rpc.js';
 import { detailToError, toErrorDetail } from '../../wire/status.js';

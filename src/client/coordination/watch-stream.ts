@@ -8,7 +8,7 @@ import {
   type KeyEvent,
   type KeyWatchReply,
   type KeyWatchRequest,
-} from '../../../proto/coordination-messages.js';
+} from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
 import { findIntervalSlot, prefixInterval } from '../../slots/key-interval.js';
 import type { Slot } from '../../slots/slot.js';

@@ -2,9 +2,9 @@
 import {
   KeyEventKind,
   type KeyEvent,
+  type KeyValueMessage,
   type KeyWatchRequest,
-} from '../../../proto/coordination-messages.js';
-import type { KeyValueMessage } from '../../../proto/messages.js';
+} from '../../../proto/messages.js';
 import { invalid, type KvError } from '../../errors.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { encodeText } from '../store/codecs.js';

@@ -2,7 +2,7 @@
  * Serves the node-to-node RPC for Redis commands. Other nodes use this RPC to forward commands for
  * the slots that this node leads, and to relay pub/sub messages to this node's subscribers.
  */
-import type { CommandRequest } from '../../../proto/command-messages.js';
+import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, UserPermissions, type AccessControlOptions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError } from '../../errors.js';

@@ -6,7 +6,7 @@
  * Invariant: the leader asks before it runs any command of the job (rule D271). For example, if a
  * transaction of INCR and EVALSHA has to be sent twice, the counter still grows by one.
  */
-import type { CommandRequest, CommandWords } from '../../../proto/command-messages.js';
+import type { CommandRequest, CommandWords } from '../../../proto/messages.js';
 import { findCommand } from '../command-table.js';
 import type { Argv, SlotCommand } from '../command.js';
 import type { Reply } from '../protocol/reply.js';

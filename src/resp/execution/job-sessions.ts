@@ -8,7 +8,7 @@
  * from taking effect later. The job can then safely run again.
  */
 import { randomBytes } from 'node:crypto';
-import type { CommandRequest } from '../../../proto/command-messages.js';
+import type { CommandRequest } from '../../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import { invalid, KvError } from '../../errors.js';
 import { isReplyLost } from '../../router/dispatch-errors.js';

@@ -6,7 +6,7 @@
  * write, so connections need not remember what they wrote. The count is the lowest of all shards,
  * and a shard that does not answer has 0.
  */
-import type { ShardReplicationReply } from '../../../proto/replication-messages.js';
+import type { ShardReplicationReply } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 

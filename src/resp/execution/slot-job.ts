@@ -7,7 +7,7 @@
  * leader.
  */
 import { randomBytes } from 'node:crypto';
-import type { CommandRequest } from '../../../proto/command-messages.js';
+import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/access.js';
 import { MiB } from '../../bytes.js';
 import { scriptHashLevel } from '../../config/level.js';

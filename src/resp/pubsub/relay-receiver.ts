@@ -3,7 +3,7 @@
  * have been delivered, a batch that starts at 3 loses its first two, and one that starts at 7
  * disconnects the subscribers, so that they know of the gap.
  */
-import type { RelayPosition } from '../../../proto/command-messages.js';
+import type { RelayPosition } from '../../../proto/messages.js';
 import type { Message, PubSubBroker } from './broker.js';
 
 /** Each restart of a node begins a stream. Beyond this many, the least recently used is forgotten. */

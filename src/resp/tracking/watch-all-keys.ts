@@ -1,5 +1,5 @@
 /** Opens the watch that feeds client-side caching. */
-import type { KeyWatchRequest } from '../../../proto/coordination-messages.js';
+import type { KeyWatchRequest } from '../../../proto/messages.js';
 import type { Watch, WatchSink } from '../../watch/watch-types.js';
 import type { ChangeSink } from './tracker.js';
 

@@ -3,7 +3,7 @@
  * node has checked the client's permissions, and holds the permit.
  */
 import { randomUUID } from 'node:crypto';
-import type { ShardViewReply, ShardViewRequest } from '../../../proto/view-messages.js';
+import type { ShardViewReply, ShardViewRequest } from '../../../proto/messages.js';
 import { invalid, KvError, messageOf } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import type { ShardView, ViewPage, ViewQuery } from '../../shard/reads/views/shard-view.js';

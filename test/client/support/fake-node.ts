@@ -11,32 +11,30 @@ import {
   type UntypedServiceImplementation,
 } from '@grpc/grpc-js';
 import { createCodec, serviceDefinition } from '../../../proto/definitions.js';
-import type {
-  KeyWatchReply,
-  KeyWatchRequest,
-  RenewRequest,
-  RenewResult,
-} from '../../../proto/coordination-messages.js';
-import type {
-  BatchReply,
-  BatchRequest,
-  ErrorDetail,
-  GetRequest,
-  NodeInfo,
-  OperationMessage,
-  OperationResultMessage,
-  PutRequest,
-  ReplyHeader,
-  ScanReply,
-  ScanRequest,
-  PinInfo,
-  ShardInfo,
-  SlotRangeInfo,
-  TopologyReply,
-  WatchEvent,
-  WatchRequest,
+import {
+  OutcomeCode,
+  type BatchReply,
+  type BatchRequest,
+  type ErrorDetail,
+  type GetRequest,
+  type KeyWatchReply,
+  type KeyWatchRequest,
+  type NodeInfo,
+  type OperationMessage,
+  type OperationResultMessage,
+  type PinInfo,
+  type PutRequest,
+  type RenewRequest,
+  type RenewResult,
+  type ReplyHeader,
+  type ScanReply,
+  type ScanRequest,
+  type ShardInfo,
+  type SlotRangeInfo,
+  type TopologyReply,
+  type WatchEvent,
+  type WatchRequest,
 } from '../../../proto/messages.js';
-import { OutcomeCode } from '../../../proto/messages.js';
 import { slot, slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 
 type Stream = ServerDuplexStream<BatchRequest, BatchReply>;

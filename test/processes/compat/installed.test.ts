@@ -188,7 +188,7 @@ describe('an installed package', function () {
       // Leave out tests, and the scripts that the build does not run. The package does not contain
       // them, and npm would compile them all.
       const isOurs =
-        /^(test|jepsen|scripts)\/(?!build-dashboard|bundl|embed-protos|project-root).*\.ts$/.test(
+        /^(test|jepsen|scripts)\/(?!build-dashboard|bundl|embed-protos|project-root|protos\/).*\.ts$/.test(
           file,
         );
       if (!isOurs && existsSync(join(projectRoot, file)))

@@ -2,7 +2,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import type { StatsReply } from '../../../proto/dashboard-messages.js';
+import type { StatsReply } from '../../../proto/messages.js';
 import { addToken } from '../../../src/cli/security/auth-steps.js';
 import { Connections } from '../../../src/client/connections.js';
 import { QuorateClient } from '../../../src/client/index.js';

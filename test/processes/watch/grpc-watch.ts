@@ -1,11 +1,7 @@
 /** Calls KV.Watch with plain grpc-js, as a generated client does, and records what arrives. */
 import type { Client, ClientReadableStream, ServiceError } from '@grpc/grpc-js';
 import { Metadata, status } from '@grpc/grpc-js';
-import {
-  KeyEventKind,
-  type KeyWatchReply,
-  type KeyWatchRequest,
-} from '../../../proto/coordination-messages.js';
+import { KeyEventKind, type KeyWatchReply, type KeyWatchRequest } from '../../../proto/messages.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { bytes, text } from '../support/fixture.js';
 

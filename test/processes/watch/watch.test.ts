@@ -1,7 +1,7 @@
 /** Tests KV.Watch on four real nodes, so that each shard has a node without a replica. */
 import { Client, credentials } from '@grpc/grpc-js';
 import { expect } from 'chai';
-import type { KeyWatchReply } from '../../../proto/coordination-messages.js';
+import type { KeyWatchReply } from '../../../proto/messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';

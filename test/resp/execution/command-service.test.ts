@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { CommandRequest } from '../../../proto/command-messages.js';
+import type { CommandRequest } from '../../../proto/messages.js';
 import { UserPermissions } from '../../../src/auth/access.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { createCommandMethod } from '../../../src/resp/execution/command-service.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { ShardReplicationReply } from '../../../proto/replication-messages.js';
+import type { ShardReplicationReply } from '../../../proto/messages.js';
 import { KvError } from '../../../src/errors.js';
 import { ReplicaWaits } from '../../../src/resp/execution/replica-waits.js';
 import { ManualClock } from '../../support/manual-clock.js';

@@ -1,6 +1,6 @@
 /** An entry node with a replica of shard 1, and another node with shard 2, on one manual clock. */
 import { groupId, nodeId } from '../../../raft/index.js';
-import type { RangeRequest } from '../../../proto/coordination-messages.js';
+import type { RangeRequest } from '../../../proto/messages.js';
 import { streamRange } from '../../../src/api/services/range-service.js';
 import type { UserPermissions } from '../../../src/auth/access.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';

@@ -3,8 +3,7 @@
  * leases are checked against it. It fails the run if two replicas derive different events from one
  * log entry, or if a key's events are out of order.
  */
-import { KeyEventKind } from '../../../proto/coordination-messages.js';
-import type { KeyValueMessage } from '../../../proto/messages.js';
+import { KeyEventKind, type KeyValueMessage } from '../../../proto/messages.js';
 import type { EventBatch } from '../../../src/shard/watch/event-batch.js';
 import type { EventHistory } from '../../../src/shard/watch/event-history.js';
 import {

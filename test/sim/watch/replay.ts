@@ -5,8 +5,7 @@
  * hold. Every event must be the next change after one of them. For example, if a key had versions 3
  * and 4 while the watch began, its first event must be change 4 or 5.
  */
-import { KeyEventKind, type KeyEvent } from '../../../proto/coordination-messages.js';
-import type { KeyValueMessage } from '../../../proto/messages.js';
+import { KeyEventKind, type KeyEvent, type KeyValueMessage } from '../../../proto/messages.js';
 import type { WatchReply } from '../../../src/watch/watch-types.js';
 import { isSameEvent, toText, type ChangeLog, type LoggedEntry } from './change-log.js';
 

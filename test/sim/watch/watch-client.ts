@@ -2,7 +2,7 @@
  * A simulated watcher that stalls, disconnects and resumes on other nodes. Its replies take no time,
  * because the client port adds nothing to a watch but framing.
  */
-import { KeyEventKind } from '../../../proto/coordination-messages.js';
+import { KeyEventKind } from '../../../proto/messages.js';
 import { KvError, messageOf } from '../../../src/errors.js';
 import type { Watch, WatchReply } from '../../../src/watch/watch-types.js';
 import type { SimNode } from '../node/sim-node.js';

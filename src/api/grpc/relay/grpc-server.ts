@@ -18,18 +18,16 @@ import {
   type UntypedServiceImplementation,
 } from '@grpc/grpc-js';
 import type {
+  BatchReply,
+  BatchRequest,
   KeyWatchRequest,
   RangeReply,
   RangeRequest,
-} from '../../../../proto/coordination-messages.js';
-import { serviceDefinition } from '../../../../proto/definitions.js';
-import type {
-  BatchReply,
-  BatchRequest,
   ScanReply,
   ScanRequest,
   WatchRequest,
 } from '../../../../proto/messages.js';
+import { serviceDefinition } from '../../../../proto/definitions.js';
 import { Caller, type UserPermissions, type AccessControl } from '../../../auth/access.js';
 import type { Clock } from '../../../observe/clock.js';
 import { authorizeRpc } from '../../../router/rpc-permissions.js';

@@ -1,7 +1,6 @@
 /** Tests the command of `quorate recover advance`. */
 import { expect } from 'chai';
-import type { TopologyReply } from '../../../../proto/messages.js';
-import type { AdvanceRevisionsRequest } from '../../../../proto/shard-call-messages.js';
+import type { AdvanceRevisionsRequest, TopologyReply } from '../../../../proto/messages.js';
 import { runAdvance } from '../../../../src/cli/cluster/recover-advance.js';
 import { slotOf, toSlotOrPin } from '../../../../src/slots/slot.js';
 import { bytes, put, write } from '../../support/command-texts.js';

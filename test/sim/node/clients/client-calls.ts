@@ -2,8 +2,8 @@
  * The RPC layer of a simulated client. It uses the real client's routing and retries over simulated
  * connections, and encodes every request to bytes.
  */
-import type { CommandRequest } from '../../../../proto/command-messages.js';
 import type {
+  CommandRequest,
   OperationMessage,
   OperationResultMessage,
   ReplyHeader,

@@ -1,0 +1,98 @@
+/**
+ * What the .proto files cannot say about the TypeScript types: their names, and which fields a
+ * program may omit. The client library exports these types, so a released entry must not change.
+ */
+
+/** The types whose name differs from that of their message or enum. */
+export const typeNames: Readonly<Record<string, string>> = {
+  Compare: 'CompareMessage',
+  GroupStatus: 'GroupStatusMessage',
+  KeyValue: 'KeyValueMessage',
+  Operation: 'OperationMessage',
+  OperationResult: 'OperationResultMessage',
+  PeerStatus: 'PeerStatusMessage',
+  Session: 'SessionMessage',
+  SessionToken: 'SessionTokenMessage',
+  ShardLocks: 'ShardLocksMessage',
+  SlotPosition: 'SlotPositionMessage',
+  SlotSpan: 'SlotSpanMessage',
+  Outcome: 'OutcomeCode',
+};
+
+/**
+ * The scalar and repeated fields that a program may omit, by message. All others are required, so
+ * that a reader need not check for `undefined`. Add a new field of a released message here, because
+ * existing programs do not set it.
+ */
+export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>> = {
+  BatchReply: 'all',
+  BatchRequest: 'all',
+  ChangeClusterRequest: ['ifVersion'],
+  CommandReply: 'all',
+  CommandRequest: 'all',
+  CommandSession: 'all',
+  CommandWords: 'all',
+  DeleteRequest: ['returnPrevious'],
+  ErrorDetail: [
+    'leaderNode',
+    'leaderAddress',
+    'mapVersion',
+    'retryAfterMs',
+    'limit',
+    'size',
+    'shardId',
+    'slotEpoch',
+    'pinSlot',
+    'revision',
+  ],
+  FlushShardRequest: ['database'],
+  GetRequest: ['level', 'maxStalenessMs', 'withoutValue'],
+  GetTopologyRequest: 'all',
+  IncrementRequest: ['ttlMs'],
+  InitClusterRequest: ['restoring'],
+  JoinRequest: ['level'],
+  KeyGrant: 'all',
+  KeyValue: ['type'],
+  KeyWatchReply: 'all',
+  KeyWatchRequest: ['prefix', 'resumeToken', 'current', 'strict', 'keysOnly'],
+  PlainPort: 'all',
+  PutRequest: ['ttlMs', 'ifAbsent', 'returnPrevious', 'wallClockTtl'],
+  RangeReply: 'all',
+  RangeRequest: 'all',
+  ReadEventsReply: 'all',
+  RelayPosition: 'all',
+  RenewReply: 'all',
+  RenewRequest: 'all',
+  RenewResult: 'all',
+  ReplicaHashReply: ['hashedBytes'],
+  ReplicaHashRequest: ['atIndex'],
+  ReplyHeader: 'all',
+  RequestHeader: 'all',
+  ScanReply: 'all',
+  ScanRequest: 'all',
+  Session: ['firstUnacknowledged', 'notAfterMs'],
+  ShardFiguresReply: ['databases', 'expiring'],
+  ShardFiguresRequest: ['withSlots', 'withDatabases', 'withUsage', 'keysOnly', 'withExpiring'],
+  ShardViewQuery: ['reverse', 'keysOnly', 'collections'],
+  ShardViewRequest: ['pageBytes', 'close'],
+  ShowLeaseReply: ['keys'],
+  StatsRequest: 'all',
+  StatusReply: [
+    'level',
+    'redisAddress',
+    'tls',
+    'plainConnections',
+    'warnings',
+    'identityConflict',
+    'mayBootstrap',
+    'redisPlainDatabase',
+    'redisPlainOrder',
+  ],
+  StepMigrationRequest: ['logTimeMs', 'hasExpiring'],
+  TopologyReply: ['level', 'identity', 'patches'],
+  TransferLeaderRequest: ['toReplica'],
+  TxnReply: ['results'],
+  TxnRequest: 'all',
+  WatchEvent: 'all',
+  WatchRequest: 'all',
+};
