@@ -5,6 +5,7 @@ import { renderErrorsPage } from './errors-page.js';
 import { renderLimitsPage } from './limits-page.js';
 import { renderMetricsPage } from './metrics-page.js';
 import { renderRedisCommandsPage } from './redis-commands-page.js';
+import { renderRpcsPage } from './rpcs-page.js';
 import { renderServerOptionsPage } from './server-options-page.js';
 
 type RenderPage = () => string | Promise<string>;
@@ -18,4 +19,5 @@ export const referencePages: ReadonlyMap<string, RenderPage> = new Map<string, R
   ['docs/reference/limits.md', renderLimitsPage],
   ['docs/reference/metrics.md', renderMetricsPage],
   ['docs/reference/redis-commands.md', renderRedisCommandsPage],
+  ['docs/reference/rpcs.md', renderRpcsPage],
 ]);
