@@ -4,7 +4,6 @@
  * table.
  */
 import { ConnectionError, ErrorCode } from './frames.js';
-import { literalCaches } from './hpack-cache.js';
 import { decodeHuffman } from './huffman.js';
 import {
   DynamicTable,
@@ -100,16 +99,7 @@ export class HpackDecoder {
   private readLiteral(prefixBits: number): HeaderField {
     const index = this.readInteger(prefixBits);
     const name = index === 0 ? this.readString() : this.lookUpEntry(index).name;
-    const cache = literalCaches.get(name);
-    if (cache === undefined) return newField(name, this.readString());
-    const { block, offset: from } = this;
-    const cached = cache.find(block, from);
-    if (cached !== undefined) {
-      this.offset += cached.bytes.length;
-      return cached.field;
-    }
-    const value = this.readString();
-    return cache.add(block.subarray(from, this.offset), value);
+    return newField(name, this.readString());
   }
 
   private lookUpEntry(index: number): HeaderField {

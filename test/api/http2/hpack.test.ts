@@ -5,7 +5,6 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { FrameReader } from '../../../src/api/http2/frame-reader.js';
 import { ConnectionError, ErrorCode, Flag, FrameType } from '../../../src/api/http2/frames.js';
-import { cachedValuesMax } from '../../../src/api/http2/hpack-cache.js';
 import { HpackDecoder } from '../../../src/api/http2/hpack-decoder.js';
 import { encodeHeaderBlock } from '../../../src/api/http2/hpack-encoder.js';
 import { codeLengths, decodeHuffman } from '../../../src/api/http2/huffman.js';
@@ -250,49 +249,6 @@ describe('HPACK (HTTP/2 header compression)', () => {
     expect(own.map((fields) => new Map(fields))).to.deep.equal(
       sent.map((fields) => new Map(fields)),
     );
-  });
-
-  describe('with the literal cache of all connections', () => {
-    const literal = (name: string, value: string, isCoded = false): Buffer =>
-      Buffer.concat([hex('00'), string(name, false), string(value, isCoded)]);
-    /** Decodes one field on a new connection. */
-    const receive = (block: Buffer): unknown => new HpackDecoder(limits).decode(block)?.[0];
-
-    it('shares a common field between connections, but never a secret or a long value', () => {
-      const isShared = (name: string, value: string): boolean =>
-        receive(literal(name, value)) === receive(literal(name, value));
-      expect(isShared(':path', '/shared')).to.equal(true);
-      expect(isShared('authorization', 'Bearer secret')).to.equal(false);
-      expect(isShared('user-agent', 'x'.repeat(200))).to.equal(false);
-    });
-
-    it('tells similar values and different names apart', () => {
-      for (const isCoded of [false, true, false])
-        for (const name of [':path', 'user-agent'])
-          for (const value of ['/KV/Get', '/KV/Ges', '/KV/Ge', '/KV/Gett', '/KV/Get', ''])
-            expect(receive(literal(name, value, isCoded))).to.include({ name, value });
-    });
-
-    it('evicts the oldest value, so that a client cannot fill the cache for good', () => {
-      const first = receive(literal(':path', '/oldest'));
-      for (let n = 0; n < cachedValuesMax; n++) receive(literal(':path', `/filler/${n}`));
-      const second = receive(literal(':path', '/oldest'));
-      expect(second).to.not.equal(first);
-      expect(receive(literal(':path', '/oldest'))).to.equal(second);
-    });
-
-    it('rejects a block that ends within a cached value', () => {
-      const block = literal(':path', '/truncated');
-      receive(block);
-      expect(codeOf(() => receive(block.subarray(0, -1)))).to.equal(ErrorCode.COMPRESSION_ERROR);
-    });
-
-    it('is not affected when the receive buffer is reused', () => {
-      const block = literal(':path', '/reused-1');
-      receive(block);
-      block.write('2', block.length - 1);
-      expect(receive(block)).to.include({ value: '/reused-2' });
-    });
   });
 
   it('decodes the Huffman code of every byte', () => {
