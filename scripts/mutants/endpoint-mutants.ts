@@ -5,7 +5,7 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'cancelled-from-the-client-end',
     breaks: 'Clients that cancel their calls break the streams of all others (D74)',
-    file: 'src/api/grpc/relay/loopback-session.ts',
+    file: 'src/api/grpc/lean/relay/loopback-session.ts',
     find: 'serverEnd.close(constants.NGHTTP2_CANCEL);',
     replace: 'stream.close(constants.NGHTTP2_CANCEL);',
     checks: [tests('api/grpc/relayed-calls')],

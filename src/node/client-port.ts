@@ -7,16 +7,20 @@ import { buildOperatorReply } from '../api/services/admin-service.js';
 import { Caller } from '../auth/access.js';
 import { MiB } from '../bytes.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
-import { ClientListener, toMethodLabel, type ListeningPort } from '../api/grpc/client-listener.js';
-import { GrpcEndpoint } from '../api/grpc/relay/grpc-endpoint.js';
+import {
+  ClientListener,
+  toMethodLabel,
+  type ListeningPort,
+} from '../api/grpc/grpc-js/grpc-js-listener.js';
+import { GrpcEndpoint } from '../api/grpc/lean/relay/relay.js';
 import {
   createGrpcServer,
   type AdminMethods,
   type GrpcServer,
-} from '../api/grpc/relay/grpc-server.js';
-import { watchersMax } from '../api/grpc/relay/health.js';
+} from '../api/grpc/grpc-js/grpc-js-server.js';
+import { watchersMax } from '../api/grpc/grpc-js/health.js';
 import { createMetricsHandler, type HttpEndpoint } from '../api/grpc/http-endpoint.js';
-import { LeanListener } from '../api/grpc/lean-listener.js';
+import { LeanListener } from '../api/grpc/lean/lean-listener.js';
 import { StoppablePipelines } from '../api/grpc/stoppable-pipelines.js';
 import { createBackupReadHandler } from '../api/services/backup-call.js';
 import { createStepMigrationHandler } from '../api/services/migration-call.js';

@@ -9,14 +9,14 @@ import {
   type IncomingHttpHeaders,
 } from 'node:http2';
 import type { AccessControl } from '../../src/auth/access.js';
-import { ClientListener } from '../../src/api/grpc/client-listener.js';
+import { ClientListener } from '../../src/api/grpc/grpc-js/grpc-js-listener.js';
 import type { CallMemory } from '../../src/router/call-memory.js';
 import { Deadlines } from '../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../src/api/grpc/relay/grpc-endpoint.js';
-import { createGrpcServer, type AdminMethods } from '../../src/api/grpc/relay/grpc-server.js';
+import { GrpcEndpoint } from '../../src/api/grpc/lean/relay/relay.js';
+import { createGrpcServer, type AdminMethods } from '../../src/api/grpc/grpc-js/grpc-js-server.js';
 import type { StreamMethods } from '../../src/api/grpc/stream-methods.js';
 import type { RequestBudget } from '../../src/api/grpc/request-budget.js';
-import { LeanListener } from '../../src/api/grpc/lean-listener.js';
+import { LeanListener } from '../../src/api/grpc/lean/lean-listener.js';
 import { defaultLimits, type ApiLimits } from '../../src/config/limits.js';
 import type { UnaryMethods } from '../../src/router/unary.js';
 import { systemClock, type Clock } from '../../src/observe/clock.js';

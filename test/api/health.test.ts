@@ -7,7 +7,7 @@ import {
 } from '@grpc/grpc-js';
 import { expect } from 'chai';
 import { service } from 'grpc-health-check';
-import { Health, type ReplicaState } from '../../src/api/grpc/relay/health.js';
+import { Health, type ReplicaState } from '../../src/api/grpc/grpc-js/health.js';
 
 interface Reply {
   readonly status: string;

@@ -17,7 +17,7 @@ import { ErrorCode } from '../http2/frames.js';
 import { encodeHeaderBlock } from '../http2/hpack-encoder.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { acceptedEncodings } from './compression.js';
-import { MessageQueue } from './message-queue.js';
+import { MessageQueue } from './lean/message-queue.js';
 import { asPipelineError, type Evictable, type RequestBudget } from './request-budget.js';
 import {
   getMessageBytesMax,

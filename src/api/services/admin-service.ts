@@ -40,7 +40,7 @@ import { slotOf } from '../../slots/slot.js';
 import { countSlots, type SlotSpan } from '../../slots/slot-spans.js';
 import type { MigrationRecord, PinRecord, Topology } from '../../meta/topology/topology.js';
 import type { AdminGroup, LeaderCalls } from '../../router/leader-calls.js';
-import type { AdminMethods } from '../grpc/relay/grpc-server.js';
+import type { AdminMethods } from '../grpc/grpc-js/grpc-js-server.js';
 
 export interface AdminServiceOptions {
   /** Returns the Raft groups that have a replica on this node. */

@@ -6,7 +6,7 @@ import type { ReadViewReply } from '../../../proto/messages.js';
 import type { UnaryMethod } from '../../router/unary.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
-import type { AdminMethods } from '../grpc/relay/grpc-server.js';
+import type { AdminMethods } from '../grpc/grpc-js/grpc-js-server.js';
 
 const { request: requests, reply: replies } = rpc.readView;
 

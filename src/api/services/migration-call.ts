@@ -3,7 +3,7 @@
  * client request, and a migration chunk that carries a maximum-size change can exceed that.
  */
 import type { StepMigrationReply } from '../../../proto/messages.js';
-import type { AdminMethods } from '../grpc/relay/grpc-server.js';
+import type { AdminMethods } from '../grpc/grpc-js/grpc-js-server.js';
 import { toKvError } from '../../wire/status.js';
 import type { UnaryMethod } from '../../router/unary.js';
 import { rpc } from '../../wire/rpc.js';

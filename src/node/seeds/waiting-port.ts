@@ -3,10 +3,10 @@
  * RPC with a retryable error that says what the node is waiting for.
  */
 import { serviceDefinition } from '../../../proto/definitions.js';
-import { ClientListener, type ListeningPort } from '../../api/grpc/client-listener.js';
-import type { ClientListenerOptions } from '../../api/grpc/client-listener.js';
-import { GrpcEndpoint } from '../../api/grpc/relay/grpc-endpoint.js';
-import { createGrpcServer } from '../../api/grpc/relay/grpc-server.js';
+import { ClientListener, type ListeningPort } from '../../api/grpc/grpc-js/grpc-js-listener.js';
+import type { ClientListenerOptions } from '../../api/grpc/grpc-js/grpc-js-listener.js';
+import { GrpcEndpoint } from '../../api/grpc/lean/relay/relay.js';
+import { createGrpcServer } from '../../api/grpc/grpc-js/grpc-js-server.js';
 import { defaultLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';

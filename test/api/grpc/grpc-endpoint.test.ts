@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { Server } from '@grpc/grpc-js';
 import { expect } from 'chai';
-import { GrpcEndpoint } from '../../../src/api/grpc/relay/grpc-endpoint.js';
+import { GrpcEndpoint } from '../../../src/api/grpc/lean/relay/relay.js';
 import { connectTo, endpointKinds, framed, openPort, RawCall, waitUntil } from '../client-port.js';
 
 const origin = { identity: '', isUser: false };

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { MessageQueue } from '../../../src/api/grpc/message-queue.js';
+import { MessageQueue } from '../../../src/api/grpc/lean/message-queue.js';
 import { frameMessage } from '../../../src/wire/grpc-frame.js';
 
 describe('the queue that splits the body of a streaming gRPC request into messages', () => {

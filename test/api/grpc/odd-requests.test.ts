@@ -1,10 +1,10 @@
 import { expect } from 'chai';
-import { ClientListener } from '../../../src/api/grpc/client-listener.js';
+import { ClientListener } from '../../../src/api/grpc/grpc-js/grpc-js-listener.js';
 import { Deadlines } from '../../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../../src/api/grpc/relay/grpc-endpoint.js';
-import { createGrpcServer } from '../../../src/api/grpc/relay/grpc-server.js';
+import { GrpcEndpoint } from '../../../src/api/grpc/lean/relay/relay.js';
+import { createGrpcServer } from '../../../src/api/grpc/grpc-js/grpc-js-server.js';
 import { ErrorCode, FrameType } from '../../../src/api/http2/frames.js';
-import { LeanListener } from '../../../src/api/grpc/lean-listener.js';
+import { LeanListener } from '../../../src/api/grpc/lean/lean-listener.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { systemClock } from '../../../src/observe/clock.js';
 import { data, END, frame, hello, RawPeer, requestBlock, WHOLE } from '../http2/raw-peer.js';

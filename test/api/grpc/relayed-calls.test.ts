@@ -5,7 +5,7 @@ import { constants, type ClientHttp2Session } from 'node:http2';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { createSocketPair } from '../../../src/api/grpc/relay/socket-pair.js';
+import { createSocketPair } from '../../../src/api/grpc/lean/relay/socket-pair.js';
 import { scanUnreadMsMax, type StreamMethods } from '../../../src/api/grpc/stream-methods.js';
 import { KiB } from '../../../src/bytes.js';
 import { statusToError } from '../../../src/wire/status.js';

@@ -10,8 +10,8 @@ import {
   congestionCheckIntervalMs,
   AuthInterceptor,
 } from '../../../src/api/grpc/auth-interceptor.js';
-import { publicStreamsMax } from '../../../src/api/grpc/relay/grpc-endpoint.js';
-import { publicRequestTimeoutMs } from '../../../src/api/grpc/relay/relayed-request.js';
+import { publicStreamsMax } from '../../../src/api/grpc/lean/relay/relay.js';
+import { publicRequestTimeoutMs } from '../../../src/api/grpc/grpc-js/request-guard.js';
 import {
   anonymousCallsMax,
   rejectionDelayMsMax,

@@ -38,7 +38,7 @@ import { identityHeader, decodeIdentity } from '../auth-interceptor.js';
 import { readRequests } from './read-requests.js';
 import { Health } from './health.js';
 import { addReflection } from './reflection.js';
-import { publicMessageBytesMax } from './relayed-request.js';
+import { publicMessageBytesMax } from './request-guard.js';
 import type { ApiLimits } from '../../../config/limits.js';
 import { toStatusTrailers, toKvError } from '../../../wire/status.js';
 import { deadlineError, computeDeadline } from '../unary-call.js';

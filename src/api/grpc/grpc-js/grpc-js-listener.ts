@@ -12,22 +12,22 @@ import {
 } from 'node:http2';
 import type { AddressInfo, Server, ServerOpts, Socket } from 'node:net';
 import { status as statusCodes } from '@grpc/grpc-js';
-import { serviceDefinition } from '../../../proto/definitions.js';
-import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
-import type { ConnectionBudget } from '../../auth/connection-budget.js';
-import { transactionPaths } from '../../router/peer-forwarder.js';
-import { clusterHeader } from '../../router/cluster-guard.js';
-import { hasRedirectDetail, toKvError } from '../../wire/status.js';
-import { AuthInterceptor, type ClosableConnection } from './auth-interceptor.js';
-import type { GrpcEndpoint } from './relay/grpc-endpoint.js';
-import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
-import { TokenBucket, describeResetLimit } from '../http2/limits.js';
-import { RequestBudget } from './request-budget.js';
-import { closeForOverload, firstHeaderValue, UnaryEndpoint } from './unary-endpoint.js';
-import { forwardedHeader, type RpcEnvironment, type UnaryMethods } from '../../router/unary.js';
-import type { StreamMethods } from './stream-methods.js';
-import { WatchAllowance } from './watch-allowance.js';
-import { rpc } from '../../wire/rpc.js';
+import { serviceDefinition } from '../../../../proto/definitions.js';
+import { tlsRequiredMessage, type TlsPorts } from '../../../auth/accept.js';
+import type { ConnectionBudget } from '../../../auth/connection-budget.js';
+import { transactionPaths } from '../../../router/peer-forwarder.js';
+import { clusterHeader } from '../../../router/cluster-guard.js';
+import { hasRedirectDetail, toKvError } from '../../../wire/status.js';
+import { AuthInterceptor, type ClosableConnection } from '../auth-interceptor.js';
+import type { GrpcEndpoint } from '../lean/relay/relay.js';
+import { ErrorCode, goawayFrame, settingsFrame } from '../../http2/frames.js';
+import { TokenBucket, describeResetLimit } from '../../http2/limits.js';
+import { RequestBudget } from '../request-budget.js';
+import { closeForOverload, firstHeaderValue, UnaryEndpoint } from '../unary-endpoint.js';
+import { forwardedHeader, type RpcEnvironment, type UnaryMethods } from '../../../router/unary.js';
+import type { StreamMethods } from '../stream-methods.js';
+import { WatchAllowance } from '../watch-allowance.js';
+import { rpc } from '../../../wire/rpc.js';
 
 /**
  * The rate limit for streams that a client resets. It is just below nghttp2's own limit (a burst of

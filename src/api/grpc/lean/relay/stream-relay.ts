@@ -3,16 +3,16 @@
  * with backpressure, and passes on end of stream, trailers and cancellation.
  */
 import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
-import { encodeHeaderBlock } from '../../http2/hpack-encoder.js';
-import { ErrorCode } from '../../http2/frames.js';
-import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js';
+import { encodeHeaderBlock } from '../../../http2/hpack-encoder.js';
+import { ErrorCode } from '../../../http2/frames.js';
+import type { ServerStream, StreamConsumer } from '../../../http2/server-stream.js';
 import { type FragmentBudget } from '../fragment-budget.js';
-import { copyBytes } from '../../../bytes.js';
-import type { KvError } from '../../../errors.js';
-import { UnreadReplies } from '../../../router/call-memory.js';
-import { pausedRelayBytes, type GrpcEndpoint } from './grpc-endpoint.js';
-import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
-import { buildErrorResponseHeaders } from '../unary-call.js';
+import { copyBytes } from '../../../../bytes.js';
+import type { KvError } from '../../../../errors.js';
+import { UnreadReplies } from '../../../../router/call-memory.js';
+import { pausedRelayBytes, type GrpcEndpoint } from './relay.js';
+import { RelayedRequest, type RelayedRequestOptions } from '../../grpc-js/request-guard.js';
+import { buildErrorResponseHeaders } from '../../unary-call.js';
 
 /**
  * The relay stops reading from grpc-js while more than this many response bytes wait for the

@@ -2,7 +2,7 @@
  * Buffers the body of a streaming request and splits it into length-prefixed gRPC messages. Chunks
  * are copied, so tiny frames use no more memory than their content.
  */
-import { framePrefixBytes } from '../../wire/grpc-frame.js';
+import { framePrefixBytes } from '../../../wire/grpc-frame.js';
 
 const emptyBuffer = Buffer.alloc(0);
 

@@ -6,8 +6,8 @@
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import type { ClientHttp2Stream, OutgoingHttpHeaders } from 'node:http2';
 import { status as statusCodes } from '@grpc/grpc-js';
-import { isRedirect, KvError } from '../../errors.js';
-import type { UserPermissions } from '../../auth/access.js';
+import { isRedirect, KvError } from '../../../errors.js';
+import type { UserPermissions } from '../../../auth/access.js';
 import { extractGrpcCallHeaders, type GrpcCallHeaders } from './call-fields.js';
 import {
   createListeningServer,
@@ -15,23 +15,23 @@ import {
   socketOptions,
   type ClientListenerOptions,
   type ListeningPort,
-} from './client-listener.js';
-import { frameMessage } from '../../wire/grpc-frame.js';
-import { Slab } from '../http2/frame-sender.js';
-import { ErrorCode } from '../http2/frames.js';
-import { encodeHeaderBlock } from '../http2/hpack-encoder.js';
-import { defaultHttp2Limits, type Http2Limits } from '../http2/limits.js';
-import type { RequestHead } from '../http2/request-head.js';
-import { ServerConnection } from '../http2/server-connection.js';
-import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
-import { ReplyFlowControl } from './reply-flow.js';
-import { RequestBudget } from './request-budget.js';
-import { isBidirectional } from './stream-methods.js';
+} from '../grpc-js/grpc-js-listener.js';
+import { frameMessage } from '../../../wire/grpc-frame.js';
+import { Slab } from '../../http2/frame-sender.js';
+import { ErrorCode } from '../../http2/frames.js';
+import { encodeHeaderBlock } from '../../http2/hpack-encoder.js';
+import { defaultHttp2Limits, type Http2Limits } from '../../http2/limits.js';
+import type { RequestHead } from '../../http2/request-head.js';
+import { ServerConnection } from '../../http2/server-connection.js';
+import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js';
+import { ReplyFlowControl } from '../reply-flow.js';
+import { RequestBudget } from '../request-budget.js';
+import { isBidirectional } from '../stream-methods.js';
 import { FragmentBudget } from './fragment-budget.js';
-import { toGrpcStatusName, toKvError } from '../../wire/status.js';
-import { AuthInterceptor } from './auth-interceptor.js';
-import type { CallOrigin } from './relay/grpc-endpoint.js';
-import type { RelayedRequestOptions } from './relay/relayed-request.js';
+import { toGrpcStatusName, toKvError } from '../../../wire/status.js';
+import { AuthInterceptor } from '../auth-interceptor.js';
+import type { CallOrigin } from './relay/relay.js';
+import type { RelayedRequestOptions } from '../grpc-js/request-guard.js';
 import { StreamRelay } from './relay/stream-relay.js';
 import {
   findNonGrpcHttpStatus,
@@ -39,15 +39,15 @@ import {
   replyContentType,
   UnaryCall,
   type UnaryResponder,
-} from './unary-call.js';
-import type { UnaryMethod } from '../../router/unary.js';
-import { copyBytes } from '../../bytes.js';
-import { systemClock } from '../../observe/clock.js';
-import { AcceptBatch } from '../../wire/accept-batch.js';
-import { rpc } from '../../wire/rpc.js';
-import { PipelineStream } from './pipeline-stream.js';
-import { WatchAllowance } from './watch-allowance.js';
-import { WatchStream } from './watch-stream.js';
+} from '../unary-call.js';
+import type { UnaryMethod } from '../../../router/unary.js';
+import { copyBytes } from '../../../bytes.js';
+import { systemClock } from '../../../observe/clock.js';
+import { AcceptBatch } from '../../../wire/accept-batch.js';
+import { rpc } from '../../../wire/rpc.js';
+import { PipelineStream } from '../pipeline-stream.js';
+import { WatchAllowance } from '../watch-allowance.js';
+import { WatchStream } from '../watch-stream.js';
 
 const okHeaders = encodeHeaderBlock([
   [':status', '200'],

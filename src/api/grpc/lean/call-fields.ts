@@ -2,11 +2,11 @@
  * Extracts the headers that matter to a gRPC call in a single pass. If a header is repeated, the
  * first value wins.
  */
-import { clusterHeader } from '../../router/cluster-guard.js';
-import { forwardedHeader } from '../../router/unary.js';
-import type { RequestHead } from '../http2/request-head.js';
-import type { IncomingCall } from './auth-interceptor.js';
-import type { UnaryCallHeaders } from './unary-call.js';
+import { clusterHeader } from '../../../router/cluster-guard.js';
+import { forwardedHeader } from '../../../router/unary.js';
+import type { RequestHead } from '../../http2/request-head.js';
+import type { IncomingCall } from '../auth-interceptor.js';
+import type { UnaryCallHeaders } from '../unary-call.js';
 
 export interface GrpcCallHeaders
   extends IncomingCall, Pick<UnaryCallHeaders, 'timeout' | 'encoding' | 'forwarded'> {

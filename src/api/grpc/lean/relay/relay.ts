@@ -7,18 +7,18 @@ import { constants, type ClientHttp2Stream } from 'node:http2';
 import type { IncomingHttpHeaders, OutgoingHttpHeaders, ServerHttp2Stream } from 'node:http2';
 import { tmpdir } from 'node:os';
 import type { Server } from '@grpc/grpc-js';
-import { copyBytes, KiB, MiB } from '../../../bytes.js';
-import { KvError, messageOf } from '../../../errors.js';
-import { isPublicRpc } from '../../../router/rpc-permissions.js';
-import { UnreadReplies, type CallMemory } from '../../../router/call-memory.js';
-import { forwardedHeader } from '../../../router/unary.js';
-import { parseTimeoutMs } from '../../../wire/grpc-frame.js';
-import { identityHeader } from '../auth-interceptor.js';
-import type { GrpcServer } from './grpc-server.js';
+import { copyBytes, KiB, MiB } from '../../../../bytes.js';
+import { KvError, messageOf } from '../../../../errors.js';
+import { isPublicRpc } from '../../../../router/rpc-permissions.js';
+import { UnreadReplies, type CallMemory } from '../../../../router/call-memory.js';
+import { forwardedHeader } from '../../../../router/unary.js';
+import { parseTimeoutMs } from '../../../../wire/grpc-frame.js';
+import { identityHeader } from '../../auth-interceptor.js';
+import type { GrpcServer } from '../../grpc-js/grpc-js-server.js';
 import { LoopbackSession } from './loopback-session.js';
-import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
-import { buildErrorResponseHeaders } from '../unary-call.js';
-import { respondWithHeadersOnly } from '../unary-endpoint.js';
+import { RelayedRequest, type RelayedRequestOptions } from '../../grpc-js/request-guard.js';
+import { buildErrorResponseHeaders } from '../../unary-call.js';
+import { respondWithHeadersOnly } from '../../unary-endpoint.js';
 
 const unavailableTrailers = {
   ':status': 200,
