@@ -19,7 +19,7 @@ import { Host, type HostedGroup } from '../../src/group/host.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../src/meta/commands/schema.js';
 import { findShard, type Topology } from '../../src/meta/topology/topology.js';
-import { MemoryNetwork } from '../../src/transport/memory-transport.js';
+import { MemoryNetwork } from '../transport/memory-transport.js';
 import { quickRaft, smallLimits, tickMs } from '../group/cluster.js';
 import { SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
 import { ManualClock } from '../support/manual-clock.js';

@@ -6,7 +6,7 @@ import type { Group } from '../../src/group/group.js';
 import { Host, type GroupOptions } from '../../src/group/host.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
 import { silentLog } from '../../src/observe/log.js';
-import { MemoryNetwork } from '../../src/transport/memory-transport.js';
+import { MemoryNetwork } from '../transport/memory-transport.js';
 import { quickRaft, tickMs } from '../group/cluster.js';
 import { clusterOf } from '../meta/clusters.js';
 import { SimulatedDisk } from '../storage/raft-log/simulated-disk.js';

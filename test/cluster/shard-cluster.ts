@@ -22,7 +22,7 @@ import type { MetaCommand } from '../../src/meta/meta-machine.js';
 import { findShard, type ReplicaRecord, type Topology } from '../../src/meta/topology/topology.js';
 import type { Slot } from '../../src/slots/slot.js';
 import { silentLog } from '../../src/observe/log.js';
-import { MemoryNetwork, type MemoryTransport } from '../../src/transport/memory-transport.js';
+import { MemoryNetwork, type MemoryTransport } from '../transport/memory-transport.js';
 import { quickRaft, tickMs } from '../group/cluster.js';
 import { after, clusterOf } from '../meta/clusters.js';
 import { bytes, put, text } from '../shard/support/command-texts.js';

@@ -9,7 +9,7 @@ import type { GroupLimits } from '../../src/group/group-context.js';
 import type { Group, ProposeOutcome, ReadOutcome } from '../../src/group/group.js';
 import { Host, type RaftSettings } from '../../src/group/host.js';
 import type { LogMemoryLimits } from '../../src/group/log-memory.js';
-import { MemoryNetwork, type MemoryTransport } from '../../src/transport/memory-transport.js';
+import { MemoryNetwork, type MemoryTransport } from '../transport/memory-transport.js';
 import {
   randomFrom,
   SimulatedDisk,

@@ -11,8 +11,8 @@ import {
   checkDurableBeforeSend,
   checkRestart,
   holdsForQuorum,
-} from '../../raft/debug/invariants.js';
-import type { DurableState, Invariant, LogTerms } from '../../raft/debug/invariants.js';
+} from './support/invariants.js';
+import type { DurableState, Invariant, LogTerms } from './support/invariants.js';
 
 const ids = (...numbers: number[]): ReplicaId[] => numbers.map((id) => replicaId(id));
 

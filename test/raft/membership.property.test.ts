@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { decodeMembership, encodeMembership, isJoint, createMembership } from '../../raft/index.js';
 import type { Membership, ReplicaId } from '../../raft/index.js';
-import { checkMembershipForm, holdsForQuorum } from '../../raft/debug/invariants.js';
+import { checkMembershipForm, holdsForQuorum } from './support/invariants.js';
 import { enterChange, leaveJoint } from '../../raft/membership.js';
 import { ids, members } from './support/lone-member.js';
 

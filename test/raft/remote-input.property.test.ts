@@ -5,8 +5,8 @@
 import fc from 'fast-check';
 import { EntryKind, encodeMembership, createMembership, noReplica } from '../../raft/index.js';
 import type { Entry, Message } from '../../raft/index.js';
-import { describeMessage } from '../../raft/debug/describe.js';
-import { checkMember } from '../../raft/debug/invariants.js';
+import { describeMessage } from './support/describe.js';
+import { checkMember } from './support/invariants.js';
 import { LoneMember, members, stateWith, voters } from './support/lone-member.js';
 
 /** Casts arbitrary fields to a message, as a decoder without validation would. */

@@ -16,7 +16,7 @@ import { slotOf } from '../../src/slots/slot.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import { encodeWrites } from '../../src/shard/apply/codecs/command-codec.js';
 import { WholeShard } from './support/replica.js';
-import { MemoryNetwork } from '../../src/transport/memory-transport.js';
+import { MemoryNetwork } from '../transport/memory-transport.js';
 import { quickRaft, readIndex, smallLimits, withCluster } from '../group/cluster.js';
 import { SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
 import { ManualClock } from '../support/manual-clock.js';

@@ -9,7 +9,7 @@ import { extname, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { printTable } from '../../../src/cli/output.js';
-import { measureRaftLog } from '../../../storage/raft-log/measure.js';
+import { measureRaftLog } from '../raft-log.js';
 import { generateLoad } from '../load/load-process.js';
 import { median } from '../median.js';
 

@@ -6,7 +6,7 @@ import {
   describeMessage,
   describeEntryId,
   describeReplica,
-} from '../../../raft/debug/describe.js';
+} from './describe.js';
 import { defaultOptions, member } from './scenario-group.js';
 import type { ScenarioGroup } from './scenario-group.js';
 import { driverSteps } from './scenario-member.js';

@@ -19,7 +19,7 @@ import type {
   Term,
   TermRun,
 } from '../../../raft/index.js';
-import { describePayload } from '../../../raft/debug/describe.js';
+import { describePayload } from './describe.js';
 
 /** The part of a Ready that is written and synced together. */
 export type PersistBatch = Pick<

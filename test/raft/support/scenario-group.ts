@@ -8,7 +8,7 @@ import type {
   Message,
   RaftOptions,
 } from '../../../raft/index.js';
-import { describeMessage } from '../../../raft/debug/describe.js';
+import { describeMessage } from './describe.js';
 import { ScenarioLaws } from './scenario-invariants.js';
 import { ScenarioMember } from './scenario-member.js';
 import { ScenarioNetwork } from './scenario-network.js';

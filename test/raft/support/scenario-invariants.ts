@@ -3,7 +3,7 @@
  * wrong. A violation throws. They hold within one generation, not across a forced recovery (D07).
  */
 import type { Entry, LogIndex, Message, ReplicaId, Term } from '../../../raft/index.js';
-import { describeEntry, describeMessage } from '../../../raft/debug/describe.js';
+import { describeEntry, describeMessage } from './describe.js';
 import type { ScenarioDisk } from './scenario-disk.js';
 
 export class ScenarioLaws {

@@ -26,7 +26,7 @@ import {
   describeReplica,
   describeSnapshot,
   describePersistBatch,
-} from '../../../raft/debug/describe.js';
+} from './describe.js';
 import { ScenarioDisk } from './scenario-disk.js';
 import type { Image, PersistBatch } from './scenario-disk.js';
 import type { ScenarioLaws } from './scenario-invariants.js';

@@ -13,7 +13,7 @@ import type { CommandResult, Write } from '../../../src/shard/apply/command.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { Shard, type AppliedWrites, type ReadResult } from '../../../src/shard/shard.js';
 import { slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
-import { MemoryNetwork } from '../../../src/transport/memory-transport.js';
+import { MemoryNetwork } from '../../transport/memory-transport.js';
 import { MemoryEngine, RaftLog } from '../../../storage/index.js';
 import { quickRaft, smallLimits, tickMs } from '../../group/cluster.js';
 import { SimulatedDisk } from '../../storage/raft-log/simulated-disk.js';

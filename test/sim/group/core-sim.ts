@@ -4,7 +4,7 @@
  */
 import { isMember, createMembership, nodeId, replicaId } from '../../../raft/index.js';
 import type { Generation, Member, Membership, ReplicaId } from '../../../raft/index.js';
-import { holdsForQuorum } from '../../../raft/debug/invariants.js';
+import { holdsForQuorum } from '../../raft/support/invariants.js';
 import { Convergence } from './convergence.js';
 import { Coverage, covered } from '../coverage.js';
 import type { CoverageCounts } from '../coverage.js';

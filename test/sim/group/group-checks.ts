@@ -1,5 +1,5 @@
 /**
- * Runs the checks of `raft/debug/invariants.ts` after each event, plus those that need the
+ * Runs the checks of `test/raft/support/invariants.ts` after each event, plus those that need the
  * simulator's knowledge of every disk and state machine.
  */
 import { noReplica } from '../../../raft/index.js';
@@ -20,7 +20,7 @@ import {
   checkMessage,
   checkDurableBeforeSend,
   checkRestart,
-} from '../../../raft/debug/invariants.js';
+} from '../../raft/support/invariants.js';
 import type { Coverage } from '../coverage.js';
 import type { PersistBatch, SimDisk } from './sim-disk.js';
 import type { EngineState, Image, SimEngine } from './sim-engine.js';

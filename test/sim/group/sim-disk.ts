@@ -17,7 +17,7 @@ import type {
   Term,
   TermRun,
 } from '../../../raft/index.js';
-import type { DurableState } from '../../../raft/debug/invariants.js';
+import type { DurableState } from '../../raft/support/invariants.js';
 import type { SimRandom } from '../random.js';
 
 /** The part of a Ready that is written and synced together. */

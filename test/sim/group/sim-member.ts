@@ -14,7 +14,7 @@ import type {
   Ready,
   ReplicaId,
 } from '../../../raft/index.js';
-import { describeMessage, describePersistBatch } from '../../../raft/debug/describe.js';
+import { describeMessage, describePersistBatch } from '../../raft/support/describe.js';
 import type { Coverage } from '../coverage.js';
 import type { CheckedMember, GroupChecks } from './group-checks.js';
 import type { ReadEnd, WriteEnd } from './waiting-clients.js';

@@ -3,7 +3,7 @@
  * delay and reorder messages, be cut or slowed, or lose one type of message.
  */
 import type { Generation, Message, MessageType, ReplicaId } from '../../../raft/index.js';
-import { describeMessage } from '../../../raft/debug/describe.js';
+import { describeMessage } from '../../raft/support/describe.js';
 import type { Coverage } from '../coverage.js';
 import type { SimRandom } from '../random.js';
 import type { Image } from './sim-engine.js';

@@ -3,7 +3,7 @@
  * node.
  */
 import type { GroupId, RaftStatus, ReplicaId } from '../../../raft/index.js';
-import { checkMember, checkMessage, GroupInvariants } from '../../../raft/debug/invariants.js';
+import { checkMember, checkMessage, GroupInvariants } from '../../raft/support/invariants.js';
 import { Driver } from '../../../src/group/driver.js';
 import type { HostedGroup } from '../../../src/group/host.js';
 import { isPin } from '../../../src/slots/pins.js';

@@ -1,5 +1,5 @@
 /** Injects the faults of a plan at their planned rates, and ends each after a while. */
-import { holdsForQuorum } from '../../../raft/debug/invariants.js';
+import { holdsForQuorum } from '../../raft/support/invariants.js';
 import type { SimRandom } from '../random.js';
 import { electionTicks, nodeFaults, type NodeFault } from './plan.js';
 import type { SimNode } from './sim-node.js';

@@ -1,7 +1,7 @@
 /** Benchmarks the Raft log on the local disk, for `npm run bench`. */
 import { EntryKind, groupId, nodeId, replicaId, createMembership } from '../../raft/index.js';
 import type { Entry } from '../../raft/index.js';
-import { RaftLog } from './raft-log.js';
+import { RaftLog } from '../../storage/raft-log/raft-log.js';
 
 export interface RaftLogMeasurement {
   readonly entriesPerSync: number;

@@ -3,11 +3,11 @@
  * that tests can partition, delay and inspect.
  */
 import type { NodeId } from '../../raft/index.js';
-import { ByteReader } from '../bytes.js';
-import { supportedClusterLevel } from '../config/level.js';
-import type { Clock } from '../observe/clock.js';
-import { FrameKind, FrameParser, FrameWriter } from './frame.js';
-import { decodeMessage, encodeMessage } from './message-codec.js';
+import { ByteReader } from '../../src/bytes.js';
+import { supportedClusterLevel } from '../../src/config/level.js';
+import type { Clock } from '../../src/observe/clock.js';
+import { FrameKind, FrameParser, FrameWriter } from '../../src/transport/frame.js';
+import { decodeMessage, encodeMessage } from '../../src/transport/message-codec.js';
 import {
   SnapshotInterrupted,
   type GroupMessage,
@@ -15,7 +15,7 @@ import {
   type SnapshotHeader,
   type Transport,
   type TransportReceiver,
-} from './transport.js';
+} from '../../src/transport/transport.js';
 
 /** Decides, when a message is sent, whether the network delivers or loses it. */
 export type LinkFilter = (from: NodeId, to: NodeId, message: GroupMessage) => 'pass' | 'lose';

@@ -4,9 +4,9 @@
  * `7@3` is the entry with index 7 and term 3. `1->2` is a message from replica 1 to replica 2. `4/n2` is
  * replica 4 on node 2. These functions never throw, so that logging a malformed message is safe.
  */
-import { decodeMembership } from '../membership.js';
-import type { Message } from '../message.js';
-import type { Fetch, ReadState, Ready } from '../ready.js';
+import { decodeMembership } from '../../../raft/membership.js';
+import type { Message } from '../../../raft/message.js';
+import type { Fetch, ReadState, Ready } from '../../../raft/ready.js';
 import type {
   Entry,
   HardState,
@@ -15,8 +15,8 @@ import type {
   ReplicaId,
   SnapshotMeta,
   Term,
-} from '../types.js';
-import { EntryKind, noReplica } from '../types.js';
+} from '../../../raft/types.js';
+import { EntryKind, noReplica } from '../../../raft/types.js';
 
 /** Longer payloads are truncated in the output, because a value can be a megabyte long. */
 const payloadCharactersMax = 48;

@@ -9,11 +9,18 @@
  *
  * Memory grows by one record per entry and term, which is acceptable for a bounded simulation.
  */
-import type { AppendRequest, Message } from '../message.js';
-import type { RaftOptions, RaftStatus } from '../raw-node.js';
-import type { EntryId } from '../ready.js';
-import type { Entry, HardState, LogIndex, Membership, ReplicaId, Term } from '../types.js';
-import { noReplica } from '../types.js';
+import type { AppendRequest, Message } from '../../../raft/message.js';
+import type { RaftOptions, RaftStatus } from '../../../raft/raw-node.js';
+import type { EntryId } from '../../../raft/ready.js';
+import type {
+  Entry,
+  HardState,
+  LogIndex,
+  Membership,
+  ReplicaId,
+  Term,
+} from '../../../raft/types.js';
+import { noReplica } from '../../../raft/types.js';
 
 /**
  * The names under which a violation is reported. The first five are from figure 3 of the Raft
