@@ -1,6 +1,6 @@
 /**
- * The public interface of the Raft core, and the only file of it that the server imports. Tests and
- * simulations also use describe.ts and invariants.ts. README.md gives an overview.
+ * The public interface of the Raft core, and the only file of it that the server imports. README.md
+ * gives an overview.
  */
 export * from './types.js';
 export * from './message.js';

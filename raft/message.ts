@@ -123,7 +123,10 @@ export interface ReadIndexReply extends MessageHeader<'readIndexReply'> {
   readonly refused: boolean;
 }
 
-/** Any Raft message. A new message type also needs a case in core.ts, message-check.ts and describe.ts. */
+/**
+ * Any Raft message. A new message type also needs a case in core.ts, message-check.ts and
+ * test/raft/support/describe.ts.
+ */
 export type Message =
   | VoteRequest
   | VoteReply

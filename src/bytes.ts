@@ -11,7 +11,9 @@ export const MiB = 1024 * KiB;
  * few dozen bytes long.
  */
 const initialBufferBytes = 128;
-const emptyBuffer = Buffer.alloc(0);
+
+/** The empty byte string. It is shared, so never transfer it to another thread. */
+export const noBytes: Buffer = Buffer.alloc(0);
 
 /**
  * Returns the same bytes as a Buffer, without copying. Most inputs are already Buffers, and
@@ -74,7 +76,7 @@ export function readU64(bytes: Buffer, at: number): number {
 }
 
 export class ByteWriter {
-  private buffer = emptyBuffer;
+  private buffer = noBytes;
   private length = 0;
   private readonly expectedBytes: number;
 
@@ -166,7 +168,7 @@ export class ByteWriter {
   /** Returns the written bytes and resets the writer. */
   finish(): Buffer {
     const bytes = this.buffer.subarray(0, this.length);
-    this.buffer = emptyBuffer;
+    this.buffer = noBytes;
     this.length = 0;
     return bytes;
   }

@@ -10,6 +10,7 @@
  * is a prefix of another, and keys with a common prefix form one range.
  */
 import type { GroupId, ReplicaId } from '../raft/index.js';
+import { asBuffer } from './buffers.js';
 import type { KeyRange } from './engine.js';
 import { allocateScratch } from './scratch.js';
 import { joinUint64 } from './uint64.js';
@@ -183,8 +184,7 @@ export interface SlotKeyParts extends SlotInstance {
 
 /** Decodes a key made by `slotKey`. The parts may alias `bytes`. Throws RangeError for a malformed key. */
 export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
-  const key =
-    bytes instanceof Buffer ? bytes : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+  const key = asBuffer(bytes);
   if (key.length < keyHeaderBytes + 2)
     throw new RangeError(`engine key of ${key.length} bytes is too short`);
   const slot = key.readUInt16BE(replicaPrefixBytes);

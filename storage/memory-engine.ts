@@ -2,6 +2,7 @@
  * An in-memory state engine with fault injection. Tests and simulations use it in place of RocksDB, and so
  * can nodes whose state may be rebuilt from the Raft log.
  */
+import { asBuffer, noBytes } from './buffers.js';
 import {
   EngineClosed,
   EngineFailure,
@@ -22,8 +23,7 @@ import { createArrayScan } from './engine-job.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 
 /** Converts a key to a string with the same sort order; latin1 maps each byte to one code unit. */
-const keyToString = (key: Uint8Array): string =>
-  Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
+const keyToString = (key: Uint8Array): string => asBuffer(key).toString('latin1');
 
 const extraUnsortedKeysMax = 1024;
 
@@ -301,8 +301,6 @@ function applyChange(map: SortedMap, change: EngineChange): void {
   }
 }
 
-const emptyValue = new Uint8Array();
-
 /** A copy-on-write engine snapshot: it copies its range only if the engine is written before it is closed. */
 class MemorySnapshot implements EngineSnapshot {
   private map: SortedMap;
@@ -367,7 +365,7 @@ class MemoryIterator implements EngineIterator {
       if (pair === undefined) break;
       bytes += pair.key.length + (keysOnly ? 0 : pair.value.length);
       if (page.length > 0 && bytes > pageBytesMax) break;
-      page.push(keysOnly ? { key: pair.key, value: emptyValue } : pair);
+      page.push(keysOnly ? { key: pair.key, value: noBytes } : pair);
       this.position++;
     }
     return Promise.resolve(page);

@@ -3,6 +3,7 @@
  * inside. Each pair is stored as key length u32, key, value length u32, value. Keys lack their
  * replica prefix, so that another replica can write the chunk.
  */
+import { asBuffer } from './buffers.js';
 import type { Pair } from './engine.js';
 import { replicaPrefixBytes } from './keys.js';
 import { allocateScratch } from './scratch.js';
@@ -49,7 +50,7 @@ export class ChunkPacker {
  * malformed. The values alias the chunk.
  */
 export function unpackChunk(bytes: Uint8Array, prefix: Uint8Array): Pair[] | undefined {
-  const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+  const chunk = asBuffer(bytes);
   const findFieldEnd = (at: number): number =>
     at + lengthBytes <= chunk.length ? at + lengthBytes + chunk.readUInt32BE(at) : Infinity;
   const pairs: Pair[] = [];

@@ -1,5 +1,6 @@
 /** The iterators and engine snapshots of the RocksDB engine. */
 import type { RocksIterator } from 'rocksdb';
+import { noBytes } from './buffers.js';
 import {
   EngineClosed,
   type EngineIterator,
@@ -12,7 +13,6 @@ import {
 import { countPageKeys, type KeyCount } from './reads/disk-monitor.js';
 
 const noOptions = {};
-const noBytes = new Uint8Array();
 /** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
 const pageLengthMax = 1000;
 

@@ -4,6 +4,7 @@
  * ask for thousands of small adjacent ranges, such as slots, at the cost of one sequential read.
  */
 import type { RocksIterator, RocksLevel } from 'rocksdb';
+import { asBuffer } from './buffers.js';
 import { findFirstAtOrAfter } from './engine-job.js';
 import type { KeyRange, Pair, RangeReader } from './engine.js';
 import { getNextKey } from './keys.js';
@@ -45,8 +46,8 @@ export class RocksRangeReader implements RangeReader {
     this.firstKey = start;
     this.iterator = callBinding(() =>
       db.iterator({
-        gte: toBuffer(start),
-        lt: toBuffer(end),
+        gte: asBuffer(start),
+        lt: asBuffer(end),
         keyEncoding: 'buffer',
         valueEncoding: 'buffer',
         highWaterMarkBytes: pageBytesMax,
@@ -93,6 +94,3 @@ export class RocksRangeReader implements RangeReader {
     return this.page;
   }
 }
-
-const toBuffer = (bytes: Uint8Array): Buffer =>
-  Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);

@@ -7,6 +7,7 @@
  * a gap in the sequence. Engine jobs encode and decode the chunks, so the event loop only hands them on.
  */
 import { crc32 } from 'node:zlib';
+import { asBuffer } from './buffers.js';
 import type { Engine, EngineJob, EngineScan, KeyRange, ScanJob } from './engine.js';
 import { getNextKey } from './keys.js';
 import { ChunkPacker, packedChunkBytes, unpackChunk } from './packed-chunk.js';
@@ -115,7 +116,7 @@ export const writeSnapshotChunk: EngineJob<ReceivedChunk, ChunkContent> = {
   module: import.meta.url,
   name: 'writeSnapshotChunk',
   run: (store, { bytes, sequence, prefix }) => {
-    const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+    const chunk = asBuffer(bytes);
     const reason = findDamage(chunk, sequence);
     if (reason !== undefined) return { kind: 'damaged', reason };
     const body = chunk.subarray(chunkHeaderBytes, -crcBytes);

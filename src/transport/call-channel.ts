@@ -9,7 +9,7 @@
  * - record: kind u8, id u32, method u8, timeout in ms u32, body length u32, body
  */
 import type { NodeId } from '../../raft/index.js';
-import { ByteReader, MiB } from '../bytes.js';
+import { ByteReader, MiB, noBytes } from '../bytes.js';
 import { FrameKind, FrameWriter } from './frame.js';
 import { decodeOrReject, MalformedMessage } from './message-codec.js';
 
@@ -39,10 +39,8 @@ export interface CallRecord {
   readonly body: Uint8Array;
 }
 
-const emptyBody = new Uint8Array();
-
 export function createControlRecord(kind: RecordKind): CallRecord {
-  return { kind, id: 0, method: 0, timeoutMs: 0, body: emptyBody };
+  return { kind, id: 0, method: 0, timeoutMs: 0, body: noBytes };
 }
 
 /** The code at one end of a channel. Its methods must not throw. */

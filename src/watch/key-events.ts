@@ -1,11 +1,11 @@
 /** Builds and encodes the events of KV.Watch. */
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
+import { noBytes } from '../bytes.js';
 import type { KeyChange } from '../shard/watch/shard-event.js';
 import { framePrefixBytes } from '../wire/grpc-frame.js';
 import { rpc } from '../wire/rpc.js';
 import type { WatchReply } from './watch-types.js';
 
-const noBytes = new Uint8Array();
 /** The most bytes that an encoded event needs besides its key and value. */
 const eventOverheadBytes = 48;
 

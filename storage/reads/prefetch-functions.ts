@@ -5,6 +5,7 @@
  * Keys cross threads as latin1 strings, because cloning a view would copy its whole buffer.
  */
 import type { RocksLevel } from 'rocksdb';
+import { asBuffer } from '../buffers.js';
 import type { WorkerFunction } from '../worker-pool.js';
 import { countPageKeys, observeRead, type ObservedRead } from './disk-monitor.js';
 
@@ -22,8 +23,7 @@ export interface PageToLoad {
   readonly bytesMax: number;
 }
 
-export const encodeKey = (key: Uint8Array): string =>
-  Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
+export const encodeKey = (key: Uint8Array): string => asBuffer(key).toString('latin1');
 
 const decodeKey = (key: string): Buffer => Buffer.from(key, 'latin1');
 

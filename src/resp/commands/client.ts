@@ -4,7 +4,7 @@
  * Invariant: a user without the permission `operate` neither sees nor closes a connection of
  * another user (rule D120). To such a user, those connections do not exist.
  */
-import { KiB } from '../../bytes.js';
+import { KiB, noBytes } from '../../bytes.js';
 import {
   CommandError,
   type ClientState,
@@ -17,7 +17,7 @@ import { defaultUserName } from '../connection/login.js';
 import { parseCountArg, parseIntegerArg, syntaxError, toUpperCase } from '../protocol/arguments.js';
 import { bulk, error, integer, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
 import { trackingSubcommands } from '../tracking/tracking-commands.js';
-import { createCommandBuilder, emptyBuffer } from './support/command-builder.js';
+import { createCommandBuilder } from './support/command-builder.js';
 import { defineContainer } from './support/subcommands.js';
 
 type ClientFilter = (client: ConnectedClient) => boolean;
@@ -182,7 +182,7 @@ function killClients(filters: readonly ClientFilter[], context: CommandContext):
 
 const kill: NodeHandler = (args, context) => {
   if (args.length === 1) {
-    const filter = parseKillFilter('ADDR', args[0] ?? emptyBuffer, context);
+    const filter = parseKillFilter('ADDR', args[0] ?? noBytes, context);
     return killClients([filter], context) > 0 ? ok : error('ERR No such client');
   }
   // As in Redis, a repeated option replaces the earlier one.
@@ -211,10 +211,7 @@ function parseChoice<T extends string>(arg: Buffer | undefined, choices: readonl
   return choice;
 }
 
-function setInfo(
-  [attribute = emptyBuffer, value]: readonly Buffer[],
-  { details }: ClientState,
-): void {
+function setInfo([attribute = noBytes, value]: readonly Buffer[], { details }: ClientState): void {
   const name = attribute.toString('latin1', 0, 128);
   if (toUpperCase(attribute) === 'LIB-NAME') details.libraryName = parseLabel(value, name);
   else if (toUpperCase(attribute) === 'LIB-VER') details.libraryVersion = parseLabel(value, name);

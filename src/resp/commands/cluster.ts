@@ -1,4 +1,5 @@
 /** The commands of Redis Cluster clients: CLUSTER, READONLY, READWRITE and ASKING. */
+import { noBytes } from '../../bytes.js';
 import { countSlots } from '../../slots/slot-spans.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { ClusterTopology, Master } from '../cluster/cluster-topology.js';
@@ -13,7 +14,6 @@ const define = createCommandBuilder('cluster');
  * returns.
  */
 const keysPerPage = 10_000;
-const noPrefix = new Uint8Array();
 
 const mapReply = (fields: Readonly<Record<string, Reply>>): Reply => ({
   kind: 'map',
@@ -102,7 +102,7 @@ function clusterInfo(cluster: ClusterTopology): Reply {
 async function* scanSlotKeys(slot: Slot, { store }: CommandContext): AsyncGenerator<Uint8Array[]> {
   let cursor: Uint8Array | undefined;
   for (let isDone = false; !isDone;) {
-    const page = await store.scan({ prefix: noPrefix, slot, cursor, lengthMax: keysPerPage });
+    const page = await store.scan({ prefix: noBytes, slot, cursor, lengthMax: keysPerPage });
     yield page.kvs.map(({ key }) => key);
     ({ cursor, done: isDone } = page);
   }
@@ -154,7 +154,7 @@ const subcommands: ReadonlyMap<string, Subcommand> = new Map<string, Subcommand>
   ['nodes', { argCount: 0, execute: clusterNodes }],
   ['info', { argCount: 0, execute: clusterInfo }],
   ['myid', { argCount: 0, execute: (cluster) => bulk(cluster.getRedisNodeId(cluster.ownNodeId)) }],
-  ['keyslot', { argCount: 1, execute: (_, [key]) => integer(slotOf(key ?? noPrefix)) }],
+  ['keyslot', { argCount: 1, execute: (_, [key]) => integer(slotOf(key ?? noBytes)) }],
   [
     'countkeysinslot',
     { argCount: 1, execute: (_, args, context) => countKeysInSlot(args, context) },

@@ -1,4 +1,5 @@
 /** The hash commands, such as HSET, HGET and HINCRBY. */
+import { noBytes } from '../../bytes.js';
 import { newCollection } from '../../shard/values/collections.js';
 import type { Field, HashValue } from '../../shard/values/hash-value.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
@@ -15,7 +16,7 @@ import { array, bulk, bulkOrNil, integer, ok, type Reply } from '../protocol/rep
 import { createElementScanHandler } from './support/element-scan.js';
 import { LongDouble } from './support/long-double.js';
 import { sampleElements } from './support/random-sample.js';
-import { createCommandBuilder, emptyBuffer } from './support/command-builder.js';
+import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('hash');
 
@@ -23,14 +24,14 @@ const define = createCommandBuilder('hash');
  * Returns the hash at a key, or an empty hash if the key is missing. The key is not created, so
  * callers may only read or delete fields.
  */
-function findHashOrEmpty(keyspace: TransactionKeyspace, key = emptyBuffer): HashValue {
+function findHashOrEmpty(keyspace: TransactionKeyspace, key = noBytes): HashValue {
   return keyspace.find(key, 'hash') ?? newCollection('hash');
 }
 
 /** Sets the field-value pairs of HSET or HMSET. Returns the number of fields that were added. */
 async function setFields(
   name: string,
-  [key = emptyBuffer, ...fields]: readonly Buffer[],
+  [key = noBytes, ...fields]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<number> {
   if (fields.length % 2 === 1)
@@ -39,13 +40,13 @@ async function setFields(
   hash.expect(fields, 0, 2);
   let added = 0;
   for (let index = 0; index < fields.length; index += 2)
-    if (await hash.set(fields[index] ?? emptyBuffer, fields[index + 1] ?? emptyBuffer)) added++;
+    if (await hash.set(fields[index] ?? noBytes, fields[index + 1] ?? noBytes)) added++;
   keyspace.notify('hset', key);
   return added;
 }
 
 async function hsetnx(
-  [key = emptyBuffer, field = emptyBuffer, value = emptyBuffer]: readonly Buffer[],
+  [key = noBytes, field = noBytes, value = noBytes]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const hash = keyspace.getOrCreate(key, 'hash');
@@ -56,7 +57,7 @@ async function hsetnx(
 }
 
 async function hdel(
-  [key = emptyBuffer, ...fields]: readonly Buffer[],
+  [key = noBytes, ...fields]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const hash = findHashOrEmpty(keyspace, key);
@@ -68,7 +69,7 @@ async function hdel(
 }
 
 async function hincrby(
-  [key = emptyBuffer, field = emptyBuffer, increment]: readonly Buffer[],
+  [key = noBytes, field = noBytes, increment]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const added = parseLongArg(increment);
@@ -82,7 +83,7 @@ async function hincrby(
 }
 
 async function hincrbyfloat(
-  [key = emptyBuffer, field = emptyBuffer, increment]: readonly Buffer[],
+  [key = noBytes, field = noBytes, increment]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const added = LongDouble.parse(String(increment));
@@ -135,13 +136,13 @@ async function hrandfield(
     : array(fields.map(([name]) => bulk(name)));
 }
 
-const hget: SlotHandler = async ([key, field = emptyBuffer], keyspace) =>
+const hget: SlotHandler = async ([key, field = noBytes], keyspace) =>
   bulkOrNil(await findHashOrEmpty(keyspace, key).get(field));
 
-const hexists: SlotHandler = async ([key, field = emptyBuffer], keyspace) =>
+const hexists: SlotHandler = async ([key, field = noBytes], keyspace) =>
   integer((await findHashOrEmpty(keyspace, key).get(field)) === undefined ? 0 : 1);
 
-const hstrlen: SlotHandler = async ([key, field = emptyBuffer], keyspace) =>
+const hstrlen: SlotHandler = async ([key, field = noBytes], keyspace) =>
   integer((await findHashOrEmpty(keyspace, key).get(field))?.byteLength ?? 0);
 
 const hlen: SlotHandler = ([key], keyspace) => integer(findHashOrEmpty(keyspace, key).size);

@@ -1,4 +1,5 @@
 /** The list commands, including the blocking ones such as BLPOP and BLMOVE. */
+import { noBytes } from '../../bytes.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import type { ListValue } from '../../shard/values/list-value.js';
 import {
@@ -18,11 +19,7 @@ import {
   type SlotHandler,
 } from '../command.js';
 import { array, bulk, integer, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
-import {
-  createCommandBuilder,
-  emptyBuffer,
-  type CommandOptions,
-} from './support/command-builder.js';
+import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
 
 const define = createCommandBuilder('list');
 
@@ -121,7 +118,7 @@ async function collectUpTo<T>(values: AsyncIterable<T>, countMax: number): Promi
 }
 
 async function executePop(
-  [key = emptyBuffer, arg, extraArgs]: readonly Buffer[],
+  [key = noBytes, arg, extraArgs]: readonly Buffer[],
   keyspace: TransactionKeyspace,
   end: ListEnd,
 ): Promise<Reply> {
@@ -145,7 +142,7 @@ async function executePop(
  * same list.
  */
 async function moveElement(
-  [source = emptyBuffer, target = emptyBuffer]: readonly Buffer[],
+  [source = noBytes, target = noBytes]: readonly Buffer[],
   keyspace: TransactionKeyspace,
   [from, to]: readonly [from: ListEnd, to: ListEnd],
 ): Promise<Reply> {
@@ -156,7 +153,7 @@ async function moveElement(
   await pushElements(other, to, moved);
   keyspace.notify(pushEvents[to], target);
   keyspace.notify(popEvents[from], source);
-  return bulk(moved[0] ?? emptyBuffer);
+  return bulk(moved[0] ?? noBytes);
 }
 
 interface PopRequest {
@@ -235,7 +232,7 @@ const zeroRankError =
   'or use negative to start from the end of the list';
 
 async function lpos(
-  [key = emptyBuffer, element = emptyBuffer, ...args]: readonly Buffer[],
+  [key = noBytes, element = noBytes, ...args]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const { rank, count, lengthMax } = parseLposOptions(args);
@@ -253,7 +250,7 @@ async function lpos(
 }
 
 async function linsert(
-  [key = emptyBuffer, where, pivot = emptyBuffer, element = emptyBuffer]: readonly Buffer[],
+  [key = noBytes, where, pivot = noBytes, element = noBytes]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const side = toUpperCase(where);
@@ -268,7 +265,7 @@ async function linsert(
 }
 
 async function lrem(
-  [key = emptyBuffer, arg, element = emptyBuffer]: readonly Buffer[],
+  [key = noBytes, arg, element = noBytes]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const count = parseIntegerArg(arg);
@@ -308,7 +305,7 @@ async function removeIndexes(list: ListValue, indexes: readonly number[]): Promi
 }
 
 async function lindex(
-  [key = emptyBuffer, arg]: readonly Buffer[],
+  [key = noBytes, arg]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const list = keyspace.find(key, 'list');
@@ -319,7 +316,7 @@ async function lindex(
 }
 
 async function lset(
-  [key = emptyBuffer, arg, value = emptyBuffer]: readonly Buffer[],
+  [key = noBytes, arg, value = noBytes]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const list = keyspace.find(key, 'list');
@@ -332,7 +329,7 @@ async function lset(
 }
 
 async function lrange(
-  [key = emptyBuffer, first, last]: readonly Buffer[],
+  [key = noBytes, first, last]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const wanted = [parseIntegerArg(first), parseIntegerArg(last)] as const;
@@ -343,7 +340,7 @@ async function lrange(
 }
 
 async function ltrim(
-  [key = emptyBuffer, first, last]: readonly Buffer[],
+  [key = noBytes, first, last]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const wanted = [parseIntegerArg(first), parseIntegerArg(last)] as const;
@@ -355,7 +352,7 @@ async function ltrim(
 }
 
 function createPushHandler(end: ListEnd): SlotHandler {
-  return async ([key = emptyBuffer, ...elements], keyspace) => {
+  return async ([key = noBytes, ...elements], keyspace) => {
     const length = await pushElements(keyspace.getOrCreate(key, 'list'), end, elements);
     keyspace.notify(pushEvents[end], key);
     return integer(length);
@@ -366,7 +363,7 @@ function createPushHandler(end: ListEnd): SlotHandler {
 function createPushxHandler(end: ListEnd): SlotHandler {
   const push = createPushHandler(end);
   return (args, keyspace) =>
-    keyspace.find(args[0] ?? emptyBuffer, 'list') === undefined ? integer(0) : push(args, keyspace);
+    keyspace.find(args[0] ?? noBytes, 'list') === undefined ? integer(0) : push(args, keyspace);
 }
 
 /** Creates the handler of BLPOP or BRPOP. The handler only validates the timeout, and replies nil to make the command block. */
@@ -382,12 +379,12 @@ const lpop: SlotHandler = (args, keyspace) => executePop(args, keyspace, 'LEFT')
 
 const rpop: SlotHandler = (args, keyspace) => executePop(args, keyspace, 'RIGHT');
 
-const llen: SlotHandler = ([key = emptyBuffer], keyspace) =>
+const llen: SlotHandler = ([key = noBytes], keyspace) =>
   integer(keyspace.find(key, 'list')?.size ?? 0);
 
 const rpoplpush: SlotHandler = (args, keyspace) => moveElement(args, keyspace, ['RIGHT', 'LEFT']);
 
-const lmove: SlotHandler = ([source = emptyBuffer, target = emptyBuffer, from, to], keyspace) =>
+const lmove: SlotHandler = ([source = noBytes, target = noBytes, from, to], keyspace) =>
   moveElement([source, target], keyspace, [parseListEnd(from), parseListEnd(to)]);
 
 const lmpop: SlotHandler = (args, keyspace) => executeMultiPop(parseMultiPop(args), keyspace);
@@ -398,10 +395,7 @@ const blmpop: SlotHandler = ([timeout, ...args], keyspace) => {
   return executeMultiPop(request, keyspace);
 };
 
-const blmove: SlotHandler = (
-  [source = emptyBuffer, target = emptyBuffer, from, to, timeout],
-  keyspace,
-) => {
+const blmove: SlotHandler = ([source = noBytes, target = noBytes, from, to, timeout], keyspace) => {
   const ends = [parseListEnd(from), parseListEnd(to)] as const;
   parseTimeoutArg(timeout);
   return moveElement([source, target], keyspace, ends);

@@ -1,4 +1,5 @@
 /** The pub/sub commands: PUBLISH, SUBSCRIBE, their pattern and sharded variants, and PUBSUB. */
+import { noBytes } from '../../bytes.js';
 import { toUpperCase, arityError } from '../protocol/arguments.js';
 import {
   CommandError,
@@ -13,11 +14,7 @@ import { array, bulk, integer, type Reply } from '../protocol/reply.js';
 import { findLiteralPrefix } from '../protocol/glob.js';
 import { isSentinelTopic } from '../sentinel/topics.js';
 import { checkPatternLength, compileGlob } from './support/scan-options.js';
-import {
-  createCommandBuilder,
-  emptyBuffer,
-  type CommandOptions,
-} from './support/command-builder.js';
+import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
 import { listSubcommands } from './support/subcommands.js';
 
 const define = createCommandBuilder('pubsub');
@@ -75,13 +72,11 @@ function pubsub([subcommand, ...names]: readonly Buffer[], { broker }: CommandCo
 function findPubSubPrefixes([subcommand, ...names]: readonly Buffer[]): readonly Uint8Array[] {
   const name = subcommand?.toString('latin1').toLowerCase() ?? '';
   if (name.endsWith('numsub')) return names;
-  return name.endsWith('channels') && names.length > 0
-    ? names.map(findLiteralPrefix)
-    : [emptyBuffer];
+  return name.endsWith('channels') && names.length > 0 ? names.map(findLiteralPrefix) : [noBytes];
 }
 
 function createPublishHandler(isSharded: boolean): NodeHandler {
-  return async ([channel = emptyBuffer, payload = emptyBuffer], { broker }) => {
+  return async ([channel = noBytes, payload = noBytes], { broker }) => {
     // The publishers that were woken before this one may have filled the relay again.
     for (let room = broker.waitForRelay(); room; room = broker.waitForRelay()) await room;
     return integer(broker.publish({ channel, payload, isSharded }));
@@ -90,7 +85,7 @@ function createPublishHandler(isSharded: boolean): NodeHandler {
 
 /** Returns the options of a command that publishes. Inside a job, it uses the job's outbox. */
 function createPublishOptions(isSharded: boolean): CommandOptions<NodeCommand> {
-  const executeInScript: SlotHandler = ([channel = emptyBuffer, payload = emptyBuffer], _, job) => {
+  const executeInScript: SlotHandler = ([channel = noBytes, payload = noBytes], _, job) => {
     if (job === undefined) throw new Error('a job without an outbox');
     return integer(job.outbox.add({ channel, payload, isSharded }));
   };

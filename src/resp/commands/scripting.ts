@@ -4,7 +4,7 @@
  * clients can refer to them by their SHA-1 hash.
  */
 import { LRUCache } from 'lru-cache';
-import { MiB } from '../../bytes.js';
+import { MiB, noBytes } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import {
@@ -17,7 +17,7 @@ import {
 } from '../protocol/arguments.js';
 import { CommandError, noKeys, type Command, type SlotHandler } from '../command.js';
 import { listSubcommands } from './support/subcommands.js';
-import { createCommandBuilder, emptyBuffer } from './support/command-builder.js';
+import { createCommandBuilder } from './support/command-builder.js';
 import { array, bulk, integer, ok, type Reply } from '../protocol/reply.js';
 import { sha1hex } from '../scripts/lua-library.js';
 import { compileLua } from '../scripts/lua.js';
@@ -73,7 +73,7 @@ function parseShebangFlags(source: string): readonly string[] {
   throw new CommandError(`ERR Unexpected flag in script shebang: ${unknown}`);
 }
 
-async function compileAndCache(arg = emptyBuffer): Promise<Script> {
+async function compileAndCache(arg = noBytes): Promise<Script> {
   const rewritten = scriptsBySource.get(arg);
   if (rewritten !== undefined && scriptCache.has(rewritten.hash)) return rewritten;
   const source = arg.toString('latin1');
@@ -93,9 +93,9 @@ async function compileAndCache(arg = emptyBuffer): Promise<Script> {
   return script;
 }
 
-const normalizeHash = (hash = emptyBuffer): string => hash.toString('latin1').toLowerCase();
+const normalizeHash = (hash = noBytes): string => hash.toString('latin1').toLowerCase();
 
-function hashSource(source = emptyBuffer): string {
+function hashSource(source = noBytes): string {
   return scriptsBySource.get(source)?.hash ?? sha1hex(source.toString('latin1'));
 }
 

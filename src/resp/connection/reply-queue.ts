@@ -1,13 +1,12 @@
 /** Keeps the replies and pushed messages of one connection in order, until they can be written. */
 import type { Socket } from 'node:net';
-import { KiB } from '../../bytes.js';
+import { KiB, noBytes } from '../../bytes.js';
 import type { BufferBudget } from './buffers/buffer-budget.js';
 
 /** A reply of this size is written without being copied, so all subscribers share a large message. */
 const largeReplyBytes = 16 * KiB;
 /** The memory that a write takes while it waits in the socket's stream, beside its bytes. */
 const writeOverheadBytes = 256;
-const emptyBuffer: Buffer = Buffer.alloc(0);
 
 /** `reply` is undefined while the command is in flight. */
 export interface PendingReply {
@@ -95,7 +94,7 @@ export class ReplyQueue {
 
   /** Frees the finished replies of a closed connection, even those behind a command in flight. */
   discard(): void {
-    for (const entry of this.entries) entry.reply &&= emptyBuffer;
+    for (const entry of this.entries) entry.reply &&= noBytes;
     this.bytes = 0;
     this.releaseMessages(Infinity);
   }

@@ -10,6 +10,7 @@
  *
  * The dispatcher uses callbacks, so that the fast paths allocate no promise per command.
  */
+import { noBytes } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { isValidKey } from '../../router/convert.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
@@ -27,7 +28,6 @@ import {
   type ReplyMerger,
   type SlotCommand,
 } from '../command.js';
-import { emptyBuffer } from '../commands/support/command-builder.js';
 import { kvErrorToReply } from '../protocol/errors.js';
 import { awaitAllParts, callbackToPromise } from './partial-failure.js';
 import { findRedirect } from '../cluster/redirects.js';
@@ -143,7 +143,7 @@ async function executeOnLeader(argv: Argv, context: CommandContext): Promise<Rep
 }
 
 function executePointRead(argv: Argv, context: CommandContext, done: ResultCallback): void {
-  const key = toStoredKey(context.client.database, argv[1] ?? emptyBuffer);
+  const key = toStoredKey(context.client.database, argv[1] ?? noBytes);
   if (!isValidKey(key, context.store.limits)) {
     // The fast path may forward a key over gRPC, which would reject this one.
     forwardResult(executeOnLeader(argv, context), done);
@@ -188,7 +188,7 @@ async function executeAcrossSlots(
   context: CommandContext,
   mergeReplies: ReplyMerger,
 ): Promise<Reply> {
-  const [name = emptyBuffer] = argv;
+  const [name = noBytes] = argv;
   const [, , step] = command.keys;
   const keyIndexesBySlot = new Map<Slot, number[]>();
   for (const [index, key] of extractKeys(command, argv).entries()) {

@@ -3,6 +3,7 @@
  * requires.
  */
 import type { UserPermissions } from '../../auth/access.js';
+import { noBytes } from '../../bytes.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { toKvError } from '../../wire/status.js';
 import {
@@ -61,7 +62,7 @@ export function checkPermission(
       return;
     case 'readAll':
     case 'writeAll':
-      access.requireKey(permission === 'readAll' ? 'read' : 'write', emptyPrefix);
+      access.requireKey(permission === 'readAll' ? 'read' : 'write', noBytes);
       return;
     case 'readDatabase':
       access.requireKey('read', getDatabasePrefix(database));
@@ -70,11 +71,11 @@ export function checkPermission(
       access.requireKey('write', getDatabasePrefix(database));
       return;
     case 'readPrefix':
-      for (const prefix of command.findPrefixes?.(argv.slice(1), database) ?? [emptyPrefix])
+      for (const prefix of command.findPrefixes?.(argv.slice(1), database) ?? [noBytes])
         access.requireKey('read', prefix);
       return;
     case 'publish':
-      access.requireKey('write', argv[1] ?? emptyPrefix);
+      access.requireKey('write', argv[1] ?? noBytes);
       return;
     default:
   }
@@ -104,8 +105,6 @@ export function hasPermission(
   checkPermission(probe, command, argv, database);
   return isAllowed;
 }
-
-const emptyPrefix = new Uint8Array();
 
 /**
  * For each kind of command permission, the access needed to the command's first key and to its

@@ -9,7 +9,7 @@
 import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/access.js';
-import { MiB } from '../../bytes.js';
+import { MiB, noBytes } from '../../bytes.js';
 import { scriptHashLevel } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
@@ -116,7 +116,6 @@ export interface WaitOptions {
 export const waitIdBytes = 16;
 /** A job with fewer commands keeps the order of its keys; see `leadWithLowestSlot`. */
 const longJobCommandsMin = 5;
-const noBytes = new Uint8Array();
 
 /**
  * Executes a client's commands atomically on the leader of their first key, and returns their replies.

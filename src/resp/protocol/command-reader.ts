@@ -5,6 +5,7 @@
  * An argument over the size limit is skipped instead of buffered, so the client gets an error and
  * keeps its connection.
  */
+import { noBytes } from '../../bytes.js';
 
 export interface ReaderLimits {
   /** The size limit of one argument. */
@@ -50,7 +51,6 @@ const [asterisk, dollar, minus, zero, nine] = [0x2a, 0x24, 0x2d, 0x30, 0x39];
 /** Up to this size, a byte loop copies faster than a native call into Node. */
 const loopCopyBytesMax = 48;
 const lengthDigitsMax = 12;
-const emptyBuffer: Buffer = Buffer.alloc(0);
 
 /** The memory of an argument's Buffer object. */
 const argumentOverheadBytes = 100;
@@ -75,7 +75,7 @@ export function formatLimitError(limit: keyof ReaderLimits, limits: ReaderLimits
 
 export class CommandReader {
   private readonly limits: ReaderLimits;
-  private buffer: Buffer = emptyBuffer;
+  private buffer: Buffer = noBytes;
   /** The offset of the first unparsed byte in `buffer`. */
   private offset = 0;
   private argv: Buffer[] = [];
@@ -92,7 +92,7 @@ export class CommandReader {
   /** The memory of `argv`. */
   private argvBytes = 0;
   /** The first `collectedBytes` bytes of this buffer are the start of an argument that spans chunks. */
-  private collected: Buffer = emptyBuffer;
+  private collected: Buffer = noBytes;
   private collectedBytes = 0;
   private limitError: Extract<ParsedCommand, { kind: 'tooLarge' }> | undefined;
   private hasFailed = false;
@@ -119,7 +119,7 @@ export class CommandReader {
     }
     // The buffer is released, so that an idle client does not keep its last chunk in memory.
     if (this.offset >= this.buffer.length) {
-      this.buffer = emptyBuffer;
+      this.buffer = noBytes;
       this.offset = 0;
     }
     return found;
@@ -256,7 +256,7 @@ export class CommandReader {
     this.collectedBytes += count;
     if (this.collectedBytes < length) return undefined;
     this.addArgument(this.collected);
-    this.collected = emptyBuffer;
+    this.collected = noBytes;
     this.collectedBytes = 0;
     this.bytesToSkip = 2;
     return 'more';

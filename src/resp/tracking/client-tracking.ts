@@ -1,5 +1,6 @@
 /** The client-side caching state of one connection, and the delivery of its invalidations. */
 import type { UserPermissions } from '../../auth/access.js';
+import { noBytes } from '../../bytes.js';
 import { trackingCounts } from '../../observe/keyspace-counts.js';
 import type { Login } from '../connection/login.js';
 import {
@@ -48,7 +49,6 @@ export interface TrackingSettings {
 }
 
 const redirectChannel = '__redis__:invalidate';
-const noBytes = Buffer.alloc(0);
 
 export class ClientTracking implements TrackingClient {
   /** Undefined while tracking is off. */

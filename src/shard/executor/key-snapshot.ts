@@ -7,7 +7,7 @@
  */
 import { KvError } from '../../errors.js';
 import { instanceRange, type EngineSnapshot } from '../../../storage/index.js';
-import { MiB } from '../../bytes.js';
+import { asBuffer, MiB } from '../../bytes.js';
 import { noKey, slotOf, type Slot } from '../../slots/slot.js';
 import { isExpired } from '../apply/state/stored-values.js';
 import type { Mutation, OptimisticCommit } from '../apply/commands/optimistic-commit.js';
@@ -240,7 +240,7 @@ export function toKeyEntry(
   const { type, isExpanded, bytes, revision } = stored;
   const expiresAtMs = scale.toWallExpiry(stored.expiresAtMs);
   if (type === undefined) {
-    const value = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+    const value = asBuffer(bytes);
     return { value, expiresAtMs, revision };
   }
   if (type === 'lease') return { value: Buffer.alloc(0), expiresAtMs, revision, isLease: true };

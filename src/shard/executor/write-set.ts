@@ -2,7 +2,7 @@
  * Converts the changes that jobs made to a `TransactionKeyspace` into the write set of an
  * optimistic commit.
  */
-import { MiB } from '../../bytes.js';
+import { MiB, noBytes } from '../../bytes.js';
 import { checkClusterLevel } from '../../config/level.js';
 import type { Mutation, ElementMutation } from '../apply/commands/optimistic-commit.js';
 import { encodeMetadata } from '../values/collections.js';
@@ -27,7 +27,6 @@ export const writeSetBytesMax = 4 * MiB;
 const overheadBytes = 1024;
 /** Older releases would stop at a log entry with a stream (rule D130). */
 const streamLevel = 5;
-const noBytes = new Uint8Array();
 
 /** Throws KvError if a value needs a higher cluster level. */
 export function buildWriteSet(

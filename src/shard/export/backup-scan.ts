@@ -2,7 +2,7 @@
 import type { Pair, RangeReader, ScanJob } from '../../../storage/engine.js';
 import { KeyKind, kindRange, type SlotInstance } from '../../../storage/keys.js';
 import { transferWithResult } from '../../../storage/reply-transfers.js';
-import { ByteWriter, KiB, MiB } from '../../bytes.js';
+import { ByteWriter, KiB, MiB, noBytes } from '../../bytes.js';
 import { encodeChangeList } from './backup-records.js';
 import { encodeRecord, type MigrationRecord } from '../migration/migration-step.js';
 import {
@@ -16,7 +16,6 @@ import {
 const backupKinds = [KeyKind.value, KeyKind.element, KeyKind.garbage] as const;
 /** A slot is split into parts of about this size, and a read adds slots until it has this size. */
 const partBytes = MiB;
-const noBytes = new Uint8Array();
 
 /** Consecutive records of a slot, as one part of a backup. */
 export interface BackupPart {

@@ -14,6 +14,7 @@ import {
   type KeyRange,
   type SlotInstance,
 } from '../../../storage/index.js';
+import { asBuffer } from '../../bytes.js';
 
 const recordKinds = [KeyKind.value, KeyKind.session, KeyKind.element, KeyKind.garbage] as const;
 /** The kinds of records that migrate with a slot. The target rebuilds the indexes from them. */
@@ -53,7 +54,7 @@ export function encodeChangeKey(
 
 export function decodeChangeKey(bytes: Uint8Array): IndexedChange {
   const { userKey } = decodeSlotKey(bytes);
-  const name = Buffer.from(userKey.buffer, userKey.byteOffset, userKey.length);
+  const name = asBuffer(userKey);
   return {
     migration: Number(name.readBigUInt64BE(0)),
     change: Number(name.readBigUInt64BE(8)),

@@ -5,6 +5,7 @@
  * A cursor never names a pin. Pinned keys keep their order within their hash slot, so a cursor
  * stays valid when keys are pinned or unpinned.
  */
+import { asBuffer } from '../../bytes.js';
 import { invalid, KvError } from '../../errors.js';
 import { keySuccessor } from '../../slots/pins.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
@@ -34,7 +35,7 @@ export function encodeCursor({ slot, from }: ScanPosition): Uint8Array {
 
 /** Decodes a cursor. Throws KV_INVALID if it is malformed. */
 export function decodeCursor(cursor: Uint8Array): ScanPosition {
-  const bytes = Buffer.from(cursor.buffer, cursor.byteOffset, cursor.length);
+  const bytes = asBuffer(cursor);
   const slot = bytes.length >= headerBytes ? bytes.readUInt16BE(1) : slotCount;
   if (bytes[0] !== formatVersion || slot >= slotCount || (bytes[3] ?? 3) > 2) {
     throw new KvError('cursor: not a cursor of this version: start the scan again without one', {

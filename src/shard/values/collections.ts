@@ -9,6 +9,7 @@
  * Score bounds are written from cluster level 5 on. An older sorted set gains them on its next
  * change. The number of removed elements is only a hint, which releases before 0.4.0 ignore and reset.
  */
+import { asBuffer } from '../../bytes.js';
 import type { ScoreBounds } from './collection-value.js';
 import { collectionIdBytes } from './element-codec.js';
 import { HashValue } from './hash-value.js';
@@ -46,7 +47,7 @@ export function openCollection(
   bytes: Uint8Array,
   reader: ElementOpener,
 ): Collection {
-  const metadata = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+  const metadata = asBuffer(bytes);
   const [size, byteLength, firstOrRemoved = 0] = [0, 8, 16].map((at) =>
     Number(metadata.readBigUInt64BE(collectionIdBytes + at)),
   );

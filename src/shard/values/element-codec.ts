@@ -12,6 +12,7 @@
  *                 Each replica derives this index from the elements.
  *   garbage     = version u8, change number u64, due u64; key: id of a deleted collection
  */
+import { asBuffer } from '../../bytes.js';
 import { encodeType, decodeStoredType, type StoredType } from './collection-type.js';
 
 export const collectionIdBytes = 12;
@@ -71,7 +72,7 @@ export function decodeGarbageMarker(stored: Uint8Array): GarbageMarker {
 }
 
 function checkRecordHeader(stored: Uint8Array, bytesMin: number, recordName: string): Buffer {
-  const bytes = Buffer.from(stored.buffer, stored.byteOffset, stored.byteLength);
+  const bytes = asBuffer(stored);
   if (bytes[0] !== formatVersion)
     throw new RangeError(
       `${recordName} of version ${bytes[0] ?? 0}, this program knows ${formatVersion}`,

@@ -1,4 +1,5 @@
 /** The packed encoding of small collections: each element is a LEB128 length, then its bytes. */
+import { asBuffer } from '../../bytes.js';
 
 export class PackedWriter {
   /** The elements and scores, which are copied only once their total size is known. */
@@ -39,7 +40,7 @@ export class PackedReader {
   private readonly bytes: Buffer;
 
   constructor(bytes: Uint8Array) {
-    this.bytes = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+    this.bytes = asBuffer(bytes);
   }
 
   get isDone(): boolean {
@@ -81,5 +82,5 @@ export function packedBytes({ byteLength }: Uint8Array): number {
 /** Converts bytes to a latin1 string for use as a Map key. */
 export function toMapKey(bytes: Uint8Array): string {
   if (Buffer.isBuffer(bytes)) return bytes.toString('latin1');
-  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('latin1');
+  return asBuffer(bytes).toString('latin1');
 }

@@ -1,9 +1,8 @@
 /** The Redis set type: an unordered collection of unique members. */
+import { noBytes } from '../../bytes.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import type { CollectionValue, CollectionMetadata } from './collection-value.js';
-
-const emptyContent = Buffer.alloc(0);
 
 export class SetValue extends NamedElements implements CollectionValue {
   readonly type = 'set';
@@ -11,7 +10,7 @@ export class SetValue extends NamedElements implements CollectionValue {
   static decode(bytes: Uint8Array): SetValue {
     const set = new SetValue();
     for (const reader = new PackedReader(bytes); !reader.isDone;)
-      set.put({ name: reader.readElement(), content: emptyContent });
+      set.put({ name: reader.readElement(), content: noBytes });
     set.changes = 0;
     return set;
   }
@@ -34,7 +33,7 @@ export class SetValue extends NamedElements implements CollectionValue {
   /** Adds a member and returns whether it is new. */
   async add(member: Buffer): Promise<boolean> {
     await this.prepareFind(member);
-    return this.find(member) === undefined && this.put({ name: member, content: emptyContent });
+    return this.find(member) === undefined && this.put({ name: member, content: noBytes });
   }
 
   /** Picks a member using `random` in [0, 1). Returns undefined if the set is empty. */

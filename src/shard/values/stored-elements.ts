@@ -14,7 +14,7 @@ import {
   type SlotInstance,
   type SnapshotPageOptions,
 } from '../../../storage/index.js';
-import { MiB } from '../../bytes.js';
+import { asBuffer, MiB, noBytes } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { collectionIdBytes, decodeElementContent } from './element-codec.js';
 
@@ -207,7 +207,7 @@ class EngineElements implements StoredElements {
   get(id: ElementId): Buffer | undefined {
     const stored = this.reader.source.view.get(this.toElementKey(id));
     this.reader.chargeRead(1, stored?.byteLength ?? 0);
-    return stored && toBuffer(decodeElementContent(stored));
+    return stored && asBuffer(decodeElementContent(stored));
   }
 
   async page(range: ElementRange): Promise<readonly StoredElement[]> {
@@ -269,8 +269,8 @@ class EngineElements implements StoredElements {
       // An omitted key is charged too, so that the limit does not depend on how the page was read.
       bytes += (key.byteLength || page.start.byteLength) + value.byteLength;
       const id = key.length === 0 ? noBytes : extractElementId(key, keyPrefix);
-      const content = kind === KeyKind.score ? noBytes : toBuffer(decodeElementContent(value));
-      return { id: toBuffer(id), content };
+      const content = kind === KeyKind.score ? noBytes : asBuffer(decodeElementContent(value));
+      return { id: asBuffer(id), content };
     });
     if (isRetained) this.reader.chargeRead(found.length, bytes);
     else this.reader.countSkipped(found.length);
@@ -278,14 +278,8 @@ class EngineElements implements StoredElements {
   }
 }
 
-const noBytes = Buffer.alloc(0);
 const zeroByte = Buffer.of(0);
 
 function extractElementId(key: Uint8Array, keyPrefix: Uint8Array): Uint8Array {
   return extractKeySuffix(key, keyPrefix) ?? decodeSlotKey(key).userKey.subarray(collectionIdBytes);
-}
-
-export function toBuffer(bytes: Uint8Array): Buffer {
-  if (Buffer.isBuffer(bytes)) return bytes;
-  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }

@@ -4,6 +4,7 @@
  */
 import type { LogIndex, Term } from '../../../raft/index.js';
 import type { ByteWriter } from '../../bytes.js';
+import { noBytes } from '../../bytes.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { StoredType } from '../values/collection-type.js';
 import {
@@ -27,8 +28,6 @@ type PutValue = Pick<KeyChange, 'revision' | 'expiresAtMs'> & {
   readonly type?: StoredType | undefined;
   readonly bytes: Uint8Array;
 };
-
-const noBytes = new Uint8Array();
 
 export class EventBatch {
   readonly writer: ByteWriter;

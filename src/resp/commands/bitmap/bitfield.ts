@@ -1,12 +1,13 @@
 /**
  * BITFIELD and BITFIELD_RO, which treat a string as an array of integers of arbitrary bit width.
  */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { parseLongArg, parseLong, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand } from '../../command.js';
 import { array, integer, nil, type Reply } from '../../protocol/reply.js';
 import { readBit, parseBitOffset, writeBit } from './bits.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
 
 const define = createCommandBuilder('bitmap');
@@ -112,12 +113,12 @@ function applyOperation(value: Buffer, { kind, field, operand, overflow }: Field
 }
 
 function bitfield(
-  [key = emptyBuffer, ...args]: readonly Buffer[],
+  [key = noBytes, ...args]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const operations = parseOperations(args);
   const written = operations.filter(({ kind }) => kind !== 'GET').map(({ field }) => field);
-  const old = keyspace.find(key, 'string') ?? emptyBuffer;
+  const old = keyspace.find(key, 'string') ?? noBytes;
   if (written.length === 0)
     return array(operations.map((operation) => applyOperation(old, operation)));
   const bits = Math.max(...written.map(({ bitOffset: at, bits }) => at + bits));

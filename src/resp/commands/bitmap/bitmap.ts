@@ -2,13 +2,14 @@
  * The bitmap commands, which address single bits of a string. Bit 0 is the most significant bit of
  * the first byte.
  */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { bitFieldCommands } from './bitfield.js';
 import { readBit, parseBitOffset, writeBit } from './bits.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
 import { storeResult } from '../support/key-changes.js';
 
@@ -17,13 +18,13 @@ const define = createCommandBuilder('bitmap');
 const invalidBitError = 'ERR bit is not an integer or out of range';
 
 function setbit(
-  [key = emptyBuffer, offsetArg, arg]: readonly Buffer[],
+  [key = noBytes, offsetArg, arg]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const offset = parseBitOffset(offsetArg);
   const bit = parseIntegerArg(arg, invalidBitError);
   if (bit !== 0 && bit !== 1) throw new CommandError(invalidBitError);
-  const before = keyspace.find(key, 'string') ?? emptyBuffer;
+  const before = keyspace.find(key, 'string') ?? noBytes;
   const value = copyWithPadding(before, Math.floor(offset / 8) + 1);
   const old = readBit(value, offset);
   writeBit(value, offset, bit);
@@ -74,7 +75,7 @@ function countOnes(value: Buffer, { from, to }: BitRange): number {
 }
 
 function bitcount(
-  [key = emptyBuffer, ...range]: readonly Buffer[],
+  [key = noBytes, ...range]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const value = keyspace.find(key, 'string');
@@ -101,7 +102,7 @@ function findFirstBit(value: Buffer, bit: number, { from, to }: BitRange): numbe
 }
 
 function bitpos(
-  [key = emptyBuffer, arg, ...range]: readonly Buffer[],
+  [key = noBytes, arg, ...range]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const bit = parseIntegerArg(arg);
@@ -126,27 +127,27 @@ const bitwiseOperations: Readonly<Record<string, (left: number, right: number) =
 };
 
 function bitop(
-  [name, to = emptyBuffer, ...from]: readonly Buffer[],
+  [name, to = noBytes, ...from]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const operation = bitwiseOperations[toUpperCase(name)];
   if (operation === undefined) throw new CommandError(syntaxError);
   if (toUpperCase(name) === 'NOT' && from.length > 1)
     throw new CommandError('ERR BITOP NOT must be called with a single source key.');
-  const values = from.map((key) => keyspace.find(key, 'string') ?? emptyBuffer);
+  const values = from.map((key) => keyspace.find(key, 'string') ?? noBytes);
   const length = Math.max(...values.map(({ byteLength }) => byteLength));
-  const [first = emptyBuffer, ...others] = values;
+  const [first = noBytes, ...others] = values;
   const result = copyWithPadding(first, length);
-  for (const other of toUpperCase(name) === 'NOT' ? [emptyBuffer] : others)
+  for (const other of toUpperCase(name) === 'NOT' ? [noBytes] : others)
     for (let offset = 0; offset < length; offset++)
       result[offset] = operation(result[offset] ?? 0, other[offset] ?? 0);
   storeResult(keyspace, to, length > 0 ? result : undefined, 'set');
   return integer(length);
 }
 
-const getbit: SlotHandler = ([key = emptyBuffer, offsetArg], keyspace) => {
+const getbit: SlotHandler = ([key = noBytes, offsetArg], keyspace) => {
   const offset = parseBitOffset(offsetArg);
-  return integer(readBit(keyspace.find(key, 'string') ?? emptyBuffer, offset));
+  return integer(readBit(keyspace.find(key, 'string') ?? noBytes, offset));
 };
 
 export const bitmapCommands: readonly SlotCommand[] = [

@@ -5,6 +5,7 @@
  * all preceding bytes.
  */
 import { crc32 } from 'node:zlib';
+import { noBytes } from '../../../bytes.js';
 import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
@@ -13,7 +14,7 @@ import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/argume
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { bulk, nil, ok, type Reply } from '../../protocol/reply.js';
 import { isValidStream } from '../stream/support.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
 
@@ -82,7 +83,7 @@ async function rebuildCollection(value: Collection): Promise<Collection> {
 }
 
 async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): Promise<Reply> {
-  const [key = emptyBuffer, ttl, payload = emptyBuffer, ...options] = args;
+  const [key = noBytes, ttl, payload = noBytes, ...options] = args;
   const optionNames = new Set<string>();
   for (let index = 0; index < options.length; index++) {
     const name = toUpperCase(options[index]);
@@ -104,7 +105,7 @@ async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): 
   return ok;
 }
 
-const dump: SlotHandler = async ([key = emptyBuffer], keyspace) => {
+const dump: SlotHandler = async ([key = noBytes], keyspace) => {
   const value = keyspace.get(key);
   return value === undefined ? nil : bulk(await encodePayload(value));
 };

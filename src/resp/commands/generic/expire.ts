@@ -1,10 +1,11 @@
 /** The commands that set and read the expiry of keys, such as EXPIRE, PERSIST and TTL. */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { parseExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { changeExpiry } from '../support/key-changes.js';
 
 const define = createCommandBuilder('generic');
@@ -35,7 +36,7 @@ function parseConditions(args: readonly Buffer[]): readonly string[] {
 
 const createExpireHandler =
   (command: string, form: ExpiryFormat): SlotHandler =>
-  ([key = emptyBuffer, time, ...options], keyspace) => {
+  ([key = noBytes, time, ...options], keyspace) => {
     const conditionNames = parseConditions(options);
     const expiresAtMs = parseExpiryTime(time, { form, nowMs: keyspace.nowMs, command });
     if (keyspace.get(key) === undefined) return integer(0);
@@ -46,7 +47,7 @@ const createExpireHandler =
     return integer(1);
   };
 
-function persist([key = emptyBuffer]: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
+function persist([key = noBytes]: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
   if (keyspace.getExpiry(key) === 0) return integer(0);
   changeExpiry(keyspace, key, 0);
   return integer(1);
@@ -58,7 +59,7 @@ function persist([key = emptyBuffer]: readonly Buffer[], keyspace: TransactionKe
  */
 const createTtlHandler =
   (unitMs: number, getOriginMs: (keyspace: TransactionKeyspace) => number): SlotHandler =>
-  ([key = emptyBuffer], keyspace) => {
+  ([key = noBytes], keyspace) => {
     if (keyspace.get(key) === undefined) return integer(-2);
     const expiresAtMs = keyspace.getExpiry(key);
     return integer(

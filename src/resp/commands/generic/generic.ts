@@ -1,4 +1,5 @@
 /** The generic commands, which work on keys of any type, such as DEL, EXISTS and TYPE. */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { allKeys, type Command, type ReplyMerger, type SlotHandler } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
@@ -6,7 +7,7 @@ import { dumpCommands } from './dump.js';
 import { expiryCommands } from './expire.js';
 import { objectCommand } from './object.js';
 import { scanCommands } from './scan.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { sortCommands } from './sort.js';
 import { transferCommands } from './transfer.js';
 import { deleteKey } from '../support/key-changes.js';
@@ -22,7 +23,7 @@ function del(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
   return integer(args.filter((key) => deleteKey(keyspace, key)).length);
 }
 
-const typeCommand: SlotHandler = ([key = emptyBuffer], keyspace) => {
+const typeCommand: SlotHandler = ([key = noBytes], keyspace) => {
   return { kind: 'status', text: keyspace.getType(key) ?? 'none' };
 };
 

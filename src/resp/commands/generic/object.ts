@@ -1,11 +1,12 @@
 /** OBJECT, which reports the internal encoding that Redis would use for a value. */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { Value } from '../../../shard/values/value.js';
 import { parseLong, toUpperCase, arityError } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand } from '../../command.js';
 import { array, bulk, integer, nil, type Reply } from '../../protocol/reply.js';
 import { listSubcommands } from '../support/subcommands.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
 
@@ -75,7 +76,7 @@ const subcommandHandlers: Readonly<Record<string, (value: Value) => Reply | Prom
 };
 
 function object(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply | Promise<Reply> {
-  const [arg, key = emptyBuffer] = args;
+  const [arg, key = noBytes] = args;
   const name = toUpperCase(arg);
   const handler = subcommandHandlers[name];
   if (handler === undefined && name !== 'HELP')

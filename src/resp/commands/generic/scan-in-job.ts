@@ -4,14 +4,13 @@
  * shards, so the job runs in a round, and the listing is no snapshot (see round-listing.ts).
  */
 import { LRUCache } from 'lru-cache';
-import { MiB } from '../../../bytes.js';
+import { MiB, noBytes } from '../../../bytes.js';
 import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { SlotNeededError, type ScannedKey } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { entryOverheadBytes } from '../../../shard/values/stored-elements.js';
 import { CommandError, type JobContext, type SlotHandler } from '../../command.js';
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
-import { emptyBuffer } from '../support/command-builder.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 
 const keysPerPage = 1000;
@@ -50,7 +49,7 @@ function requireListing(
 
 async function* scanPages(
   keyspace: TransactionKeyspace,
-  prefix: Uint8Array = emptyBuffer,
+  prefix: Uint8Array = noBytes,
 ): AsyncGenerator<readonly ScannedKey[]> {
   let after: Uint8Array | undefined;
   do {
@@ -60,7 +59,7 @@ async function* scanPages(
   } while (after !== undefined);
 }
 
-export const keysInJob: SlotHandler = async ([pattern = emptyBuffer], keyspace, job) => {
+export const keysInJob: SlotHandler = async ([pattern = noBytes], keyspace, job) => {
   requireListing('keys', keyspace, job);
   const glob = compileGlob(pattern);
   const found: Uint8Array[] = [];
@@ -92,11 +91,7 @@ export const randomkeyInJob: SlotHandler = async (_, keyspace, job) => {
   return nil;
 };
 
-export const scanInJob: SlotHandler = async (
-  [cursorArg = emptyBuffer, ...options],
-  keyspace,
-  job,
-) => {
+export const scanInJob: SlotHandler = async ([cursorArg = noBytes, ...options], keyspace, job) => {
   requireListing('scan', keyspace, job);
   const cursor = cursorArg.toString('latin1');
   if (!/^\d{1,20}$/.test(cursor)) throw new CommandError('ERR invalid cursor');
@@ -113,7 +108,7 @@ export const scanInJob: SlotHandler = async (
   // A cursor has at most 14 digits, so that it survives Lua's conversion of numbers to strings.
   const next = isLast ? '0' : String(1 + Math.floor(keyspace.random() * 2 ** 46));
   if (!isLast)
-    pageEndByCursor.set(`${keyspace.database}:${next}`, Buffer.from(page.last ?? emptyBuffer));
+    pageEndByCursor.set(`${keyspace.database}:${next}`, Buffer.from(page.last ?? noBytes));
   const found = keys.filter(
     (each) => glob.matches(each.key) && (type === undefined || type === each.type),
   );

@@ -1,6 +1,6 @@
 /** SCAN, KEYS and RANDOMKEY, which iterate over the keyspace slot by slot. */
 import { randomInt } from 'node:crypto';
-import { MiB } from '../../../bytes.js';
+import { MiB, noBytes } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import type { KeyValue } from '../../../shard/apply/command.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
@@ -30,10 +30,9 @@ const [scanMsMax, scanBytesMax] = [500, MiB];
 /** RANDOMKEY reads this many consecutive keys, and picks one of them at random. */
 const randomKeyCandidates = 32;
 const numberedDatabaseCandidates = 1000;
-const emptyBytes = new Uint8Array();
 
 async function scan(args: readonly Buffer[], context: CommandContext): Promise<Reply> {
-  const [cursorArg = emptyBytes, ...options] = args;
+  const [cursorArg = noBytes, ...options] = args;
   const text = Buffer.from(cursorArg).toString('latin1');
   const number = /^\d{1,16}$/.test(text) ? Number(text) : -1;
   const { glob, count, type } = parseScanOptions(options, true);
@@ -103,10 +102,10 @@ async function resolveCursor(
   if (slot === undefined) throw new CommandError('ERR invalid cursor');
   const remembered = scanCursors.find(number);
   if (remembered !== undefined) return remembered;
-  const slotStart = encodeCursor({ slot, from: emptyBytes });
+  const slotStart = encodeCursor({ slot, from: noBytes });
   const slots = listSlotsToScan(context);
   const toCursorNumber = createCursorEncoder(slots);
-  if (toCursorNumber({ slot, from: emptyBytes }) === number) return { cursor: slotStart, slots };
+  if (toCursorNumber({ slot, from: noBytes }) === number) return { cursor: slotStart, slots };
   for (let cursor: Uint8Array | undefined = slotStart; cursor !== undefined;) {
     const page = await store.scan({ prefix, slot, cursor, lengthMax: keysPerPageMax });
     const found = page.kvs

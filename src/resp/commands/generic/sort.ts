@@ -2,6 +2,7 @@
  * SORT and SORT_RO, which sort the elements of a list, set or sorted set. BY and GET patterns can
  * refer to other keys.
  */
+import { noBytes } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
@@ -20,7 +21,7 @@ import {
   type SlotHandler,
 } from '../../command.js';
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { loadKeys, permissionsUnknownError, rethrowForClient } from '../support/undeclared-keys.js';
 import { storeResult } from '../support/key-changes.js';
 
@@ -147,7 +148,7 @@ async function lookUp(
   if (job?.permissions === undefined) throw permissionsUnknownError('SORT on other keys');
   const { permissions, limits } = job;
   const arrow = pattern.indexOf('->', star + 1);
-  const field = arrow < 0 ? emptyBuffer : pattern.subarray(arrow + 2);
+  const field = arrow < 0 ? noBytes : pattern.subarray(arrow + 2);
   const suffix = pattern.subarray(star + 1, field.length > 0 ? arrow : undefined);
   const toKey = (element: Buffer): Buffer | undefined => {
     const key = Buffer.concat([pattern.subarray(0, star), element, suffix]);
@@ -199,7 +200,7 @@ function sortElements(
       return {
         element,
         number: toSortScore(weight),
-        text: isAlpha ? (weight ?? emptyBuffer) : element,
+        text: isAlpha ? (weight ?? noBytes) : element,
       };
     })
     .sort((left, right) => {
@@ -215,7 +216,7 @@ function sortElements(
  */
 export const resultElementsMax = 1_000_000;
 
-const sort: SlotHandler = async ([key = emptyBuffer, ...args], keyspace, job) => {
+const sort: SlotHandler = async ([key = noBytes, ...args], keyspace, job) => {
   const order = parseSortOptions(args);
   const { offset, count, gets, store } = order;
   const all = await loadSortedElements(key, order, keyspace, job);
@@ -231,7 +232,7 @@ const sort: SlotHandler = async ([key = emptyBuffer, ...args], keyspace, job) =>
   await list.splice(
     0,
     0,
-    values.map((value) => value ?? emptyBuffer),
+    values.map((value) => value ?? noBytes),
   );
   storeResult(keyspace, store, list.size > 0 ? list : undefined, 'sortstore');
   return integer(values.length);

@@ -1,4 +1,5 @@
 /** RENAME, COPY and MOVE, which move or copy a value to another key or database. */
+import { noBytes } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import { checkKey } from '../../../router/convert.js';
 import { changedElementsMax } from '../../../shard/values/collection-value.js';
@@ -18,7 +19,7 @@ import {
 import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { integer, ok } from '../../protocol/reply.js';
 import { parseDatabaseArg } from '../databases.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { loadKeys, permissionsUnknownError, rethrowForClient } from '../support/undeclared-keys.js';
 
 const define = createCommandBuilder('generic');
@@ -101,7 +102,7 @@ async function moveValue(
 
 /** Returns false, and changes nothing, if `onlyIfAbsent` is set and the destination exists. */
 async function renameKey(
-  [from = emptyBuffer, to = emptyBuffer]: readonly Buffer[],
+  [from = noBytes, to = noBytes]: readonly Buffer[],
   keyspace: TransactionKeyspace,
   onlyIfAbsent: boolean,
 ): Promise<boolean> {
@@ -177,11 +178,7 @@ function findCheckedCopyKeys(argv: Argv, database: number): readonly Buffer[] {
   }
 }
 
-const copy: SlotHandler = async (
-  [from = emptyBuffer, key = emptyBuffer, ...options],
-  keyspace,
-  job,
-) => {
+const copy: SlotHandler = async ([from = noBytes, key = noBytes, ...options], keyspace, job) => {
   const { shouldReplace, named } = parseCopyOptions(options);
   const database = named === undefined ? keyspace.database : resolveDatabase(named, job);
   const target = { database, key };
@@ -199,7 +196,7 @@ const copy: SlotHandler = async (
   return integer(1);
 };
 
-const move: SlotHandler = async ([key = emptyBuffer, databaseArg], keyspace, job) => {
+const move: SlotHandler = async ([key = noBytes, databaseArg], keyspace, job) => {
   if (job?.plainPort === undefined)
     throw new CommandError('ERR MOVE is not allowed in cluster mode');
   const target = { database: resolveDatabase(parseDatabaseArg(databaseArg), job), key };

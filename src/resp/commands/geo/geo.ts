@@ -2,6 +2,7 @@
  * The geospatial commands. A geospatial index is a sorted set whose scores are the geohashes of its
  * members' coordinates.
  */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { RangeBound, ScoredMember } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
@@ -32,7 +33,7 @@ import {
   type GeoPoint,
 } from './geohash.js';
 import { storeSortedSet } from '../support/scored-members.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { zadd } from '../zset/members.js';
 
 const define = createCommandBuilder('geo');
@@ -47,7 +48,7 @@ interface GeoMatch extends ScoredMember {
 }
 
 const geoadd: SlotHandler = (args, keyspace) => {
-  const [key = emptyBuffer, ...rest] = args;
+  const [key = noBytes, ...rest] = args;
   const isFlag = (arg: Buffer): boolean => ['NX', 'XX', 'CH'].includes(toUpperCase(arg));
   const firstPointIndex = rest.findIndex((arg) => !isFlag(arg));
   const [flags, triples] =
@@ -60,13 +61,13 @@ const geoadd: SlotHandler = (args, keyspace) => {
   const scored: Buffer[] = [];
   for (let index = 0; index < triples.length; index += 3) {
     const score = encodeGeohash(parsePoint(triples[index], triples[index + 1]));
-    scored.push(Buffer.from(String(score)), triples[index + 2] ?? emptyBuffer);
+    scored.push(Buffer.from(String(score)), triples[index + 2] ?? noBytes);
   }
   return zadd([key, ...flags, ...scored], keyspace);
 };
 
 async function findMemberPoints(
-  [key = emptyBuffer, ...members]: readonly Buffer[],
+  [key = noBytes, ...members]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<readonly (GeoPoint | undefined)[]> {
   const set = keyspace.find(key, 'zset');
@@ -90,7 +91,7 @@ const pointReply = ({ longitude, latitude }: GeoPoint): Reply =>
 const distanceReply = (distance: number): Reply => bulk(distance.toFixed(4));
 
 const geodist: SlotHandler = async (
-  [key = emptyBuffer, one = emptyBuffer, other = emptyBuffer, unit, ...rest],
+  [key = noBytes, one = noBytes, other = noBytes, unit, ...rest],
   keyspace,
 ) => {
   const unitM = unit === undefined ? 1 : parseDistanceUnit(unit);
@@ -183,7 +184,7 @@ interface SearchCommandVariant {
 }
 
 async function executeSearch(
-  [key = emptyBuffer, ...args]: readonly Buffer[],
+  [key = noBytes, ...args]: readonly Buffer[],
   keyspace: TransactionKeyspace,
   { name, storeMode, target: ownTarget }: SearchCommandVariant,
 ): Promise<Reply> {
@@ -225,7 +226,7 @@ function defineRadiusCommands(
   const optionsIndex = 1 + fromLength + 2;
   const createHandler =
     (storeMode: StoreMode): SlotHandler =>
-    ([key = emptyBuffer, ...args], keyspace) => {
+    ([key = noBytes, ...args], keyspace) => {
       const searchArgs = [
         key,
         Buffer.from(from),
@@ -265,7 +266,7 @@ const geohash: SlotHandler = async (args, keyspace) =>
 const geosearch: SlotHandler = (args, keyspace) =>
   executeSearch(args, keyspace, { name: 'geosearch', storeMode: 'never' });
 
-const geosearchstore: SlotHandler = ([target = emptyBuffer, ...args], keyspace) =>
+const geosearchstore: SlotHandler = ([target = noBytes, ...args], keyspace) =>
   executeSearch(args, keyspace, { name: 'geosearchstore', storeMode: 'always', target });
 
 export const geoCommands: readonly SlotCommand[] = [

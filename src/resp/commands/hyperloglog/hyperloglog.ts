@@ -2,11 +2,12 @@
  * The HyperLogLog commands PFADD, PFCOUNT and PFMERGE, which estimate the number of distinct
  * elements.
  */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, ok, type Reply } from '../../protocol/reply.js';
 import { HyperLogLog } from './sketch.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry } from '../support/strings.js';
 
 const define = createCommandBuilder('hyperloglog');
@@ -31,7 +32,7 @@ function decodeSketch(value: Buffer): HyperLogLog | undefined {
 }
 
 function pfadd(
-  [key = emptyBuffer, ...elements]: readonly Buffer[],
+  [key = noBytes, ...elements]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const old = findSketch(key, keyspace);
@@ -52,12 +53,7 @@ function mergeSketches(args: readonly Buffer[], keyspace: TransactionKeyspace): 
 const pfcount: SlotHandler = (args, keyspace) => integer(mergeSketches(args, keyspace).count());
 
 const pfmerge: SlotHandler = (args, keyspace) => {
-  setKeepingExpiry(
-    keyspace,
-    args[0] ?? emptyBuffer,
-    mergeSketches(args, keyspace).encode(),
-    'pfadd',
-  );
+  setKeepingExpiry(keyspace, args[0] ?? noBytes, mergeSketches(args, keyspace).encode(), 'pfadd');
   return ok;
 };
 

@@ -1,4 +1,5 @@
 /** The set commands that compute intersections, unions and differences. */
+import { noBytes } from '../../../bytes.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
@@ -18,7 +19,7 @@ import {
 } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { setReply, findSetOrEmpty } from './members.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { storeResult } from '../support/key-changes.js';
 
 const define = createCommandBuilder('set');
@@ -69,7 +70,7 @@ function createReplyHandler(operation: SetOperation): SlotHandler {
 
 /** Creates the handler of SINTERSTORE, SUNIONSTORE or SDIFFSTORE. */
 function createStoreHandler(operation: SetOperation, event: KeyspaceEvent): SlotHandler {
-  return async ([target = emptyBuffer, ...sources], keyspace) => {
+  return async ([target = noBytes, ...sources], keyspace) => {
     const result = await operation(sources.map((key) => findSetOrEmpty(keyspace, key)));
     storeResult(keyspace, target, result.size > 0 ? result : undefined, event);
     return integer(result.size);

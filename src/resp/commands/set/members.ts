@@ -1,15 +1,15 @@
 /** Helpers that the set commands share. */
+import { noBytes } from '../../../bytes.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
-import { emptyBuffer } from '../support/command-builder.js';
 
 /**
  * Returns the set at a key, or an empty set if the key is missing. The key is not created, so
  * callers may only read or delete members.
  */
-export function findSetOrEmpty(keyspace: TransactionKeyspace, key = emptyBuffer): SetValue {
+export function findSetOrEmpty(keyspace: TransactionKeyspace, key = noBytes): SetValue {
   return keyspace.find(key, 'set') ?? newCollection('set');
 }
 

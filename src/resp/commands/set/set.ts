@@ -1,4 +1,5 @@
 /** The set commands, such as SADD, SMEMBERS and SPOP. */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { parseCountArg, parseIntegerArg, syntaxError } from '../../protocol/arguments.js';
@@ -8,12 +9,12 @@ import { createElementScanHandler } from '../support/element-scan.js';
 import { sampleElements, sampleDistinct, type SampleSource } from '../support/random-sample.js';
 import { setAlgebraCommands } from './algebra.js';
 import { setReply, findSetOrEmpty } from './members.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('set');
 
 async function sadd(
-  [key = emptyBuffer, ...members]: readonly Buffer[],
+  [key = noBytes, ...members]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const set = keyspace.getOrCreate(key, 'set');
@@ -25,7 +26,7 @@ async function sadd(
 }
 
 async function srem(
-  [key = emptyBuffer, ...members]: readonly Buffer[],
+  [key = noBytes, ...members]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const set = findSetOrEmpty(keyspace, key);
@@ -49,7 +50,7 @@ async function checkMemberships(
 }
 
 async function smove(
-  [from = emptyBuffer, to = emptyBuffer, member = emptyBuffer]: readonly Buffer[],
+  [from = noBytes, to = noBytes, member = noBytes]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const source = keyspace.find(from, 'set');
@@ -89,7 +90,7 @@ function toSampleSource(set: SetValue): SampleSource<Buffer> {
 }
 
 async function spop(
-  [key = emptyBuffer, arg, ...rest]: readonly Buffer[],
+  [key = noBytes, arg, ...rest]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   if (rest.length > 0) throw new CommandError(syntaxError);

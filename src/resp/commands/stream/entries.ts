@@ -1,4 +1,5 @@
 /** The commands on a stream's entries: XADD, XTRIM, XDEL, XLEN, XRANGE, XREVRANGE and XSETID. */
+import { noBytes } from '../../../bytes.js';
 import {
   idPartMax,
   joinId,
@@ -15,7 +16,6 @@ import {
   toUpperCase,
 } from '../../protocol/arguments.js';
 import { array, integer, nil, nilArray, ok } from '../../protocol/reply.js';
-import { emptyBuffer } from '../support/command-builder.js';
 import { entryReply, idReply, isSymbol, parseBound, parseId } from './support.js';
 
 type Threshold =
@@ -44,7 +44,7 @@ function parseNonNegative(arg: Buffer | undefined, option: string): number {
   return value;
 }
 
-function parseIdChoice(arg: Buffer = emptyBuffer): IdChoice {
+function parseIdChoice(arg: Buffer = noBytes): IdChoice {
   if (isSymbol(arg, '*')) return 'any';
   const hasAnySequence = /^[^-]*-\*$/.test(arg.toString('latin1'));
   const first = parseId(hasAnySequence ? arg.subarray(0, -2) : arg);
@@ -118,7 +118,7 @@ function chooseId(choice: IdChoice, lastId: StreamId, nowMs: number): StreamId {
 }
 
 export const xadd: SlotHandler = async (args, keyspace) => {
-  const [key = emptyBuffer] = args;
+  const [key = noBytes] = args;
   const options = parseOptions(args, true);
   const fields = args.slice(options.fieldsIndex);
   if (fields.length === 0 || fields.length % 2 === 1) throw arityError('xadd');
@@ -137,7 +137,7 @@ export const xadd: SlotHandler = async (args, keyspace) => {
 
 export const xtrim: SlotHandler = async (args, keyspace) => {
   const options = parseOptions(args, false);
-  const [key = emptyBuffer] = args;
+  const [key = noBytes] = args;
   const stream = keyspace.find(key, 'stream');
   if (stream === undefined) return integer(0);
   const count = await trim(stream, options);
@@ -146,7 +146,7 @@ export const xtrim: SlotHandler = async (args, keyspace) => {
   return integer(count);
 };
 
-export const xdel: SlotHandler = async ([key = emptyBuffer, ...ids], keyspace) => {
+export const xdel: SlotHandler = async ([key = noBytes, ...ids], keyspace) => {
   const stream = keyspace.find(key, 'stream');
   if (stream === undefined) return integer(0);
   let count = 0;
@@ -155,11 +155,11 @@ export const xdel: SlotHandler = async ([key = emptyBuffer, ...ids], keyspace) =
   return integer(count);
 };
 
-export const xlen: SlotHandler = ([key = emptyBuffer], keyspace) =>
+export const xlen: SlotHandler = ([key = noBytes], keyspace) =>
   integer(keyspace.find(key, 'stream')?.head.length ?? 0);
 
 export function createRangeHandler(reverse: boolean): SlotHandler {
-  return async ([key = emptyBuffer, from, to, ...options], keyspace) => {
+  return async ([key = noBytes, from, to, ...options], keyspace) => {
     const first = parseBound(reverse ? to : from, 'start');
     const last = parseBound(reverse ? from : to, 'end');
     let count = Infinity;
@@ -175,7 +175,7 @@ export function createRangeHandler(reverse: boolean): SlotHandler {
   };
 }
 
-export const xsetid: SlotHandler = async ([key = emptyBuffer, idArg, ...options], keyspace) => {
+export const xsetid: SlotHandler = async ([key = noBytes, idArg, ...options], keyspace) => {
   const lastId = parseId(idArg);
   const tooSmall = (than: string): CommandError =>
     new CommandError(`ERR The ID specified in XSETID is smaller than ${than}`);

@@ -1,11 +1,11 @@
 /** XGROUP, which creates, moves and removes consumer groups and their consumers. */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { unknownCount } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
 import { CommandError, type SlotHandler } from '../../command.js';
 import { parseLongArg, toUpperCase } from '../../protocol/arguments.js';
 import { integer, ok } from '../../protocol/reply.js';
-import { emptyBuffer } from '../support/command-builder.js';
 import { buildContainer, type Container } from '../support/subcommands.js';
 import {
   checkConsumer,
@@ -48,7 +48,7 @@ function parseOptions(
 }
 
 const create: SlotHandler = async (args, keyspace) => {
-  const [key = emptyBuffer, name = emptyBuffer, idArg] = args;
+  const [key = noBytes, name = noBytes, idArg] = args;
   const { createsStream, entriesRead } = parseOptions('CREATE', args);
   const known = createsStream ? keyspace.find(key, 'stream') : requireStream(keyspace, key);
   if (args.length > 6) throw subcommandSyntaxError('XGROUP', 'CREATE');
@@ -63,7 +63,7 @@ const create: SlotHandler = async (args, keyspace) => {
 };
 
 const setId: SlotHandler = async (args, keyspace) => {
-  const [key = emptyBuffer, name = emptyBuffer, idArg] = args;
+  const [key = noBytes, name = noBytes, idArg] = args;
   const { entriesRead } = parseOptions('SETID', args);
   const stream = requireStream(keyspace, key);
   const group = await requireGroup(stream, key, name);
@@ -75,7 +75,7 @@ const setId: SlotHandler = async (args, keyspace) => {
   return ok;
 };
 
-const destroy: SlotHandler = async ([key = emptyBuffer, name = emptyBuffer], keyspace) => {
+const destroy: SlotHandler = async ([key = noBytes, name = noBytes], keyspace) => {
   const stream = requireStream(keyspace, key);
   const group = await stream.findGroup(name);
   if (group === undefined) return integer(0);
@@ -85,7 +85,7 @@ const destroy: SlotHandler = async ([key = emptyBuffer, name = emptyBuffer], key
 };
 
 const createConsumer: SlotHandler = async (args, keyspace) => {
-  const [key = emptyBuffer, groupName = emptyBuffer, name = emptyBuffer] = args;
+  const [key = noBytes, groupName = noBytes, name = noBytes] = args;
   const group = await requireGroup(requireStream(keyspace, key), key, groupName);
   if ((await group.findConsumer(name)) !== undefined) return integer(0);
   await checkConsumer(group, name);
@@ -95,7 +95,7 @@ const createConsumer: SlotHandler = async (args, keyspace) => {
 };
 
 const deleteConsumer: SlotHandler = async (args, keyspace) => {
-  const [key = emptyBuffer, groupName = emptyBuffer, name = emptyBuffer] = args;
+  const [key = noBytes, groupName = noBytes, name = noBytes] = args;
   const group = await requireGroup(requireStream(keyspace, key), key, groupName);
   const consumer = await group.findConsumer(name);
   if (consumer === undefined) return integer(0);

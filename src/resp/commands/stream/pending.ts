@@ -1,4 +1,5 @@
 /** The commands on a group's pending entries: XACK, XPENDING, XCLAIM and XAUTOCLAIM. */
+import { noBytes } from '../../../bytes.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { PendingEntry } from '../../../shard/values/stream/stream-codec.js';
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';
@@ -12,7 +13,6 @@ import {
   toUpperCase,
 } from '../../protocol/arguments.js';
 import { array, bulk, integer, nil, nilArray, type Reply } from '../../protocol/reply.js';
-import { emptyBuffer } from '../support/command-builder.js';
 import {
   checkConsumer,
   checkLimit,
@@ -26,10 +26,7 @@ import {
   tryParseId,
 } from './support.js';
 
-export const xack: SlotHandler = async (
-  [key = emptyBuffer, name = emptyBuffer, ...ids],
-  keyspace,
-) => {
+export const xack: SlotHandler = async ([key = noBytes, name = noBytes, ...ids], keyspace) => {
   const group = await keyspace.find(key, 'stream')?.findGroup(name);
   if (group === undefined) return integer(0);
   let count = 0;
@@ -51,10 +48,7 @@ async function summarizePending(group: ConsumerGroup): Promise<Reply> {
   return array([integer(pendingCount), idReply(firstPendingId), idReply(last.id), array(owners)]);
 }
 
-export const xpending: SlotHandler = async (
-  [key = emptyBuffer, name = emptyBuffer, ...args],
-  keyspace,
-) => {
+export const xpending: SlotHandler = async ([key = noBytes, name = noBytes, ...args], keyspace) => {
   if (args.length === 0)
     return summarizePending((await requireStreamAndGroup(keyspace, key, name)).group);
   if (args.length < 3 || args.length > 6) throw new CommandError(syntaxError);
@@ -146,8 +140,7 @@ class Claim {
 }
 
 export const xclaim: SlotHandler = async (args, keyspace) => {
-  const [key = emptyBuffer, name = emptyBuffer, consumerName = emptyBuffer, idleArg, ...rest] =
-    args;
+  const [key = noBytes, name = noBytes, consumerName = noBytes, idleArg, ...rest] = args;
   const { stream, group } = await requireStreamAndGroup(keyspace, key, name);
   const idleMsMin = parseIntegerArg(idleArg, 'ERR Invalid min-idle-time argument for XCLAIM');
   const ids: StreamId[] = [];
@@ -179,14 +172,7 @@ const attemptsPerClaim = 10;
 const autoClaimCountMax = 2 ** 59;
 
 export const xautoclaim: SlotHandler = async (args, keyspace) => {
-  const [
-    key = emptyBuffer,
-    name = emptyBuffer,
-    consumerName = emptyBuffer,
-    idleArg,
-    start,
-    ...rest
-  ] = args;
+  const [key = noBytes, name = noBytes, consumerName = noBytes, idleArg, start, ...rest] = args;
   const idleMsMin = parseIntegerArg(idleArg, 'ERR Invalid min-idle-time argument for XAUTOCLAIM');
   const first = parseBound(start, 'start');
   const { nowMs } = keyspace;

@@ -2,6 +2,7 @@
  * XREAD and XREADGROUP, which block if they have the option BLOCK. A read that finds nothing changes
  * nothing, so the leader can repeat it whenever one of its streams has new entries.
  */
+import { noBytes } from '../../../bytes.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';
 import { measureEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
@@ -14,7 +15,6 @@ import {
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { decodeReply } from '../../protocol/reply-reader.js';
 import { array, bulk, error, nilArray, type Reply } from '../../protocol/reply.js';
-import { emptyBuffer } from '../support/command-builder.js';
 import {
   checkConsumer,
   checkLimit,
@@ -54,7 +54,7 @@ function parseTimeoutMs(arg: Buffer | undefined): number {
 function parseRequest(args: readonly Buffer[], hasGroup: boolean): ReadRequest {
   const request: ReadRequest = {
     count: Infinity,
-    consumerName: emptyBuffer,
+    consumerName: noBytes,
     needsAck: true,
     keys: [],
     ids: [],
@@ -79,7 +79,7 @@ function parseRequest(args: readonly Buffer[], hasGroup: boolean): ReadRequest {
         `ERR The ${name} option is only supported by XREADGROUP. You called XREAD instead.`,
       );
     else if (name === 'NOACK') request.needsAck = false;
-    else [request.groupName, request.consumerName] = [args[++at], args[++at] ?? emptyBuffer];
+    else [request.groupName, request.consumerName] = [args[++at], args[++at] ?? noBytes];
   }
   if (request.keys.length === 0) throw new CommandError(syntaxError);
   if (hasGroup && request.groupName === undefined)
@@ -190,7 +190,7 @@ async function deliverPending(read: GroupRead, after: StreamId): Promise<readonl
 
 export const xreadgroup: SlotHandler = async (args, keyspace) => {
   const request = parseRequest(args, true);
-  const { keys, ids, groupName = emptyBuffer } = request;
+  const { keys, ids, groupName = noBytes } = request;
   const findSource = (key: Buffer): ReturnType<typeof requireStreamAndGroup> =>
     requireStreamAndGroup(keyspace, key, groupName, ' in XREADGROUP with GROUP option');
   for (const [at, key] of keys.entries()) {
@@ -223,7 +223,7 @@ export const xreadgroup: SlotHandler = async (args, keyspace) => {
 
 /** Repeats a blocked XREADGROUP, which fails if one of its streams or groups is gone. */
 const resumeXreadgroup: SlotHandler = async (args, keyspace) => {
-  const { keys, groupName = emptyBuffer } = parseRequest(args, true);
+  const { keys, groupName = noBytes } = parseRequest(args, true);
   for (const key of keys) {
     const value = keyspace.get(key);
     if (!(value instanceof StreamValue)) return error('UNBLOCKED the stream key no longer exists');

@@ -1,11 +1,11 @@
 /** XINFO, which describes a stream, its groups and their consumers. */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { unknownCount, type ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
 import { CommandError, type SlotHandler } from '../../command.js';
 import { parseIntegerArg, toUpperCase } from '../../protocol/arguments.js';
 import { array, bulk, integer, nil, type Reply } from '../../protocol/reply.js';
-import { emptyBuffer } from '../support/command-builder.js';
 import { buildContainer, type Container } from '../support/subcommands.js';
 import { entryReply, idReply, requireGroup, subcommandSyntaxError } from './support.js';
 
@@ -78,7 +78,7 @@ async function describeGroupFully(group: ConsumerGroup, count: number): Promise<
   });
 }
 
-const describeStream: SlotHandler = async ([key = emptyBuffer, ...options], keyspace) => {
+const describeStream: SlotHandler = async ([key = noBytes, ...options], keyspace) => {
   const stream = requireStream(keyspace, key);
   if (options.length === 0) {
     const [[first], [last]] = [
@@ -104,7 +104,7 @@ const describeStream: SlotHandler = async ([key = emptyBuffer, ...options], keys
   return toMap({ ...describeHead(stream), entries: array(entries), groups: array(groups) });
 };
 
-const describeGroups: SlotHandler = async ([key = emptyBuffer], keyspace) =>
+const describeGroups: SlotHandler = async ([key = noBytes], keyspace) =>
   array(
     (await requireStream(keyspace, key).listGroups()).map((group) =>
       toMap({
@@ -116,10 +116,7 @@ const describeGroups: SlotHandler = async ([key = emptyBuffer], keyspace) =>
     ),
   );
 
-const describeConsumers: SlotHandler = async (
-  [key = emptyBuffer, groupName = emptyBuffer],
-  keyspace,
-) => {
+const describeConsumers: SlotHandler = async ([key = noBytes, groupName = noBytes], keyspace) => {
   const group = await requireGroup(requireStream(keyspace, key), key, groupName);
   return array(
     (await group.listConsumers()).map(({ name, pendingCount, seenMs }) =>

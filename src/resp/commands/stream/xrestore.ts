@@ -4,11 +4,11 @@
  * Redis' commands cannot set when a consumer was last seen, nor make a deleted entry pending. Each
  * subcommand is also safe to repeat after an unknown outcome, which XADD is not.
  */
+import { noBytes } from '../../../bytes.js';
 import { unknownCount } from '../../../shard/values/stream/consumer-group.js';
 import { CommandError, type SlotHandler } from '../../command.js';
 import { parseCountArg, parseLongArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { ok } from '../../protocol/reply.js';
-import { emptyBuffer } from '../support/command-builder.js';
 import { checkConsumer, checkLimit, parseId, requireStreamAndGroup } from './support.js';
 
 function parseCounter(arg: Buffer | undefined, min: bigint): bigint {
@@ -23,7 +23,7 @@ function parseTime(arg: Buffer | undefined, nowMs: number): number {
 }
 
 /** Handles `ENTRY id field value ...`. Entries must arrive in the order of their ids. */
-const restoreEntry: SlotHandler = async ([key = emptyBuffer, idArg, ...fields], keyspace) => {
+const restoreEntry: SlotHandler = async ([key = noBytes, idArg, ...fields], keyspace) => {
   const id = parseId(idArg);
   const stream = keyspace.find(key, 'stream');
   if (fields.length === 0 || fields.length % 2 === 1) throw new CommandError(syntaxError);
@@ -35,7 +35,7 @@ const restoreEntry: SlotHandler = async ([key = emptyBuffer, idArg, ...fields], 
 };
 
 /** Handles `HEAD last-id entries-added highest-deleted-id`, which follows the last entry. */
-const restoreHead: SlotHandler = async ([key = emptyBuffer, last, added, deleted], keyspace) => {
+const restoreHead: SlotHandler = async ([key = noBytes, last, added, deleted], keyspace) => {
   const stream = keyspace.find(key, 'stream');
   const entriesAdded = parseCounter(added, BigInt(stream?.head.length ?? 0));
   const [lastId, deletedIdMax] = [parseId(last), parseId(deleted)];
@@ -47,7 +47,7 @@ const restoreHead: SlotHandler = async ([key = emptyBuffer, last, added, deleted
 
 /** Handles `GROUP name last-delivered-id entries-read`. */
 const restoreGroup: SlotHandler = async (args, keyspace) => {
-  const [key = emptyBuffer, name = emptyBuffer, idArg, readArg] = args;
+  const [key = noBytes, name = noBytes, idArg, readArg] = args;
   const [lastDeliveredId, entriesRead] = [parseId(idArg), parseCounter(readArg, unknownCount)];
   const stream = keyspace.find(key, 'stream');
   const group = await stream?.findGroup(name);
@@ -64,7 +64,7 @@ const restoreGroup: SlotHandler = async (args, keyspace) => {
 
 /** Handles `CONSUMER group name time-last-seen`. */
 const restoreConsumer: SlotHandler = async (args, keyspace) => {
-  const [key = emptyBuffer, groupName = emptyBuffer, name = emptyBuffer, timeArg] = args;
+  const [key = noBytes, groupName = noBytes, name = noBytes, timeArg] = args;
   const seenMs = parseTime(timeArg, keyspace.nowMs);
   const { group } = await requireStreamAndGroup(keyspace, key, groupName);
   await checkConsumer(group, name);
@@ -74,7 +74,7 @@ const restoreConsumer: SlotHandler = async (args, keyspace) => {
 
 /** Handles `PENDING group id consumer delivery-count delivery-time`. */
 const restorePending: SlotHandler = async (args, keyspace) => {
-  const [key = emptyBuffer, groupName = emptyBuffer, idArg, consumerName = emptyBuffer] = args;
+  const [key = noBytes, groupName = noBytes, idArg, consumerName = noBytes] = args;
   const [id, deliveryCount] = [parseId(idArg), parseCounter(args[4], 0n)];
   const deliveredMs = parseTime(args[5], keyspace.nowMs);
   const { group } = await requireStreamAndGroup(keyspace, key, groupName);
@@ -97,7 +97,7 @@ const pieces = new Map<string, readonly [execute: SlotHandler, length?: number]>
   ['PENDING', [restorePending, 5]],
 ]);
 
-export const xrestore: SlotHandler = ([key = emptyBuffer, kind, ...args], keyspace) => {
+export const xrestore: SlotHandler = ([key = noBytes, kind, ...args], keyspace) => {
   const [execute, length = args.length] = pieces.get(toUpperCase(kind)) ?? [];
   if (execute === undefined || args.length !== length) throw new CommandError(syntaxError);
   return execute([key, ...args], keyspace);

@@ -1,10 +1,11 @@
 /** The counter commands, such as INCR, which treat a string as a number. */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { fitsInLong, parseLongArg, notFloatError, parseLong } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { bulk, integer, type Reply } from '../../protocol/reply.js';
 import { LongDouble } from '../support/long-double.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry } from '../support/strings.js';
 
 const define = createCommandBuilder('string');
@@ -30,7 +31,7 @@ function parseLongDouble(arg: Buffer | undefined): LongDouble {
 }
 
 function incrbyfloat(
-  [key = emptyBuffer, increment]: readonly Buffer[],
+  [key = noBytes, increment]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const sum = parseLongDouble(keyspace.find(key, 'string')).plus(parseLongDouble(increment));
@@ -56,14 +57,14 @@ function createIncrementFastPath(sign: 1 | -1): SlotCommand['toWriteOperations']
   };
 }
 
-const incr: SlotHandler = ([key = emptyBuffer], keyspace) => incrementBy(key, 1n, keyspace);
+const incr: SlotHandler = ([key = noBytes], keyspace) => incrementBy(key, 1n, keyspace);
 
-const decr: SlotHandler = ([key = emptyBuffer], keyspace) => incrementBy(key, -1n, keyspace);
+const decr: SlotHandler = ([key = noBytes], keyspace) => incrementBy(key, -1n, keyspace);
 
-const incrby: SlotHandler = ([key = emptyBuffer, increment], keyspace) =>
+const incrby: SlotHandler = ([key = noBytes, increment], keyspace) =>
   incrementBy(key, parseLongArg(increment), keyspace);
 
-const decrby: SlotHandler = ([key = emptyBuffer, decrement], keyspace) =>
+const decrby: SlotHandler = ([key = noBytes, decrement], keyspace) =>
   decrementBy(key, decrement, keyspace);
 
 export const counterCommands: readonly SlotCommand[] = [

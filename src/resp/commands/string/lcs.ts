@@ -1,9 +1,10 @@
 /** LCS, which finds the longest common subsequence of two strings by dynamic programming. */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, firstTwoKeys, type SlotCommand } from '../../command.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('string');
 
@@ -72,13 +73,13 @@ function parseLcsOptions(args: readonly Buffer[]): LcsOptions {
 }
 
 function getStringOrEmpty(key: Buffer, keyspace: TransactionKeyspace): Buffer {
-  const value = keyspace.get(key) ?? emptyBuffer;
+  const value = keyspace.get(key) ?? noBytes;
   if (Buffer.isBuffer(value)) return value;
   throw new CommandError('ERR The specified keys must contain string values');
 }
 
 function lcs(
-  [first = emptyBuffer, second = emptyBuffer, ...args]: readonly Buffer[],
+  [first = noBytes, second = noBytes, ...args]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const [firstString, secondString] = [

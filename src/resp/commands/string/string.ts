@@ -1,4 +1,5 @@
 /** The string commands, such as GET, SET, MGET and APPEND. */
+import { noBytes } from '../../../bytes.js';
 import type { KeyOperation } from '../../../shard/apply/command.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { parseIntegerArg, syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
@@ -14,7 +15,7 @@ import { array, bulk, integer, nil, ok, type Reply } from '../../protocol/reply.
 import { lcsCommand } from './lcs.js';
 import { parsePositiveExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
 import { counterCommands } from './counters.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { checkStringLength, setKeepingExpiry, copyWithPadding } from '../support/strings.js';
 import { changeExpiry, deleteKey, storeResult } from '../support/key-changes.js';
 
@@ -60,7 +61,7 @@ function parseExpiryOption(
 }
 
 function set(
-  [key = emptyBuffer, value = emptyBuffer, ...args]: readonly Buffer[],
+  [key = noBytes, value = noBytes, ...args]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const options = parseOptions(args, ['NX', 'XX', 'GET', 'KEEPTTL']);
@@ -90,7 +91,7 @@ function setWithExpiry(
 
 const createSetexHandler =
   (name: string, form: ExpiryFormat): SlotHandler =>
-  ([key = emptyBuffer, time, value = emptyBuffer], keyspace) => {
+  ([key = noBytes, time, value = noBytes], keyspace) => {
     setWithExpiry(
       keyspace,
       key,
@@ -100,10 +101,7 @@ const createSetexHandler =
     return ok;
   };
 
-function getex(
-  [key = emptyBuffer, ...args]: readonly Buffer[],
-  keyspace: TransactionKeyspace,
-): Reply {
+function getex([key = noBytes, ...args]: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
   const options = parseOptions(args, ['PERSIST']);
   const value = keyspace.find(key, 'string');
   if (value === undefined) return nil;
@@ -113,12 +111,12 @@ function getex(
 }
 
 function setrange(
-  [key = emptyBuffer, offsetArg, bytes = emptyBuffer]: readonly Buffer[],
+  [key = noBytes, offsetArg, bytes = noBytes]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const offset = parseIntegerArg(offsetArg);
   if (offset < 0) throw new CommandError('ERR offset is out of range');
-  const old = keyspace.find(key, 'string') ?? emptyBuffer;
+  const old = keyspace.find(key, 'string') ?? noBytes;
   if (bytes.byteLength === 0) return integer(old.byteLength);
   checkStringLength(offset + bytes.byteLength);
   const value = copyWithPadding(old, offset + bytes.byteLength);
@@ -129,12 +127,12 @@ function setrange(
 
 /** Returns the bytes in an inclusive range. Negative offsets count from the end. */
 function getrange(
-  [key = emptyBuffer, from, to]: readonly Buffer[],
+  [key = noBytes, from, to]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
   const [first, last] = [parseIntegerArg(from), parseIntegerArg(to)];
-  const value = keyspace.find(key, 'string') ?? emptyBuffer;
-  if (first < 0 && last < 0 && first > last) return bulk(emptyBuffer);
+  const value = keyspace.find(key, 'string') ?? noBytes;
+  if (first < 0 && last < 0 && first > last) return bulk(noBytes);
   const resolveOffset = (index: number): number =>
     index < 0 ? Math.max(0, value.byteLength + index) : index;
   return bulk(value.subarray(resolveOffset(first), resolveOffset(last) + 1));
@@ -154,14 +152,13 @@ function setAll(
   if (onlyIfAbsent && args.filter(isKey).some((key) => keyspace.get(key) !== undefined))
     return false;
   for (let index = 0; index < args.length; index += 2)
-    storeResult(keyspace, args[index] ?? emptyBuffer, args[index + 1] ?? emptyBuffer, 'set');
+    storeResult(keyspace, args[index] ?? noBytes, args[index + 1] ?? noBytes, 'set');
   return true;
 }
 
-const get: SlotHandler = ([key = emptyBuffer], keyspace) =>
-  stringReply(keyspace.find(key, 'string'));
+const get: SlotHandler = ([key = noBytes], keyspace) => stringReply(keyspace.find(key, 'string'));
 
-const strlen: SlotHandler = ([key = emptyBuffer], keyspace) =>
+const strlen: SlotHandler = ([key = noBytes], keyspace) =>
   integer(keyspace.find(key, 'string')?.byteLength ?? 0);
 
 const mget: SlotHandler = (args, keyspace) =>
@@ -181,20 +178,20 @@ const mset: SlotHandler = (args, keyspace) => {
   return ok;
 };
 
-const getset: SlotHandler = ([key = emptyBuffer, value = emptyBuffer], keyspace) => {
+const getset: SlotHandler = ([key = noBytes, value = noBytes], keyspace) => {
   const old = stringReply(keyspace.find(key, 'string'));
   storeResult(keyspace, key, value, 'set');
   return old;
 };
 
-const getdel: SlotHandler = ([key = emptyBuffer], keyspace) => {
+const getdel: SlotHandler = ([key = noBytes], keyspace) => {
   const old = stringReply(keyspace.find(key, 'string'));
   deleteKey(keyspace, key);
   return old;
 };
 
-const append: SlotHandler = ([key = emptyBuffer, bytes = emptyBuffer], keyspace) => {
-  const value = Buffer.concat([keyspace.find(key, 'string') ?? emptyBuffer, bytes]);
+const append: SlotHandler = ([key = noBytes, bytes = noBytes], keyspace) => {
+  const value = Buffer.concat([keyspace.find(key, 'string') ?? noBytes, bytes]);
   setKeepingExpiry(keyspace, key, value, 'append');
   return integer(value.byteLength);
 };
@@ -208,7 +205,7 @@ const msPerUnit: ReadonlyMap<string, number> = new Map([
   ['PX', 1],
 ]);
 
-function buildPut(key = emptyBuffer, value = emptyBuffer, ttlMs = 0): KeyOperation {
+function buildPut(key = noBytes, value = noBytes, ttlMs = 0): KeyOperation {
   return {
     kind: 'put',
     key,
@@ -225,7 +222,7 @@ function buildExpiringPut(
   key: Buffer | undefined,
   value: Buffer | undefined,
   unit: string,
-  ttl = emptyBuffer,
+  ttl = noBytes,
 ): readonly KeyOperation[] | undefined {
   const factor = msPerUnit.get(unit);
   const digits = ttl.toString('latin1', 0, 16);

@@ -41,7 +41,6 @@ export interface CommandBuilder {
  * The default value when handlers destructure their arguments. The arity check guarantees that
  * required arguments are present, but the type checker cannot know that.
  */
-export const emptyBuffer: Buffer = Buffer.alloc(0);
 
 /** Returns the functions that define the commands of one Redis group. */
 export function createCommandBuilder(group: CommandGroup): CommandBuilder {

@@ -2,12 +2,12 @@
  * The shared implementation of HSCAN, SSCAN and ZSCAN. A small collection is returned in a single
  * page.
  */
+import { noBytes } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import type { CollectionType, Values } from '../../../shard/values/value.js';
 import { CommandError, type SlotHandler } from '../../command.js';
 import { array, bulk } from '../../protocol/reply.js';
 import { parseScanOptions } from './scan-options.js';
-import { emptyBuffer } from './command-builder.js';
 
 /** An element's name, which MATCH tests, followed by its value or score if it has one. */
 type ScannedElement = readonly [name: Uint8Array, ...rest: Uint8Array[]];
@@ -22,7 +22,7 @@ export function createElementScanHandler<T extends CollectionType>(
   type: T,
   readPage: (collection: Values[T], cursor: number, count: number) => Awaitable<ElementPage>,
 ): SlotHandler {
-  return async ([key = emptyBuffer, cursor, ...options], keyspace) => {
+  return async ([key = noBytes, cursor, ...options], keyspace) => {
     if (!/^([+-]?\d{1,20})?$/.test(cursor?.toString('latin1') ?? ''))
       throw new CommandError('ERR invalid cursor');
     const collection = keyspace.find(key, type);

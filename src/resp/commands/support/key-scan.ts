@@ -5,7 +5,7 @@
  * only this node's slots, because cluster clients scan every master. A scan finishes the slots that
  * it started with, even if another node leads them by then (rule D68).
  */
-import { MiB } from '../../../bytes.js';
+import { MiB, noBytes } from '../../../bytes.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
 import type { ScanPageRequest } from '../../../shard/reads/shard-scans.js';
 import type { ScanPage } from '../../../shard/shard.js';
@@ -51,8 +51,6 @@ interface ScanContext {
   readonly cluster?: { listOwnSlots(): readonly SlotSpan[] } | undefined;
 }
 
-const emptyBytes = new Uint8Array();
-
 export const allSlots: readonly SlotSpan[] = [{ first: 0, last: slotCount - 1 }];
 
 /** Builds the request for a page of keys of all types, without their values. */
@@ -78,7 +76,7 @@ export function listSlotsToScan({ cluster }: ScanContext): readonly SlotSpan[] {
 type KeyPage = Pick<ScanPage, 'kvs' | 'cursor' | 'done'>;
 
 export async function readKeyPage(context: ScanContext, scan: KeyScan): Promise<KeyPage> {
-  const { database, cursor, lengthMax, prefix = emptyBytes } = scan;
+  const { database, cursor, lengthMax, prefix = noBytes } = scan;
   const position = cursor === undefined ? scanStartPosition : decodeCursor(cursor);
   // A client of the cluster port has no SELECT, but can ask for the prefix of a numbered database.
   if (database === undefined || (database === 0 && findDatabase(prefix) !== 0))
@@ -107,17 +105,17 @@ function skipNumberedDatabase(position: ScanPosition): ScanPosition {
 
 async function readStoredKeys(
   { store }: ScanContext,
-  { slots, prefix = emptyBytes, lengthMax }: KeyScan,
+  { slots, prefix = noBytes, lengthMax }: KeyScan,
   position: ScanPosition,
 ): Promise<KeyPage> {
   const span = slots.find(({ last }) => last >= position.slot);
-  if (span === undefined) return { kvs: [], cursor: emptyBytes, done: true };
+  if (span === undefined) return { kvs: [], cursor: noBytes, done: true };
   const start =
-    span.first <= position.slot ? position : { slot: slotNumber(span.first), from: emptyBytes };
+    span.first <= position.slot ? position : { slot: slotNumber(span.first), from: noBytes };
   return store.scan({ prefix, slot: undefined, lengthMax, cursor: encodeCursor(start) });
 }
 
-const scanStartPosition = { slot: slotNumber(0), from: emptyBytes };
+const scanStartPosition = { slot: slotNumber(0), from: noBytes };
 
 export async function* scanKeyPages(
   context: ScanContext,

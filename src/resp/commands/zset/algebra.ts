@@ -2,6 +2,7 @@
  * The sorted-set commands that compute unions, intersections and differences. A plain set may be an
  * input, and its members then have the score 1.
  */
+import { noBytes } from '../../../bytes.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
@@ -17,11 +18,7 @@ import {
 import { CommandError, noKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer } from '../../protocol/reply.js';
 import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
-import {
-  createCommandBuilder,
-  emptyBuffer,
-  type CommandOptions,
-} from '../support/command-builder.js';
+import { createCommandBuilder, type CommandOptions } from '../support/command-builder.js';
 
 const define = createCommandBuilder('sorted-set');
 
@@ -226,7 +223,7 @@ function createStoreHandler(
   combine: CombineInputs,
   options: readonly string[],
 ): SlotHandler {
-  return async ([target = emptyBuffer, ...args], keyspace) => {
+  return async ([target = noBytes, ...args], keyspace) => {
     const { members } = await executeOperation({ name, combine, options }, args, keyspace);
     return storeSortedSet(keyspace, target, members, name);
   };

@@ -2,6 +2,7 @@
  * The sorted-set commands that address members by name, at random, or at either end, such as ZADD,
  * ZRANDMEMBER and ZPOPMIN.
  */
+import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ScoredMember } from '../../../shard/values/score-order.js';
 import { toScoredMember } from '../../../shard/values/sorted-set-value.js';
@@ -34,11 +35,7 @@ import {
 import { createElementScanHandler } from '../support/element-scan.js';
 import { sampleElements } from '../support/random-sample.js';
 import { scoredMembersReply, toMemberScorePair } from '../support/scored-members.js';
-import {
-  createCommandBuilder,
-  emptyBuffer,
-  type CommandOptions,
-} from '../support/command-builder.js';
+import { createCommandBuilder, type CommandOptions } from '../support/command-builder.js';
 
 const define = createCommandBuilder('sorted-set');
 
@@ -67,7 +64,7 @@ function computeNewScore(
   return isConditionUnmet ? undefined : score;
 }
 
-export const zadd: SlotHandler = async ([key = emptyBuffer, ...args], keyspace) => {
+export const zadd: SlotHandler = async ([key = noBytes, ...args], keyspace) => {
   const flagsEnd = args.findIndex((arg) => !zaddFlags.includes(toUpperCase(arg)));
   const flags = new Set(args.slice(0, flagsEnd < 0 ? args.length : flagsEnd).map(toUpperCase));
   const pairs = flagsEnd < 0 ? [] : args.slice(flagsEnd);
@@ -78,7 +75,7 @@ export const zadd: SlotHandler = async ([key = emptyBuffer, ...args], keyspace) 
   set?.expect(pairs, 1, 2);
   let [added, updated, last]: [number, number, number | undefined] = [0, 0, undefined];
   for (const [index, givenScore] of scores.entries()) {
-    const member = pairs[2 * index + 1] ?? emptyBuffer;
+    const member = pairs[2 * index + 1] ?? noBytes;
     const old = await set?.score(member);
     last = computeNewScore(old, givenScore, flags);
     if (last === undefined) continue;
@@ -91,10 +88,10 @@ export const zadd: SlotHandler = async ([key = emptyBuffer, ...args], keyspace) 
   return integer(flags.has('CH') ? added + updated : added);
 };
 
-const zincrby: SlotHandler = ([key = emptyBuffer, ...pair], keyspace) =>
+const zincrby: SlotHandler = ([key = noBytes, ...pair], keyspace) =>
   zadd([key, Buffer.from('INCR'), ...pair], keyspace);
 
-const zrem: SlotHandler = async ([key = emptyBuffer, ...members], keyspace) => {
+const zrem: SlotHandler = async ([key = noBytes, ...members], keyspace) => {
   const set = keyspace.find(key, 'zset');
   set?.expect(members);
   let removed = 0;
@@ -103,27 +100,27 @@ const zrem: SlotHandler = async ([key = emptyBuffer, ...members], keyspace) => {
   return integer(removed);
 };
 
-const zscore: SlotHandler = async ([key = emptyBuffer, member = emptyBuffer], keyspace) => {
+const zscore: SlotHandler = async ([key = noBytes, member = noBytes], keyspace) => {
   const score = await keyspace.find(key, 'zset')?.score(member);
   return score === undefined ? nil : double(score);
 };
 
-const zmscore: SlotHandler = async ([key = emptyBuffer, ...members], keyspace) => {
+const zmscore: SlotHandler = async ([key = noBytes, ...members], keyspace) => {
   keyspace.find(key, 'zset')?.expect(members);
   const replies: Reply[] = [];
   for (const member of members) replies.push(await zscore([key, member], keyspace));
   return array(replies);
 };
 
-const zcard: SlotHandler = ([key = emptyBuffer], keyspace) =>
+const zcard: SlotHandler = ([key = noBytes], keyspace) =>
   integer(keyspace.find(key, 'zset')?.size ?? 0);
 
-const zrank: SlotHandler = async ([key = emptyBuffer, member = emptyBuffer], keyspace) => {
+const zrank: SlotHandler = async ([key = noBytes, member = noBytes], keyspace) => {
   const rank = await keyspace.find(key, 'zset')?.rank(member);
   return rank === undefined ? nil : integer(rank);
 };
 
-const zrevrank: SlotHandler = async ([key = emptyBuffer, member = emptyBuffer], keyspace) => {
+const zrevrank: SlotHandler = async ([key = noBytes, member = noBytes], keyspace) => {
   const set = keyspace.find(key, 'zset');
   const rank = await set?.rank(member);
   return set === undefined || rank === undefined ? nil : integer(set.size - 1 - rank);
@@ -144,7 +141,7 @@ async function popMembers(
 }
 
 function createPopHandler(end: SortedSetEnd): SlotHandler {
-  return async ([key = emptyBuffer, count, ...rest], keyspace) => {
+  return async ([key = noBytes, count, ...rest], keyspace) => {
     if (rest.length > 0) throw new CommandError(syntaxError);
     const length =
       count === undefined
@@ -199,10 +196,7 @@ async function executeMultiPop(request: PopRequest, keyspace: TransactionKeyspac
   return popped === undefined ? nilArray : array([popped[0], array(popped[1].map(array))]);
 }
 
-const zrandmember: SlotHandler = async (
-  [key = emptyBuffer, countArg, option, ...rest],
-  keyspace,
-) => {
+const zrandmember: SlotHandler = async ([key = noBytes, countArg, option, ...rest], keyspace) => {
   const count = countArg === undefined ? 1 : parseIntegerArg(countArg);
   const withScores = toUpperCase(option) === 'WITHSCORES';
   if (rest.length > 0 || (option !== undefined && !withScores)) throw new CommandError(syntaxError);

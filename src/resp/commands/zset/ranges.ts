@@ -2,6 +2,7 @@
  * The sorted-set commands that address a range by rank, by score or lexicographically, such as
  * ZRANGE and ZCOUNT.
  */
+import { noBytes } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import {
   lowestBound,
@@ -22,7 +23,7 @@ import {
 import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer } from '../../protocol/reply.js';
 import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
-import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('sorted-set');
 
@@ -128,7 +129,7 @@ function parseRange(
   { order = 'rank', isReversed = false, offset = 0, count = -1 }: RangeOptions,
 ): RangeResolver {
   if (order === 'rank') return parseRankRange(bounds, isReversed);
-  const [min = emptyBuffer, max = emptyBuffer] = isReversed ? bounds.toReversed() : bounds;
+  const [min = noBytes, max = noBytes] = isReversed ? bounds.toReversed() : bounds;
   const paging = { isReversed, offset, count: offset < 0 ? 0 : count < 0 ? Infinity : count };
   if (order === 'score') {
     const range = { from: parseScoreBound(min, false), to: parseScoreBound(max, true), ...paging };
@@ -157,10 +158,7 @@ function resolveLexRange(all: readonly ScoredMember[], from: LexBound, to: LexBo
 }
 
 function createRangeHandler(implied: RangeOptions): SlotHandler {
-  return async (
-    [key = emptyBuffer, first = emptyBuffer, last = emptyBuffer, ...rest],
-    keyspace,
-  ) => {
+  return async ([key = noBytes, first = noBytes, last = noBytes, ...rest], keyspace) => {
     const options = parseRangeOptions(rest, implied, false);
     const range = parseRange([first, last], options);
     const set = keyspace.find(key, 'zset');
@@ -170,7 +168,7 @@ function createRangeHandler(implied: RangeOptions): SlotHandler {
 }
 
 const zrangestore: SlotHandler = async (
-  [target = emptyBuffer, key = emptyBuffer, first = emptyBuffer, last = emptyBuffer, ...rest],
+  [target = noBytes, key = noBytes, first = noBytes, last = noBytes, ...rest],
   keyspace,
 ) => {
   const range = parseRange([first, last], parseRangeOptions(rest, {}, true));
@@ -185,7 +183,7 @@ const zrangestore: SlotHandler = async (
 
 const createCountHandler =
   (order: RangeKind): SlotHandler =>
-  async ([key = emptyBuffer, ...bounds], keyspace) => {
+  async ([key = noBytes, ...bounds], keyspace) => {
     const range = parseRange(bounds, { order });
     const set = keyspace.find(key, 'zset');
     return integer(set === undefined ? 0 : await set.count(await range(set)));
@@ -193,7 +191,7 @@ const createCountHandler =
 
 const createRemoveHandler =
   (order: RangeKind): SlotHandler =>
-  async ([key = emptyBuffer, ...bounds], keyspace) => {
+  async ([key = noBytes, ...bounds], keyspace) => {
     const range = parseRange(bounds, { order });
     const set = keyspace.find(key, 'zset');
     const removed = set === undefined ? [] : await set.removeRange(await range(set));

@@ -4,7 +4,7 @@
  * Input is parsed on demand, because a parsed command takes up to a hundred times the memory of its
  * bytes. Input that arrives while commands wait goes to a backlog, as in Redis' query buffer.
  */
-import { KiB } from '../../../bytes.js';
+import { KiB, noBytes } from '../../../bytes.js';
 import {
   CommandReader,
   measureArgv,
@@ -14,7 +14,6 @@ import {
 
 const parseStepBytes = 2 * KiB;
 const backlogBlockBytes = 64 * KiB;
-const emptyBuffer: Buffer = Buffer.alloc(0);
 
 const measureCommand = (parsed: ParsedCommand | undefined): number =>
   parsed?.kind === 'command' ? measureArgv(parsed.argv) : 0;
@@ -24,7 +23,7 @@ export class CommandInput {
   private commands: ParsedCommand[] = [];
   private commandBytes = 0;
   /** The rest of the current chunk. It is empty whenever `commands` is. */
-  private unparsed = emptyBuffer;
+  private unparsed = noBytes;
   /** Chunks are copied into blocks, because a small chunk takes far more memory than its length. */
   private backlog: { readonly bytes: Buffer; length: number }[] = [];
 
@@ -77,7 +76,7 @@ export class CommandInput {
   clear(): void {
     this.commands = [];
     this.commandBytes = 0;
-    this.unparsed = emptyBuffer;
+    this.unparsed = noBytes;
     this.backlog = [];
   }
 
@@ -88,7 +87,7 @@ export class CommandInput {
       const isLast = rest.length <= step;
       this.commands = this.reader.push(isLast ? rest : rest.subarray(0, step));
       for (const parsed of this.commands) this.commandBytes += measureCommand(parsed);
-      rest = isLast ? emptyBuffer : rest.subarray(step);
+      rest = isLast ? noBytes : rest.subarray(step);
     }
     this.unparsed = rest;
   }

@@ -33,7 +33,7 @@
  *   condition   = kind u8: none (0), absent (1), revision (2) u64
  *   key, value  = length u32, bytes
  */
-import { ByteReader, ByteWriter } from '../../../bytes.js';
+import { ByteReader, ByteWriter, noBytes } from '../../../bytes.js';
 import { databaseCount } from '../../../slots/databases.js';
 import type { SlotSpan } from '../../../slots/slot-spans.js';
 import { decodeStep, encodeStep, type MigrationStep } from '../../migration/migration-step.js';
@@ -88,7 +88,6 @@ const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
 /** Takes the place of a session kind, and is followed by a TTL (u64) and an ordinary write. */
 const convertedTtlPrefix = 0x40;
-const noBytes = Buffer.alloc(0);
 /** The log time follows the version and kind bytes. In a `writes` command, the count comes next. */
 const logTimeOffset = 2;
 const countOffset = logTimeOffset + 8;

@@ -16,7 +16,7 @@ import {
   type Engine,
   type KeyRange,
 } from '../../../../storage/index.js';
-import { KiB } from '../../../bytes.js';
+import { KiB, noBytes } from '../../../bytes.js';
 import type { Pause } from '../../../observe/time-slice.js';
 import { getDatabaseSlot } from '../../../slots/databases.js';
 import { isPin } from '../../../slots/pins.js';
@@ -44,7 +44,6 @@ export interface FlushContext {
 }
 
 const sessionPageBytes = 256 * KiB;
-const noBytes = Buffer.alloc(0);
 
 /**
  * Deletes the keys of the hash slots in `spans` and of their pins. Returns the hash slots that have

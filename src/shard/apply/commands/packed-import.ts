@@ -17,7 +17,7 @@ import {
   type JobStore,
   type SlotInstance,
 } from '../../../../storage/index.js';
-import { ByteReader } from '../../../bytes.js';
+import { ByteReader, noBytes } from '../../../bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { acceptPackedPart } from './apply-migration.js';
 import { addChecksum, computeRecordChecksum } from '../codecs/content-checksum.js';
@@ -57,8 +57,6 @@ interface PartTotals {
   hasLevel4Records: boolean;
   readonly tallyChanges: TallyChange[];
 }
-
-const noBytes = Buffer.alloc(0);
 
 /** Writes the parts that continue their slots' scans, and records their totals in `state`. */
 export async function importPackedChunk(

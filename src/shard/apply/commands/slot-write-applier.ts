@@ -2,7 +2,7 @@
  * Evaluates a gRPC write: a put, delete, increment, transaction or lease operation. Its operations
  * share one change number in each slot.
  */
-import { encodeAscii } from '../../../bytes.js';
+import { encodeAscii, noBytes } from '../../../bytes.js';
 import { noKey } from '../../../slots/slot.js';
 import { toMapKey } from '../../values/packed.js';
 import type { ApplySteps } from '../apply-steps.js';
@@ -32,7 +32,6 @@ type ResultOrRejection =
 /** Reserves space for a value in the reply to a write. Returns false if the value does not fit. */
 export type ReserveBytes = (bytes: number) => boolean;
 
-const noBytes = new Uint8Array();
 const [minusSign, zeroDigit] = [0x2d, 0x30];
 
 /** Evaluates a write. For a single operation, the caller has already yielded its key. */

@@ -18,7 +18,7 @@ import {
 import { decodeDueKind, dueKinds, type DueRecord } from '../codecs/command-codec.js';
 import type { GarbageMarker } from '../../values/element-codec.js';
 import type { StoredValue } from '../codecs/value-codec.js';
-import { readU64 } from '../../../bytes.js';
+import { asBuffer, readU64 } from '../../../bytes.js';
 
 const headerBytes = 17;
 /** The index is read in small pages, because a slot usually has few entries that are due. */
@@ -43,7 +43,7 @@ export function encodeExpiryKey(
 
 export function decodeExpiryKey(key: Uint8Array): DueRecord {
   const { slot, userKey } = decodeSlotKey(key);
-  const name = Buffer.from(userKey.buffer, userKey.byteOffset, userKey.length);
+  const name = asBuffer(userKey);
   return {
     slot,
     dueMs: name.readUInt32BE(0) * 2 ** 32 + name.readUInt32BE(4),

@@ -16,6 +16,7 @@ import {
   type KeyRange,
   type SlotInstance,
 } from '../../../../storage/index.js';
+import { noBytes } from '../../../bytes.js';
 import { isPin } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
 import type { SlotSpan } from '../../../slots/slot-spans.js';
@@ -99,8 +100,6 @@ export interface LeaseChange {
   readonly key: Uint8Array;
   readonly lease: Lease | undefined;
 }
-
-const noBytes = Buffer.alloc(0);
 
 export class WorkingState {
   /** The prefix of all engine keys of this replica. */

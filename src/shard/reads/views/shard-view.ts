@@ -7,7 +7,7 @@
  * holds every write that was acknowledged before it was opened, and no part of a later entry.
  */
 import { EngineClosed, type EngineSnapshot } from '../../../../storage/index.js';
-import { MiB } from '../../../bytes.js';
+import { MiB, noBytes } from '../../../bytes.js';
 import type { Group } from '../../../group/group.js';
 import type { Clock } from '../../../observe/clock.js';
 import { timeSlice, type Pause } from '../../../observe/time-slice.js';
@@ -41,7 +41,6 @@ const cursorBufferBytesMin = 512;
 const slotsPerPrefetch = 32;
 /** The bytes that a key counts toward a page besides itself and its value. */
 const keyOverheadBytes = 32;
-const noBytes = new Uint8Array();
 
 export interface ViewQuery {
   readonly range: KeyInterval;

@@ -4,12 +4,11 @@
  * For example, HMGET of 1,000 fields needs one call.
  */
 import { KeyKind, prefixUpperBound } from '../../../../storage/index.js';
-import { MiB } from '../../../bytes.js';
+import { asBuffer, MiB, noBytes } from '../../../bytes.js';
 import type { SlotSnapshot } from '../job.js';
 import { collectionIdBytes, decodeElementContent } from '../../values/element-codec.js';
 import { toMapKey } from '../../values/packed.js';
 import {
-  toBuffer,
   type CleanupBudget,
   type ElementBudget,
   type ElementId,
@@ -20,7 +19,6 @@ import {
 
 /** Limits the elements that are fetched together, by number and by their average size. */
 const [fetchedElementsMax, fetchedBytesMax] = [2000, MiB];
-const noBytes = Buffer.alloc(0);
 
 export interface RoundElementsOptions {
   readonly slot: SlotSnapshot;
@@ -81,7 +79,7 @@ export class RoundElements implements StoredElements {
         key,
       });
       this.budget.chargeRead(1, record?.length ?? 0);
-      this.fetched.set(name, record && toBuffer(decodeElementContent(record)));
+      this.fetched.set(name, record && asBuffer(decodeElementContent(record)));
     };
     await Promise.all([...ids].map(fetchOne));
   }
@@ -135,8 +133,8 @@ export class RoundElements implements StoredElements {
     const range = { kind, start, end, reverse, lengthMax };
     const { pairs } = await this.slot.query({ kind: 'page', range });
     return pairs.map(({ key, value }) => ({
-      id: toBuffer(key).subarray(collectionIdBytes),
-      content: kind === KeyKind.score ? noBytes : toBuffer(decodeElementContent(value)),
+      id: asBuffer(key).subarray(collectionIdBytes),
+      content: kind === KeyKind.score ? noBytes : asBuffer(decodeElementContent(value)),
     }));
   }
 

@@ -4,11 +4,10 @@
  * instead of 300.
  */
 import { prefixUpperBound } from '../../../../storage/index.js';
-import { KiB } from '../../../bytes.js';
+import { asBuffer, KiB } from '../../../bytes.js';
 import { keySuccessor } from '../../../slots/pins.js';
 import { toMapKey } from '../../values/packed.js';
 import {
-  toBuffer,
   type ElementId,
   type ElementRange,
   type StoredElement,
@@ -68,12 +67,12 @@ export class RoundStreamRecords extends RoundElements {
 
   /** A window stays within its prefix, because the next prefix may begin with many tombstones. */
   private async fetchWindow(prefix: Buffer, from: ElementId): Promise<void> {
-    const end = toBuffer(prefixUpperBound(prefix));
+    const end = asBuffer(prefixUpperBound(prefix));
     const lengthMax = this.countFitting(windowLengthMax, windowBytesMax);
     const records = await super.skimPage({ from, to: end, lengthMax });
     const isWhole = records.length < lengthMax && measurePage(records) < wholePageBytes;
     const last = isWhole ? undefined : records.at(-1);
-    const to = last === undefined ? end : toBuffer(keySuccessor(last.id));
+    const to = last === undefined ? end : asBuffer(keySuccessor(last.id));
     this.windows.set(toMapKey(prefix), { from, to, records });
   }
 }

@@ -5,6 +5,7 @@
  * that owner and by the group. For example, XCLAIM moves the index record and changes both owners'
  * counts in one commit.
  */
+import { noBytes } from '../../../bytes.js';
 import {
   consumerPrefix,
   decodeConsumer,
@@ -46,7 +47,6 @@ export interface PendingQuery extends ScanOptions {
 
 /** The value of `entriesRead` if deletions or an arbitrary position make it impossible to know. */
 export const unknownCount = -1n;
-const noBytes = Buffer.alloc(0);
 
 export class ConsumerGroup {
   readonly name: Buffer;
