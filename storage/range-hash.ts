@@ -3,7 +3,7 @@
  * every pair. Keys lack their replica prefix. Nodes of different releases must compute the same hash.
  */
 import { createHash } from 'node:crypto';
-import type { Engine, EngineScan, KeyRange, ScanJob } from './engine.js';
+import type { EngineScan, KeyRange, ScanJob } from './engine.js';
 import { getNextKey, replicaPrefixBytes } from './keys.js';
 import { packedChunkBytes } from './packed-chunk.js';
 
@@ -66,9 +66,4 @@ export async function hashScan(
   } finally {
     await scan.close();
   }
-}
-
-/** Hashes a range that does not change meanwhile. */
-export async function hashReplica(engine: Engine, range: KeyRange): Promise<RangeHash> {
-  return hashScan(await engine.openScan(range), range);
 }

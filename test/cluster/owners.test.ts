@@ -3,12 +3,9 @@ import { groupId } from '../../raft/index.js';
 import { ownerFromSlotState } from '../../src/cluster/local-shards.js';
 import { slot } from '../../src/slots/slot.js';
 import { encodeMigrationStep } from '../../src/shard/apply/codecs/command-codec.js';
-import {
-  emptyStepArgs,
-  type SlotStepKind,
-  type SlotStepArgs,
-} from '../../src/shard/migration/migration-step.js';
+import { type SlotStepKind, type SlotStepArgs } from '../../src/shard/migration/migration-step.js';
 import { absentSlotState, type SlotState } from '../../src/shard/migration/slot-state.js';
+import { emptyStepArgs } from '../shard/support/step-args.js';
 import { sourceShard, targetShard, TwoShards } from '../shard/support/two-shards.js';
 import { withShardCluster, type ShardCluster } from './shard-cluster.js';
 

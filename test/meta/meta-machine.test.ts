@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { EntryKind, groupId, replicaId, type Entry } from '../../raft/index.js';
-import { hashReplica, MemoryEngine, replicaPrefix, type Engine } from '../../storage/index.js';
+import { MemoryEngine, replicaPrefix, type Engine } from '../../storage/index.js';
 import {
   encodeMetaCommand,
   MetaMachine,
@@ -9,6 +9,7 @@ import {
 } from '../../src/meta/meta-machine.js';
 import { diffTopologyRecords } from '../../src/meta/topology/storage-format.js';
 import { emptyTopology } from '../../src/meta/topology/topology.js';
+import { hashReplica } from '../support/replica-hash.js';
 import { clusterOf, firstNodes, initOf, joinOf, reasonOf } from './clusters.js';
 
 const prefix = replicaPrefix(groupId(0), replicaId(1));

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { EntryKind, groupId, replicaId } from '../../raft/index.js';
-import { hashReplica, MemoryEngine, replicaPrefix } from '../../storage/index.js';
+import { MemoryEngine, replicaPrefix } from '../../storage/index.js';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import {
@@ -10,6 +10,7 @@ import {
 } from '../../src/meta/commands/schema.js';
 import { MetaMachine } from '../../src/meta/meta-machine.js';
 import type { PermissionCommand } from '../../src/meta/commands/permission-schema.js';
+import { hashReplica } from '../support/replica-hash.js';
 import { clusterOf, firstNodes, initOf } from './clusters.js';
 
 const hash = 'a1'.repeat(32);

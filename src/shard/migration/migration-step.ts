@@ -167,14 +167,6 @@ const kindsByCode = new Map(
 );
 const removedFlag = 128;
 
-export const emptyStepArgs: Omit<SlotStepArgs, 'slot'> = {
-  epoch: 0,
-  change: 0,
-  keys: 0,
-  checksum: 0,
-  logTimeMs: 0,
-};
-
 /** Builds args whose other numbers are 0. It lists the fields, because a spread is much slower. */
 export function buildStepArgs(
   slot: Slot,

@@ -6,11 +6,12 @@ import type { Reply } from '../../../src/resp/protocol/reply.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { isTransientError } from '../../../src/router/dispatch.js';
 import type { Job } from '../../../src/shard/shard.js';
-import { emptyStepArgs, type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
+import { type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
 import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { pinAt, unpinAt } from '../../shard/support/pinning.js';
 import { Call, ServedShard } from '../../shard/support/served-shard.js';
+import { emptyStepArgs } from '../../shard/support/step-args.js';
 import { reportOf } from '../../shard/support/two-shards.js';
 
 const keys = ['{t}a', '{t}b', '{t}c'];

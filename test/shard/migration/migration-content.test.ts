@@ -10,7 +10,6 @@ import type { Write } from '../../../src/shard/apply/command.js';
 import {
   toEmptyStepArgs,
   countPartBytes,
-  emptyStepArgs,
   type ChunkPart,
 } from '../../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../../src/shard/migration/slot-state.js';
@@ -25,6 +24,7 @@ import {
   write,
 } from '../support/command-texts.js';
 import { contentOf } from '../support/slot-content.js';
+import { emptyStepArgs } from '../support/step-args.js';
 import { reportOf, TwoShards } from '../support/two-shards.js';
 
 const slot = slotOf(bytes('{s}'));

@@ -2,11 +2,7 @@ import { expect } from 'chai';
 import { KeyKind, MemoryEngine } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { encodeTimeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
-import {
-  emptyStepArgs,
-  sourceSteps,
-  type MigrationStep,
-} from '../../../src/shard/migration/migration-step.js';
+import { sourceSteps, type MigrationStep } from '../../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../../src/shard/migration/slot-state.js';
 import {
   bytes,
@@ -18,6 +14,7 @@ import {
   write,
 } from '../support/command-texts.js';
 import type { Replica } from '../support/replica.js';
+import { emptyStepArgs } from '../support/step-args.js';
 import { TwoShards } from '../support/two-shards.js';
 
 const slot = slotOf(bytes('{s}'));

@@ -2,9 +2,9 @@ import { expect } from 'chai';
 import { KeyKind, slotKey } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { encodeExpire, encodeTimeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
-import { emptyStepArgs } from '../../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../../src/shard/migration/slot-state.js';
 import { bytes, increment, put, remove, session, write } from '../support/command-texts.js';
+import { emptyStepArgs } from '../support/step-args.js';
 import { reportOf, TwoShards } from '../support/two-shards.js';
 
 const slot = slotOf(bytes('{s}'));

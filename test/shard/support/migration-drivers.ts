@@ -12,7 +12,6 @@ import {
   type ChunkLimits,
 } from '../../../src/shard/export/slot-export.js';
 import {
-  emptyStepArgs,
   sourceSteps,
   type ChunkPart,
   type MigrationStep,
@@ -28,6 +27,7 @@ import {
 } from '../../../src/shard/migration/slot-state.js';
 import type { MigrationWorld } from './migration-world.js';
 import type { Replica } from './replica.js';
+import { emptyStepArgs } from './step-args.js';
 import { reportOf } from './two-shards.js';
 
 export interface Plan {

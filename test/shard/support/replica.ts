@@ -2,7 +2,6 @@
 import { EntryKind, groupId, replicaId, type Entry } from '../../../raft/index.js';
 import {
   exportSnapshot,
-  hashReplica,
   importSnapshot,
   stateMachineKey,
   type KeyKind,
@@ -31,6 +30,7 @@ import { readEarliestExpiries } from '../../../src/shard/apply/state/expiry-inde
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { encodeSlotState, type SlotState } from '../../../src/shard/migration/slot-state.js';
 import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
+import { hashReplica } from '../../support/replica-hash.js';
 import { bytes } from './command-texts.js';
 
 const everySlot: readonly SlotSpan[] = [{ first: 0, last: 16_383 }];

@@ -4,7 +4,6 @@ import { encodeMigrationStep } from '../../../src/shard/apply/codecs/command-cod
 import type { CommandResult } from '../../../src/shard/apply/command.js';
 import {
   toEmptyStepArgs,
-  emptyStepArgs,
   type ChunkPart,
   type MigrationStep,
   type SlotStepKind,
@@ -16,6 +15,7 @@ import type { SlotState } from '../../../src/shard/migration/slot-state.js';
 import type { Slot } from '../../../src/slots/slot.js';
 import type { HistoryRing } from '../../../src/shard/watch/history-ring.js';
 import { Replica, WholeShard } from './replica.js';
+import { emptyStepArgs } from './step-args.js';
 
 export const sourceShard = 1;
 export const targetShard = 2;

@@ -5,7 +5,6 @@ import { join } from 'node:path';
 import { groupId, replicaId } from '../../../raft/index.js';
 import {
   exportSnapshot,
-  hashReplica,
   importSnapshot,
   KeyKind,
   stateMachineKey,
@@ -18,6 +17,7 @@ import {
   SnapshotDamaged,
   type Engine,
 } from '../../../storage/index.js';
+import { hashReplica } from '../../support/replica-hash.js';
 
 const from = replicaPrefix(groupId(1), replicaId(1));
 const to = replicaPrefix(groupId(1), replicaId(7));
