@@ -19,8 +19,8 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'stream-below-its-level',
     breaks: 'A stream is logged while older releases may still run (D130)',
     file: 'src/shard/executor/write-set.ts',
-    find: 'const streamLevel = 5;',
-    replace: 'const streamLevel = 4;',
+    find: 'needs: features.streams.level',
+    replace: 'needs: features.redis.level',
     checks: [tests('resp/commands/stream-storage')],
   },
   {

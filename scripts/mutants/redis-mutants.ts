@@ -125,7 +125,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'database-below-its-level',
     breaks: 'A numbered database is used while older nodes may ignore it (D107)',
     file: 'src/resp/execution/database-level.ts',
-    find: 'if (has >= databasesClusterLevel) return undefined;',
+    find: "if (hasFeature(has, 'databases')) return undefined;",
     replace: 'if (has >= 4) return undefined;',
     checks: [tests('resp/connection/databases', 'D107')],
   },

@@ -9,6 +9,7 @@
  */
 import type { RpcMethod } from '../../proto/definitions.js';
 import type { ReadViewReply, ReadViewRequest } from '../../proto/messages.js';
+import { hasFeature } from '../config/level.js';
 import { KvError, messageOf } from '../errors.js';
 import { rpc } from '../wire/rpc.js';
 import { Unhealthy } from '../command-errors.js';
@@ -52,8 +53,6 @@ export interface ClusterAccess {
   random(): number;
 }
 
-/** The cluster level from which nodes serve change lists, and backups may have increments. */
-const incrementsLevel = 5;
 const attemptsMax = 3;
 const backoffMsMax = 1000;
 /** The pause between two rounds of attempts doubles, because each attempt delays writes. */
@@ -137,7 +136,7 @@ export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = fal
           isConsistent: !perShard,
           heldMs: Math.max(...snapshots.map((snapshot) => snapshot.heldMs)),
           ...createSlotSources(cluster, snapshots, slots),
-          ...(clusterLevel >= incrementsLevel && {
+          ...(hasFeature(clusterLevel, 'incrementalBackups') && {
             requestChanges: createChangeRequester(cluster, slots),
           }),
         };

@@ -6,7 +6,7 @@
  */
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';
 import { KvError, type QuorateClient } from '../client/index.js';
-import { decodeClusterLevel, leasedValueLevel } from '../config/level.js';
+import { decodeClusterLevel, features } from '../config/level.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
@@ -27,9 +27,6 @@ export interface RestoreOptions {
   readonly onProgress?: (progress: { readonly slots: number; readonly bytes: number }) => void;
 }
 
-/** The cluster level from which nodes can store streams. */
-const streamsLevel = 5;
-
 /**
  * Creates the cluster and imports all slots. Rejects with UsageError if the cluster holds other
  * data.
@@ -44,9 +41,9 @@ export async function restoreBackup(
   const level = decodeClusterLevel(topology.level);
   const needs =
     manifest.hasLeasedValues === true
-      ? leasedValueLevel
+      ? features.leasedValues.level
       : manifest.hasStreams === true
-        ? streamsLevel
+        ? features.streams.level
         : 0;
   if (level < needs)
     throw new UsageError(

@@ -4,10 +4,10 @@
  */
 import { ByteReader, ByteWriter, KiB, MiB } from '../bytes.js';
 import type { QuorateClient } from '../client/index.js';
+import { hasFeature } from '../config/level.js';
 import {
   encodeStep,
   buildStepArgs,
-  packedChunkLevel,
   type ChunkPart,
   type MigrationStep,
   type ScanProgress,
@@ -119,7 +119,8 @@ export class ShardImport {
     reader: SlotReader,
   ): Promise<void> {
     const isPacked =
-      this.options.level >= packedChunkLevel && hashSlots.every((each) => each.acceptsPacked);
+      hasFeature(this.options.level, 'packedChunks') &&
+      hashSlots.every((each) => each.acceptsPacked);
     let [parts, bytes]: [ScanPart[], number] = [[], 0];
     for (const hashSlot of hashSlots)
       for await (const part of readScanParts(hashSlot, reader)) {

@@ -8,6 +8,7 @@
  * terminates and never oscillates.
  */
 import type { GroupId, NodeId } from '../../raft/index.js';
+import { hasFeature } from '../config/level.js';
 import { balanceLeaders } from '../meta/topology/leader-balancing.js';
 import { listOpenMigrations } from '../meta/topology/migrations.js';
 import { getSetting } from '../meta/topology/settings.js';
@@ -70,7 +71,7 @@ export function isClusterHealthy(topology: Topology): boolean {
   const { level, nodes, operations, shards } = topology;
   const moves = operations.filter(({ state }) => state === 'running');
   return (
-    level >= 4 &&
+    hasFeature(level, 'balancing') &&
     nodes.every(({ state }) => state === 'removed' || state === 'up') &&
     moves.every(({ replacement }) => replacement !== undefined) &&
     listOpenMigrations(topology).every(({ state }) => state === 'paused') &&

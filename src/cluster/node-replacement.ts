@@ -7,6 +7,7 @@
  * the old node is down and no Raft group needs it for a quorum (D100).
  */
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
+import { features, hasFeature } from '../config/level.js';
 import { invalid, KvError } from '../errors.js';
 import { checkAddressesFree, validateNode } from '../meta/commands/node-commands.js';
 import type { CommandOf } from '../meta/commands/schema.js';
@@ -19,8 +20,6 @@ import {
   type Topology,
 } from '../meta/topology/topology.js';
 
-/** The cluster level that introduced `replaceNode`. */
-const replacementLevel = 5;
 const retryAfterMs = 1000;
 
 export type JoiningNode = Omit<CommandOf<'addNode'>, 'kind' | 'nowMs'>;
@@ -139,9 +138,9 @@ function findObstacle(
       'start the missing nodes with their data, or use `quorate recover` if their disks are lost'
     );
   }
-  if (topology.level < replacementLevel)
+  if (!hasFeature(topology.level, 'nodeReplacement'))
     return (
-      `a replacement needs cluster level ${replacementLevel}, and this cluster has level ${topology.level}: run ` +
+      `a replacement needs cluster level ${features.nodeReplacement.level}, and this cluster has level ${topology.level}: run ` +
       `\`quorate node remove ${old.id} --force\` if its disk is lost, and later \`quorate cluster upgrade\``
     );
   return isDown ? undefined : 'it does not count as down yet (setting downAfterMs)';

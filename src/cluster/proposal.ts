@@ -6,9 +6,9 @@
 import { isListenOnlyAddress } from '../config/address.js';
 import { invalid, KvError } from '../errors.js';
 import {
-  checkClusterLevel,
   baseClusterLevel,
-  leaseLevel,
+  checkClusterLevel,
+  hasFeature,
   supportedClusterLevel,
 } from '../config/level.js';
 import {
@@ -63,7 +63,8 @@ export function prepareProposal(
   if (error !== undefined) throw error;
   if (command.kind === 'enableRights') checkTlsForPermissions(command, leaderState);
   if (command.kind === 'pinKeys') checkPinKeepsDatabase(command);
-  if (command.kind === 'pinKeys' && topology.level >= leaseLevel) checkPinKeepsLockQueue(command);
+  if (command.kind === 'pinKeys' && hasFeature(topology.level, 'leases'))
+    checkPinKeepsLockQueue(command);
   if (command.kind === 'unpinKeys') {
     checkUnpin(command, topology);
     return { command, ifVersion: ifVersion === 0 ? topology.version : ifVersion };

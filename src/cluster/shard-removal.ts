@@ -6,7 +6,7 @@
  * without a leader has not finished one of its committed transactions.
  */
 import type { ShardUsage } from '../../proto/messages.js';
-import { transactionLevel } from '../config/level.js';
+import { hasFeature } from '../config/level.js';
 import { KvError } from '../errors.js';
 import { applyCommand } from '../meta/commands/apply-command.js';
 import type { CommandOf } from '../meta/commands/schema.js';
@@ -27,7 +27,7 @@ export async function checkShardRemoval(
   topology: Topology,
   readUsage: ReadShardUsage,
 ): Promise<number> {
-  if (topology.level < transactionLevel) return 0;
+  if (!hasFeature(topology.level, 'transactions')) return 0;
   const { result } = applyCommand(topology, { command });
   if (result.kind === 'refused' || !result.changed) return topology.version;
   const obstacle = describeObstacle(await readUsage(command.shard));

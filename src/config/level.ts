@@ -18,29 +18,93 @@ export const baseClusterLevel = 3;
 /** The highest cluster level that this version supports. */
 export const supportedClusterLevel = 6;
 
-/** The level that enables leases and `quorate recover advance`. */
-export const leaseLevel = 5;
+/**
+ * Every feature that needs more than the base level. The table in docs/operate/upgrade.md is
+ * generated from this one. The level of a released feature never changes.
+ *
+ * A command of the metadata group also needs the level of its format version
+ * (`requiredCommandVersion`), which is the only gate of `restore` and `bootstrapAdmin`.
+ */
+export const features = {
+  redis: { level: 4, summary: 'The Redis ports open, and shards store Redis collections' },
+  permissions: { level: 4, summary: 'Users, roles and permissions' },
+  restore: { level: 4, summary: 'A backup can be restored into a new cluster' },
+  addressChanges: { level: 4, summary: 'A node can restart at a new address' },
+  balancing: { level: 4, summary: 'Replicas and leaders are balanced automatically' },
+  slotJournal: { level: 4, summary: 'Shards keep a slot journal, which makes writes cheaper' },
+  transactions: {
+    level: 5,
+    summary: 'Transactions across slots, over gRPC and on the plain Redis port',
+  },
+  watch: {
+    level: 5,
+    summary: 'Watches, and client-side caching with CLIENT TRACKING, which is built on them',
+  },
+  keyspaceNotifications: { level: 5, summary: 'Redis keyspace notifications' },
+  sortedRanges: { level: 5, summary: 'Ranges and listings in key order' },
+  leases: { level: 5, summary: 'Leases, locks and elections' },
+  recoverAdvance: { level: 5, summary: '`quorate recover advance`' },
+  databases: { level: 5, summary: 'Redis databases 1 to 15' },
+  streams: { level: 5, summary: 'Redis streams' },
+  orderedPublish: {
+    level: 5,
+    summary: 'PUBLISH in MULTI keeps its place among the messages of a script',
+  },
+  scoreBounds: {
+    level: 5,
+    summary: 'Large sorted sets store their first and last member, which keeps ZPOPMIN fast',
+  },
+  shardFlush: { level: 5, summary: 'FLUSHALL and FLUSHDB take one log entry per shard' },
+  incrementalBackups: {
+    level: 5,
+    summary: 'An incremental backup stores only the changed records of a slot',
+  },
+  packedChunks: {
+    level: 5,
+    summary: 'Migrations and restores copy records in packed chunks, on worker threads',
+  },
+  sessionBuffer: {
+    level: 5,
+    summary: 'Shards buffer the sessions of busy clients, which makes their writes cheaper',
+  },
+  nodeReplacement: {
+    level: 5,
+    summary: 'A node that returns with an empty disk replaces its former self',
+  },
+  seeds: { level: 5, summary: '`quorate node add` prints a command with `--seeds`' },
+  bootstrapAdmin: {
+    level: 5,
+    summary: '`--bootstrap-admin` creates a cluster with access control',
+  },
+  callChannel: {
+    level: 5,
+    summary: 'Nodes forward requests on their Raft connection, as soon as both support this level',
+  },
+  leasedValues: {
+    level: 6,
+    summary: 'A key names its lease, and a watch continues its listing on another node',
+  },
+  largeResults: { level: 6, summary: 'The retry of a large transaction returns all its results' },
+  woundedVotes: {
+    level: 6,
+    summary: 'A transaction that has lost its reservation to an older one is told so',
+  },
+  wallClockTtl: {
+    level: 6,
+    summary: 'A SET with a TTL is forwarded as a plain put, which is cheaper',
+  },
+  scriptHashes: {
+    level: 6,
+    summary: 'A node forwards the hash of a script, and its source only if the leader lacks it',
+  },
+  numberedPublishes: { level: 6, summary: 'A node detects that it has missed pub/sub messages' },
+} as const;
 
-/** The level from which a key that is attached to a lease also names that lease. */
-export const leasedValueLevel = 6;
+export type Feature = keyof typeof features;
 
-/** The level that enables transactions over keys of several slots. */
-export const transactionLevel = 5;
-
-/** The level from which a forwarded put may have a TTL in wall-clock time. */
-export const wallClockTtlLevel = 6;
-
-/** The level from which a node forwards a script's hash instead of its source. */
-export const scriptHashLevel = 6;
-
-/** The level from which a participant tells a round that it has lost its reservation. */
-export const woundedVoteLevel = 6;
-
-/** The level from which sessions keep the results of transactions with many operations. */
-export const largeResultLevel = 6;
-
-/** The level that enables the session buffer. */
-export const sessionBufferLevel = 5;
+export function hasFeature(clusterLevel: number, feature: Feature): boolean {
+  return clusterLevel >= features[feature].level;
+}
 
 /**
  * Decodes the level field of a message. Old versions omit the field, which protobuf decodes as 0.

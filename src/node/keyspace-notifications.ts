@@ -1,7 +1,7 @@
 /** Connects keyspace notifications to the cluster setting and to this node's replicas. */
 import type { LocalShard } from '../cluster/local-shards.js';
-import { checkClusterLevel, decodeClusterLevel } from '../config/level.js';
-import { getSetting, getSettingVersion } from '../meta/topology/settings.js';
+import { checkClusterLevel, decodeClusterLevel, features } from '../config/level.js';
+import { getSetting } from '../meta/topology/settings.js';
 import type { PubSubBroker } from '../resp/pubsub/broker.js';
 import { KeyspaceNotifier } from '../resp/pubsub/keyspace-notifier.js';
 import type { MetadataCalls } from '../router/metadata-calls.js';
@@ -56,7 +56,7 @@ export class KeyspaceNotifications {
     const { view, infrastructure, findClientAddress } = this.components;
     const levelError = checkClusterLevel('notify-keyspace-events', {
       has: decodeClusterLevel(view.topology.level),
-      needs: getSettingVersion(settingName),
+      needs: features.keyspaceNotifications.level,
     });
     if (levelError !== undefined && value !== 0) throw levelError;
     // Applications repeat the command on every connection.

@@ -5,7 +5,7 @@
  */
 import { KiB, MiB } from '../bytes.js';
 import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
-import { decodeClusterLevel } from '../config/level.js';
+import { decodeClusterLevel, hasFeature } from '../config/level.js';
 import { divideMemory } from '../config/memory-budget.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
@@ -39,11 +39,6 @@ const commandsInFlightMax = 128;
 export const unreadReplyBytesPerClientMax = 32 * MiB;
 /** The allowance for a command's name and options, on top of its keys and values. */
 const commandOverheadBytes = 64 * KiB;
-/**
- * The lowest cluster level (feature version) that supports the kinds of Raft log entries that Redis
- * commands write.
- */
-const redisClusterLevelMin = 4;
 /** The connection limit per port, equal to Redis' default `maxclients`. */
 export const connectionsMax = 10_000;
 /** The default offset from a node's client port to its HTTP port. */
@@ -161,7 +156,7 @@ export class RedisPorts {
   }
 
   private get hasRequiredLevel(): boolean {
-    return this.options.components.view.topology.level >= redisClusterLevelMin;
+    return hasFeature(this.options.components.view.topology.level, 'redis');
   }
 
   get connections(): number {

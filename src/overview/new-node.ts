@@ -3,12 +3,10 @@ import type { TopologyReply } from '../../proto/messages.js';
 import { UsageError } from '../command-errors.js';
 import { defaultPorts, formatAddress, isWildcardHost, parseHost } from '../config/address.js';
 import { isLabel } from '../config/labels.js';
-import { decodeClusterLevel } from '../config/level.js';
+import { decodeClusterLevel, hasFeature } from '../config/level.js';
 
 /** The maximum number of nodes that the command lists. One reachable node is enough to join. */
 const contactsMax = 3;
-/** Below this level, the cluster may run a release that has neither --seeds nor --advertise-host. */
-const seedsLevel = 5;
 
 export const newNodeDefaults = { port: 7400, dataDirectory: '/var/lib/quorate' } as const;
 
@@ -41,7 +39,8 @@ export function buildServerArgv(
   const present = topology.nodes.filter(({ state }) => state !== 'removed');
   for (const address of [client, peer, http]) rejectUsedAddress(present, address);
   const contacts = present.filter(({ state }) => state === 'up').slice(0, contactsMax);
-  const hasSeeds = decodeClusterLevel(topology.level) >= seedsLevel;
+  // At a lower level, the cluster may run a release that has neither --seeds nor --advertise-host.
+  const hasSeeds = hasFeature(decodeClusterLevel(topology.level), 'seeds');
   return [
     'npx',
     'quorate',

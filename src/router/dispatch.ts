@@ -5,13 +5,7 @@
  * arrives during an election is retried every 15 ms, so the client sees a delay, not an error.
  */
 import type { ErrorDetail } from '../../proto/messages.js';
-import {
-  checkClusterLevel,
-  largeResultLevel,
-  leasedValueLevel,
-  leaseLevel,
-  transactionLevel,
-} from '../config/level.js';
+import { checkClusterLevel, features, hasFeature } from '../config/level.js';
 import { KvError, type ErrorCode } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
 import { growsData, listWriteKeys } from '../shard/apply/commands/write-slot.js';
@@ -171,23 +165,23 @@ export class Dispatch {
   requireLeases(): void {
     const has = this.options.clusterLevel?.() ?? 0;
     if (has === 0) throw notLeaderError(undefined, undefined);
-    const refusal = checkClusterLevel('a lease', { has, needs: leaseLevel });
+    const refusal = checkClusterLevel('a lease', { has, needs: features.leases.level });
     if (refusal !== undefined) throw refusal;
   }
 
   /** True if this node knows that the cluster's level allows values that name their lease. */
   get hasLeasedValues(): boolean {
-    return (this.options.clusterLevel?.() ?? 0) >= leasedValueLevel;
+    return hasFeature(this.options.clusterLevel?.() ?? 0, 'leasedValues');
   }
 
   /** True if this node knows that the cluster's level allows transactions over several slots. */
   get hasTransactions(): boolean {
-    return (this.options.clusterLevel?.() ?? transactionLevel) >= transactionLevel;
+    return hasFeature(this.options.clusterLevel?.() ?? features.transactions.level, 'transactions');
   }
 
   /** True if this node knows that the cluster's level lets sessions keep large results. */
   get keepsLargeResults(): boolean {
-    return (this.options.clusterLevel?.() ?? 0) >= largeResultLevel;
+    return hasFeature(this.options.clusterLevel?.() ?? 0, 'largeResults');
   }
 
   write(request: WriteRequest, done: Done<WriteResults>): void {
@@ -327,11 +321,16 @@ export class Dispatch {
     const { readOnlyRunner, clusterLevel } = this.options;
     const { call, isRead, run } = request;
     // The forwarding node has checked the level, and may have learned of an upgrade first.
-    const has = call.forwarded ? transactionLevel : (clusterLevel?.() ?? transactionLevel);
+    const has = call.forwarded
+      ? features.transactions.level
+      : (clusterLevel?.() ?? features.transactions.level);
     const refusal =
       has === 0
         ? notLeaderError(undefined, undefined)
-        : checkClusterLevel('a transaction over several slots', { has, needs: transactionLevel });
+        : checkClusterLevel('a transaction over several slots', {
+            has,
+            needs: features.transactions.level,
+          });
     if (refusal !== undefined) done(refusal, undefined);
     else if (!isRead || call.forwarded || readOnlyRunner === undefined)
       this.executeInRound(request, done);

@@ -6,13 +6,12 @@ import { invalid, KvError } from '../errors.js';
 import type { StepMigrationReply, StepMigrationRequest } from '../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
 import type { StepAtTarget } from '../cluster/migration/spec.js';
-import { checkClusterLevel } from '../config/level.js';
+import { checkClusterLevel, features } from '../config/level.js';
 import { pinSlotMax, type Slot } from '../slots/slot.js';
 import {
   decodeStep,
   encodeStep,
   listStepSlots,
-  packedChunkLevel,
   sourceSteps,
   type MigrationStep,
 } from '../shard/migration/migration-step.js';
@@ -62,7 +61,10 @@ export async function applyStepsAtTarget(
   if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
   const isPacked = decoded.some(({ kind }) => kind === 'packedChunk');
   const tooNew = isPacked
-    ? checkClusterLevel('a packed chunk', { has: shard.level(), needs: packedChunkLevel })
+    ? checkClusterLevel('a packed chunk', {
+        has: shard.level(),
+        needs: features.packedChunks.level,
+      })
     : undefined;
   if (tooNew !== undefined) throw tooNew;
   if (nodeWithFullDisk !== undefined && (isPacked || decoded.some(({ kind }) => kind === 'chunk')))

@@ -1,5 +1,5 @@
+import { features } from '../config/level.js';
 import type { RejectionReason, ResultSummary } from '../shard/apply/command.js';
-import { transactionLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import { leaseKeyBytesMax, leaseKeysMax } from '../shard/apply/leases/lease-codec.js';
 import { resultBytesMax } from '../shard/apply/sessions/sessions.js';
@@ -80,7 +80,7 @@ const rejectionErrors: Readonly<
     code: 'KV_UNIMPLEMENTED',
     outcome: 'notApplied',
     message:
-      `one of the keys is pinned, and a transaction over several slots needs cluster level ${transactionLevel}: ` +
+      `one of the keys is pinned, and a transaction over several slots needs cluster level ${features.transactions.level}: ` +
       'install this version on all nodes, then run `quorate cluster upgrade`',
   },
 };

@@ -1,6 +1,6 @@
 /** Proposes the commands that manage a shard: bootstrap, migration and pin steps, flush and hash. */
 import type { LogIndex } from '../../raft/index.js';
-import { checkClusterLevel, leaseLevel } from '../config/level.js';
+import { checkClusterLevel, features, hasFeature } from '../config/level.js';
 import type { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
 import { slotCount, slotOf, type Slot } from '../slots/slot.js';
@@ -96,14 +96,15 @@ export class ShardCommands {
   /** Deletes all keys of these hash slots, except locked and migrating ones (apply-flush.ts). */
   async flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
     const encode = (ms: number): Uint8Array => encodeFlushCommand(slots, ms, scope);
-    return this.options.level() < 5 ? [] : ((await this.propose(encode)).emptiedSlots ?? []);
+    if (!hasFeature(this.options.level(), 'shardFlush')) return [];
+    return (await this.propose(encode)).emptiedSlots ?? [];
   }
 
   /** Advances the served slots and pins, except `skipped`, and returns them (apply-advance.ts). */
   async advanceRevisions(skipped: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
     const refusal = checkClusterLevel('recover advance', {
       has: this.options.level(),
-      needs: leaseLevel,
+      needs: features.recoverAdvance.level,
     });
     if (refusal !== undefined) throw refusal;
     const served = new Set(iterateSlots([{ first: 0, last: slotCount - 1 }]));

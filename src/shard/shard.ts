@@ -5,7 +5,7 @@
 import type { GroupId, LogIndex, NodeId } from '../../raft/index.js';
 import type { ShardUsage } from '../../proto/messages.js';
 import { toKvError } from '../wire/status.js';
-import { checkClusterLevel } from '../config/level.js';
+import { checkClusterLevel, features } from '../config/level.js';
 import type { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
 import type { Leadership } from '../group/state-machine.js';
@@ -280,7 +280,10 @@ export class Shard {
       await this.confirmLeadership(leadershipCount);
     if (!this.leading) throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     if (!this.machine.isInitialized) throw notBootstrappedError();
-    const refusal = checkClusterLevel('this command', { has: this.level(), needs: 4 });
+    const refusal = checkClusterLevel('this command', {
+      has: this.level(),
+      needs: features.redis.level,
+    });
     if (refusal !== undefined) throw refusal;
     this.recordJobLoad(job);
     this.writes.maybeEnableJournal(1);

@@ -7,8 +7,6 @@
 import { noKey, slotOf, type Slot } from './slot.js';
 
 export const databaseCount = 16;
-/** An older node ignores the database of a forwarded command, and would use database 0 (D107). */
-export const databasesClusterLevel = 5;
 
 /** The databases that have a prefix, which are all but database 0. */
 export const numberedDatabases: readonly number[] = Array.from(

@@ -13,9 +13,6 @@ import { ByteReader, MiB, noBytes } from '../bytes.js';
 import { FrameKind, FrameWriter } from './frame.js';
 import { decodeOrReject, MalformedMessage } from './message-codec.js';
 
-/** The lowest cluster level that a peer's binary must support to have a call channel. */
-export const callChannelLevel = 5;
-
 export const RecordKind = {
   request: 0,
   reply: 1,

@@ -7,9 +7,9 @@ import { TLSSocket } from 'node:tls';
 import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
-import { decodeClusterLevel } from '../config/level.js';
+import { decodeClusterLevel, hasFeature } from '../config/level.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
-import { callChannelLevel, CallChannel, type CallHandlers } from './call-channel.js';
+import { CallChannel, type CallHandlers } from './call-channel.js';
 import {
   FrameKind,
   FrameParser,
@@ -254,7 +254,7 @@ export class IncomingConnection {
     this.purpose = hello.purpose;
     this.options.onAccepted(this);
     this.socket.write(frame);
-    if (this.purpose === 'raft' && this.peerClusterLevel >= callChannelLevel)
+    if (this.purpose === 'raft' && hasFeature(this.peerClusterLevel, 'callChannel'))
       this.openCallChannel();
   }
 

@@ -10,10 +10,10 @@ import { onceConnected } from '../auth/dial.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { parseAddress, type Address } from '../config/address.js';
-import { decodeClusterLevel } from '../config/level.js';
+import { decodeClusterLevel, hasFeature } from '../config/level.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
 import { explainTlsFailure } from '../wire/tls-problem.js';
-import { callChannelLevel, CallChannel, type CallHandlers } from './call-channel.js';
+import { CallChannel, type CallHandlers } from './call-channel.js';
 import {
   frameBytesMax,
   FrameKind,
@@ -325,7 +325,7 @@ export class OutgoingConnection {
     this.lastLoggedProblem = '';
     this.backoffMs = this.options.limits.reconnectMsMin;
     this.socketBytesAtLastPing = { queued: 0, taken: 0 };
-    if (this.level >= callChannelLevel) this.openCallChannel(socket);
+    if (hasFeature(this.level, 'callChannel')) this.openCallChannel(socket);
     log('info', { peer: node }, 'connected to peer');
     this.options.onConnection(true);
     this.checkLiveness();

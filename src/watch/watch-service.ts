@@ -4,7 +4,7 @@
  */
 import type { KeyWatchRequest } from '../../proto/messages.js';
 import { MiB } from '../bytes.js';
-import { checkClusterLevel, decodeClusterLevel } from '../config/level.js';
+import { checkClusterLevel, decodeClusterLevel, features } from '../config/level.js';
 import { invalid, KvError, noClusterMessage } from '../errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
 import type { Cancel } from '../observe/clock.js';
@@ -118,7 +118,10 @@ export class WatchService {
     const { version, level } = this.options.topology();
     if (this.isClosed) throw stoppingError();
     if (version === 0) throw unavailableError(noClusterMessage);
-    const refusal = checkClusterLevel('a watch', { has: decodeClusterLevel(level), needs: 5 });
+    const refusal = checkClusterLevel('a watch', {
+      has: decodeClusterLevel(level),
+      needs: features.watch.level,
+    });
     if (refusal !== undefined) throw refusal;
     if (this.watchers.size < keyWatchersMax) return;
     throw new KvError(

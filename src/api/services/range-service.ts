@@ -3,7 +3,7 @@
  * view is lost, for example with its node, the range continues in a new view after its last key.
  */
 import type { RangeReply, RangeRequest } from '../../../proto/messages.js';
-import { checkClusterLevel } from '../../config/level.js';
+import { checkClusterLevel, features } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError } from '../../errors.js';
 import type { RangeViews } from '../../router/views/range-views.js';
@@ -63,7 +63,10 @@ export async function streamRange(
 function checkRequest(options: RangeServiceOptions, request: RangeRequest): void {
   const { limits, clusterLevel, mapVersion } = options;
   // A node that has no topology yet does not know the level, and fails to open a view instead.
-  const refusal = checkClusterLevel('a sorted range', { has: clusterLevel(), needs: 5 });
+  const refusal = checkClusterLevel('a sorted range', {
+    has: clusterLevel(),
+    needs: features.sortedRanges.level,
+  });
   if (refusal !== undefined && mapVersion() > 0) throw refusal;
   for (const field of ['prefix', 'start', 'end'] as const)
     // A bound just after the longest key has one byte more than that key.

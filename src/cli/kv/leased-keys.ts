@@ -6,7 +6,7 @@
  */
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import { leaseLevel } from '../../config/level.js';
+import { hasFeature } from '../../config/level.js';
 import { listLeases } from '../coordination/list-leases.js';
 
 /** Returns a predicate that must see every key of the scan in order, including those of leases. */
@@ -16,7 +16,7 @@ export async function createLeasedKeyTest(
 ): Promise<(kv: KeyValueMessage) => boolean> {
   const listed = new Set<string>();
   const { level = 0 } = await client.topology();
-  if (level >= leaseLevel)
+  if (hasFeature(level, 'leases'))
     for await (const { keys } of listLeases(client, prefix))
       for (const key of keys) listed.add(toName(key));
   return ({ key, type, lease }) => {

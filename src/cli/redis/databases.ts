@@ -1,6 +1,7 @@
 /** Decides which databases of the source an import copies, and to which databases of Quorate. */
 import { formatAddress } from '../../config/address.js';
-import { databaseCount, databasesClusterLevel } from '../../slots/databases.js';
+import { features, hasFeature } from '../../config/level.js';
+import { databaseCount } from '../../slots/databases.js';
 import { UsageError } from '../output.js';
 import type { RedisConnection, ServerOptions } from './connection.js';
 import { findSkippedData } from './skipped-keys.js';
@@ -59,8 +60,8 @@ export async function describeUncomparedDatabases(
 /** Explains why the target cannot store keys of numbered databases, if it cannot. */
 async function findObstacle(to: RedisConnection): Promise<string | undefined> {
   const [, level = 0] = /^quorate_cluster_level:(\d+)/m.exec(to.info) ?? [];
-  if (Number(level) < databasesClusterLevel)
-    return `its cluster level is below ${databasesClusterLevel}: run quorate cluster upgrade`;
+  if (!hasFeature(Number(level), 'databases'))
+    return `its cluster level is below ${features.databases.level}: run quorate cluster upgrade`;
   if (String(await to.execute('CLIENT', 'INFO')).includes(' db=0 ')) return undefined;
   return 'it has --redis-plain-database: import through the cluster port';
 }

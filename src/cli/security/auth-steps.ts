@@ -10,13 +10,12 @@ import { parseIdentity } from '../../auth/identity.js';
 import { adminRole } from '../../auth/permissions.js';
 import type { QuorateClient } from '../../client/index.js';
 import { isSecondaryInstance } from '../../config/instance-label.js';
+import { hasFeature } from '../../config/level.js';
 import { KvError } from '../../errors.js';
 import { dayMs } from '../duration.js';
 
 const adminTokenLifetimeDays = 365;
 const firstTokenAttemptsMax = 20;
-/** The lowest cluster feature level that supports permissions. */
-const permissionsLevelMin = 4;
 
 export interface CreatedToken {
   readonly id: string;
@@ -93,7 +92,7 @@ export async function bootstrapPermissions(
   { evenWithTokens = false }: BootstrapOptions = {},
 ): Promise<CreatedToken | undefined> {
   const { level = 0 } = await client.topology();
-  if (level < permissionsLevelMin) return undefined;
+  if (!hasFeature(level, 'permissions')) return undefined;
   const { enabled, tokens, version } = await client.rights();
   // The token of an unfinished attempt stays valid, because that attempt may still be running.
   const isUnfinished = tokens.some(({ id }) => id.endsWith(formatVersionSuffix(version)));

@@ -1,6 +1,6 @@
 /** Divides the slots of a migration into batches, and bounds the size of the steps that end it. */
 import { MiB } from '../../bytes.js';
-import { packedChunkLevel } from '../../shard/migration/migration-step.js';
+import { hasFeature } from '../../config/level.js';
 import { SlotOwnership } from '../../shard/migration/slot-state.js';
 import type { Slot } from '../../slots/slot.js';
 import { iterateSlots } from '../../slots/slot-spans.js';
@@ -39,7 +39,10 @@ export function selectBatch(
 ): BatchSelection {
   const batch: Slot[] = [];
   const packedBytes = Math.min(packedBatchBytesMax, bytesPerSecond * packedBatchSeconds);
-  const bytesMax = Math.max(batchBytesMax, shard.level() >= packedChunkLevel ? packedBytes : 0);
+  const bytesMax = Math.max(
+    batchBytesMax,
+    hasFeature(shard.level(), 'packedChunks') ? packedBytes : 0,
+  );
   let bytes = 0;
   let leftAtSource: Slot | undefined;
   for (const slot of iterateSlots(slots)) {

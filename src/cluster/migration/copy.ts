@@ -4,13 +4,10 @@
  * the rest. This class chooses the next chunk and the time to freeze. Its counters are only
  * heuristics: the target's reports determine what has been copied.
  */
+import { hasFeature } from '../../config/level.js';
 import type { Slot } from '../../slots/slot.js';
 import type { Clock } from '../../observe/clock.js';
-import {
-  countPartBytes,
-  packedChunkLevel,
-  type ChunkPart,
-} from '../../shard/migration/migration-step.js';
+import { countPartBytes, type ChunkPart } from '../../shard/migration/migration-step.js';
 import type { ScanPosition } from '../../shard/export/packed-export.js';
 import { hasImportedChanges } from '../../shard/migration/slot-state.js';
 import { PackedScan } from './packed-scan.js';
@@ -131,7 +128,7 @@ export class MigrationCopy {
    */
   private listPackedScanPositions(slots: readonly Slot[]): readonly ScanPosition[] {
     const { shard, target } = this.options;
-    if (shard.level() < packedChunkLevel) return [];
+    if (!hasFeature(shard.level(), 'packedChunks')) return [];
     return slots.flatMap((slot) => {
       const migration = target.getSlotMigration(slot);
       if (migration === undefined) return { slot, cursor: startCursor };

@@ -1,6 +1,6 @@
 /** Applies the metadata commands that merge, split and remove shards. */
 import type { GroupId } from '../../../raft/index.js';
-import { transactionLevel } from '../../config/level.js';
+import { hasFeature } from '../../config/level.js';
 import type { CommandOf, Rejection } from './schema.js';
 import { listShardSpans } from '../../slots/slot-map.js';
 import {
@@ -51,8 +51,9 @@ export function applyRemoveShard(
   return changed({
     ...ended,
     shards: topology.shards.filter((each) => each.id !== id),
-    removedShards:
-      topology.level < transactionLevel ? removed.slice(-removedShardHistoryMax) : removed,
+    removedShards: hasFeature(topology.level, 'transactions')
+      ? removed
+      : removed.slice(-removedShardHistoryMax),
   });
 }
 

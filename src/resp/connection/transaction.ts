@@ -8,6 +8,7 @@
  * whether the key has existed since that position (rule D67). Each slot has its own history, so
  * a WATCH of several slots is split.
  */
+import { hasFeature } from '../../config/level.js';
 import { checkKey } from '../../router/convert.js';
 import { toMapKey } from '../../shard/values/packed.js';
 import { toStoredKey } from '../../slots/databases.js';
@@ -354,9 +355,6 @@ async function watchSlot(argv: Argv, context: CommandContext): Promise<WatchedSl
   };
 }
 
-/** From this cluster level on, every leader can publish for a transaction. */
-const outboxClusterLevel = 5;
-
 /**
  * Returns the commands that execute in the transaction's job. The others execute here, after it.
  * PUBLISH stays here, in order with the connection's other messages (rule D69), unless it must keep
@@ -371,7 +369,7 @@ function selectJobCommands(
   const hasScript = onKeys.some(
     ({ command }) => command.kind === 'slot' && command.loadsKeys && command.group === 'scripting',
   );
-  return hasScript && (clusterLevel?.() ?? Infinity) >= outboxClusterLevel ? all : onKeys;
+  return hasScript && hasFeature(clusterLevel?.() ?? Infinity, 'orderedPublish') ? all : onKeys;
 }
 
 async function executeTransaction(

@@ -1,7 +1,9 @@
-/** Keeps commands out of numbered databases until every node of the cluster knows them (D107). */
-import { checkClusterLevel } from '../../config/level.js';
+/**
+ * Keeps commands out of numbered databases until every node of the cluster knows them. An older node
+ * ignores the database of a forwarded command, and would use database 0 (D107).
+ */
+import { checkClusterLevel, features, hasFeature } from '../../config/level.js';
 import type { KvError } from '../../errors.js';
-import { databasesClusterLevel } from '../../slots/databases.js';
 
 /** Returns the error that names the upgrade, or undefined if the database can be used. */
 export function findDatabaseLevelError(
@@ -9,7 +11,7 @@ export function findDatabaseLevelError(
   clusterLevel: (() => number) | undefined,
 ): KvError | undefined {
   if (database === 0) return undefined;
-  const has = clusterLevel?.() ?? databasesClusterLevel;
-  if (has >= databasesClusterLevel) return undefined;
-  return checkClusterLevel(`database ${database}`, { has, needs: databasesClusterLevel });
+  const has = clusterLevel?.() ?? features.databases.level;
+  if (hasFeature(has, 'databases')) return undefined;
+  return checkClusterLevel(`database ${database}`, { has, needs: features.databases.level });
 }

@@ -1,12 +1,12 @@
 /** Decides which guarantees of a single Redis server a connection gets, by its port and the cluster level. */
-import { transactionLevel } from '../../config/level.js';
+import { hasFeature } from '../../config/level.js';
 import type { CommandContext } from '../command.js';
 
 type Port = Pick<CommandContext, 'cluster' | 'clusterLevel' | 'plainOrder'>;
 
 /** Returns whether a job of this port may use keys of several slots. */
 export function allowsAnyKeys({ cluster, clusterLevel }: Port): boolean {
-  return cluster === undefined && (clusterLevel?.() ?? 0) >= transactionLevel;
+  return cluster === undefined && hasFeature(clusterLevel?.() ?? 0, 'transactions');
 }
 
 /**

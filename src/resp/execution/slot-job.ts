@@ -10,7 +10,7 @@ import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/access.js';
 import { MiB, noBytes } from '../../bytes.js';
-import { scriptHashLevel } from '../../config/level.js';
+import { hasFeature } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import { checkKey, isValidKey, overLimitError } from '../../router/convert.js';
@@ -156,7 +156,7 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
   const getPermissions = (): UserPermissions => client.login.getPermissions() ?? allPermissions;
   const origin = { host: context, getPermissions };
   const plainPort = describePlainPort(context);
-  const { sendsHashes = (context.clusterLevel?.() ?? 0) >= scriptHashLevel } = slotJob;
+  const { sendsHashes = hasFeature(context.clusterLevel?.() ?? 0, 'scriptHashes') } = slotJob;
   const build = (session?: SessionTicket): RedisJobRequest => {
     const wait = session?.isInquiry === true ? undefined : slotJob.wait;
     const job = Object.assign({}, slotJob, { wait, plainPort, session, sendsHashes });

@@ -2,7 +2,7 @@
  * The fast path of SET, MSET and the counters: write operations of the log instead of a job. On the
  * plain port, those of an MSET or a pipeline share a one-phase commit.
  */
-import { wallClockTtlLevel } from '../../config/level.js';
+import { hasFeature } from '../../config/level.js';
 import type { WriteOutcome } from '../../router/outcomes.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
 import { hasWallClockTtl } from '../../shard/writes/wall-clock-ttl.js';
@@ -27,7 +27,9 @@ export function listWriteOperations(
 /** Returns true for a put with a TTL that may go to an older leader, which would not convert it (D71). */
 function needsJob(operation: KeyOperation, { store, clusterLevel }: CommandContext): boolean {
   if (!hasWallClockTtl(operation)) return false;
-  return (clusterLevel?.() ?? 0) < wallClockTtlLevel && store.leads?.(operation.key) !== true;
+  return (
+    !hasFeature(clusterLevel?.() ?? 0, 'wallClockTtl') && store.leads?.(operation.key) !== true
+  );
 }
 
 /**

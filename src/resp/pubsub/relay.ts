@@ -7,6 +7,7 @@
  */
 import { randomUUID } from 'node:crypto';
 import { MiB } from '../../bytes.js';
+import { hasFeature } from '../../config/level.js';
 import type { Clock } from '../../observe/clock.js';
 import { redisFlowCounts } from '../../observe/keyspace-counts.js';
 import type { RpcForwarder } from '../../router/forwarder.js';
@@ -25,8 +26,6 @@ export const relayTimeoutMs = 3000;
 export const probeIntervalMs = 100;
 const attemptsMax = 3;
 const closeTimeoutMs = 1000;
-/** From this cluster level on, every node recognises a repeated batch. */
-const numberedRelayLevel = 6;
 
 export interface PubSubRelayOptions {
   /** Sends RPCs to other nodes. */
@@ -140,7 +139,8 @@ export class PubSubRelay {
     for (let failures = 0; queue.messages.length > 0;) {
       const batch = queue.peekBatch();
       const end = queue.sequence + batch.length;
-      const mayRepeat = clusterLevel() >= numberedRelayLevel;
+      // Without this feature, the receiver may not recognise a repeated batch.
+      const mayRepeat = hasFeature(clusterLevel(), 'numberedPublishes');
       if (await this.sendBatch(address, queue, batch)) {
         queue.removeBefore(end);
         failures = 0;
@@ -178,8 +178,9 @@ export class PubSubRelay {
     const { stream, sequence, lostAtMs } = queue;
     const nowMs = clock.monotonicMs();
     const lostAgoMs = lostAtMs === undefined ? 0 : Math.max(1, Math.floor(nowMs - lostAtMs));
-    const relay =
-      clusterLevel() >= numberedRelayLevel ? { stream, sequence, lostAgoMs } : undefined;
+    const relay = hasFeature(clusterLevel(), 'numberedPublishes')
+      ? { stream, sequence, lostAgoMs }
+      : undefined;
     const commands = batch.map(({ channel, payload, isSharded }) => ({
       words: [Buffer.from(isSharded ? 'SPUBLISH' : 'PUBLISH'), channel, payload],
     }));

@@ -3,7 +3,7 @@
  * optimistic commit.
  */
 import { MiB, noBytes } from '../../bytes.js';
-import { checkClusterLevel } from '../../config/level.js';
+import { checkClusterLevel, features } from '../../config/level.js';
 import type { Mutation, ElementMutation } from '../apply/commands/optimistic-commit.js';
 import { encodeMetadata } from '../values/collections.js';
 import { collectionIdBytes } from '../values/element-codec.js';
@@ -25,8 +25,6 @@ export const writeSetBytesMax = 4 * MiB;
  * The allowance for data that accompanies a single large value, such as its collection's metadata.
  */
 const overheadBytes = 1024;
-/** Older releases would stop at a log entry with a stream (rule D130). */
-const streamLevel = 5;
 
 /** Throws KvError if a value needs a higher cluster level. */
 export function buildWriteSet(
@@ -42,7 +40,8 @@ export function buildWriteSet(
     if (Buffer.isBuffer(value)) return [{ type: undefined, value, ...store }];
     const { type } = value;
     if (type === 'stream') {
-      const refusal = checkClusterLevel('a stream', { has: level, needs: streamLevel });
+      // Older releases would stop at a log entry with a stream (D130).
+      const refusal = checkClusterLevel('a stream', { has: level, needs: features.streams.level });
       if (refusal !== undefined) throw refusal;
     } else if (fitsOneRecord(value)) return [{ type, value: value.encode(), ...store }];
     const collectionId = value.stored?.collectionId ?? createCollectionId(keyspace);

@@ -86,9 +86,6 @@ export interface PackedChunk {
   readonly records: Uint8Array;
 }
 
-/** The cluster level from which packed chunks may be proposed. */
-export const packedChunkLevel = 5;
-
 const stepCodes = {
   /** The source starts recording changes in the change index. */
   exportBegin: 1,

@@ -10,6 +10,7 @@
  * change. The number of removed elements is only a hint, which releases before 0.4.0 ignore and reset.
  */
 import { asBuffer } from '../../bytes.js';
+import { hasFeature } from '../../config/level.js';
 import type { ScoreBounds } from './collection-value.js';
 import { collectionIdBytes } from './element-codec.js';
 import { HashValue } from './hash-value.js';
@@ -21,7 +22,6 @@ import { StreamValue } from './stream/stream-value.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
 
 const metadataBytes = collectionIdBytes + 24;
-const scoreBoundsLevel = 5;
 
 const classByType = {
   hash: HashValue,
@@ -132,7 +132,7 @@ export function encodeMetadata(
   for (const [n, number] of [size, byteLength, removedCount ?? first].entries())
     metadata.writeBigUInt64BE(BigInt(number), collectionIdBytes + 8 * n);
   if (collection.encodeStreamHead) return Buffer.concat([metadata, collection.encodeStreamHead()]);
-  const edges = level >= scoreBoundsLevel ? collection.findScoreBounds?.() : undefined;
+  const edges = hasFeature(level, 'scoreBounds') ? collection.findScoreBounds?.() : undefined;
   return edges
     ? Buffer.concat([metadata, Buffer.of(edges.first.length), edges.first, edges.last])
     : metadata;

@@ -1,10 +1,5 @@
 /** The leader checks the writes that need no two-phase commit here, and proposes them in batches. */
-import {
-  largeResultLevel,
-  leasedValueLevel,
-  sessionBufferLevel,
-  transactionLevel,
-} from '../../config/level.js';
+import { hasFeature } from '../../config/level.js';
 import { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';
 import type { Slot } from '../../slots/slot.js';
@@ -122,7 +117,7 @@ export class ShardWrites {
 
   /** Makes the values that are attached to a lease name it, once every node can read such records. */
   private markLeasedPuts(writes: readonly Write[]): readonly Write[] {
-    if (!writes.some(usesLease) || this.options.level() < leasedValueLevel) return writes;
+    if (!writes.some(usesLease) || !hasFeature(this.options.level(), 'leasedValues')) return writes;
     return writes.map((write) => (usesLease(write) ? { ...write, namesLeases: true } : write));
   }
 
@@ -130,7 +125,7 @@ export class ShardWrites {
   private markBusyClient(writes: readonly Write[]): readonly Write[] {
     const [first] = writes;
     if (first?.session === undefined || writes.length < busyClientWritesMin) return writes;
-    if (this.options.level() < sessionBufferLevel) return writes;
+    if (!hasFeature(this.options.level(), 'sessionBuffer')) return writes;
     return writes.with(0, { ...first, opensSessionBuffer: true });
   }
 
@@ -138,7 +133,10 @@ export class ShardWrites {
   private markLargeResult(writes: readonly Write[]): readonly Write[] {
     const [first] = writes;
     if (first === undefined || !mayHaveLargeResult(first)) return writes;
-    return writes.with(0, { ...first, keepsLargeResult: this.options.level() >= largeResultLevel });
+    return writes.with(0, {
+      ...first,
+      keepsLargeResult: hasFeature(this.options.level(), 'largeResults'),
+    });
   }
 
   private toAppliedWrites({ logTimeMs, results }: CommandResult): AppliedWrites {
@@ -203,7 +201,7 @@ export class ShardWrites {
    * it. If that entry is lost, it is proposed again after more writes.
    */
   maybeEnableJournal(writes: number): void {
-    if (this.machine.hasJournal || this.options.level() < 4) return;
+    if (this.machine.hasJournal || !hasFeature(this.options.level(), 'slotJournal')) return;
     this.writesWithoutJournal += writes;
     if (this.writesWithoutJournal < writesBeforeJournal) return;
     this.writesWithoutJournal = Number.NEGATIVE_INFINITY;
@@ -224,7 +222,7 @@ export class ShardWrites {
       // Without rounds, log the write anyway: it may be a retry from before a pin split its keys.
       if (
         rejection === undefined ||
-        (spansSlots(rejection) && this.options.level() < transactionLevel)
+        (spansSlots(rejection) && !hasFeature(this.options.level(), 'transactions'))
       )
         isServed = true;
       else results.push(rejection);

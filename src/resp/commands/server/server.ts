@@ -1,4 +1,5 @@
 /** The server commands, such as CONFIG, DBSIZE, FLUSHALL and TIME. */
+import { hasFeature } from '../../../config/level.js';
 import { toKvError } from '../../../wire/status.js';
 import {
   areValidFlushArgs,
@@ -24,7 +25,6 @@ import { array, bulk, error, integer, ok, type Reply } from '../../protocol/repl
 import { Glob } from '../../protocol/glob.js';
 import {
   databaseCount,
-  databasesClusterLevel,
   getDatabaseSlot,
   numberedDatabases,
   toStoredKey,
@@ -72,8 +72,7 @@ function config(args: readonly Buffer[], context: CommandContext): Reply | Promi
       if (texts.length === 0) throw arityError('config|get');
       const patterns = texts.map((text) => new Glob(Buffer.from(text.toLowerCase(), 'latin1')));
       const found = new Map(parameters.find(patterns));
-      const hasDatabases =
-        cluster === undefined && (clusterLevel?.() ?? 0) >= databasesClusterLevel;
+      const hasDatabases = cluster === undefined && hasFeature(clusterLevel?.() ?? 0, 'databases');
       if (hasDatabases && found.has('databases')) found.set('databases', String(databaseCount));
       if (found.has(notificationsParameter))
         found.set(notificationsParameter, formatNotificationFlags(notifier?.flags ?? 0));

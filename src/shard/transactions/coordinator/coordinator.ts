@@ -6,7 +6,7 @@
  * Invariant: an abort is never stored. A round has aborted if it has no decision record and can no
  * longer get one, which is known as presumed abort (T5).
  */
-import { checkClusterLevel, transactionLevel } from '../../../config/level.js';
+import { checkClusterLevel, features } from '../../../config/level.js';
 import type { KvError } from '../../../errors.js';
 import type { Group, ReadOutcome } from '../../../group/group.js';
 import type { Cancel } from '../../../observe/clock.js';
@@ -119,7 +119,7 @@ export class Coordinator implements RoundRunner {
       return coordinatorFullError(group.id, 'waiting transactions', waitingJobsMax);
     if (machine.decisions.size >= decisionRecordsMax)
       return coordinatorFullError(group.id, 'unfinished transactions', decisionRecordsMax);
-    const levels = { has: level(), needs: transactionLevel };
+    const levels = { has: level(), needs: features.transactions.level };
     return checkClusterLevel('a transaction over several slots', levels);
   }
 

@@ -8,7 +8,7 @@
  */
 import { KeyKind } from '../../../../storage/index.js';
 import { MiB } from '../../../bytes.js';
-import { woundedVoteLevel } from '../../../config/level.js';
+import { hasFeature } from '../../../config/level.js';
 import { KvError } from '../../../errors.js';
 import type { Group, ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../observe/clock.js';
@@ -241,7 +241,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   }
 
   private get woundedVote(): Exclude<RoundVote, 'valid'> {
-    return this.options.level() >= woundedVoteLevel ? 'wounded' : 'changed';
+    return hasFeature(this.options.level(), 'woundedVotes') ? 'wounded' : 'changed';
   }
 
   private toBusyReply(keys: readonly SlotKey[], busy: ReadonlySet<Slot>): ReserveReply {

@@ -1,5 +1,5 @@
 /** Divides what the jobs of a round have read and written into one part for each slot. */
-import { transactionLevel } from '../../../config/level.js';
+import { features } from '../../../config/level.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Mutation, Receipt } from '../../apply/commands/optimistic-commit.js';
 import type { Part } from '../../apply/transactions/part.js';
@@ -50,7 +50,7 @@ export async function buildParts(
   await Promise.all(boundReads);
   const writeSets: (readonly Mutation[])[] = [];
   const parts = [...workBySlot.values()].map(({ slot, readSet, changes, receipts }): Part => {
-    const writeSet = buildWriteSet(keyspace, transactionLevel, changes).map((mutation) =>
+    const writeSet = buildWriteSet(keyspace, features.transactions.level, changes).map((mutation) =>
       withLogExpiry(mutation, slot.time.scale),
     );
     writeSets.push(writeSet);
