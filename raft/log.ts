@@ -41,7 +41,7 @@ export function entryBytes(entry: Entry): number {
 }
 
 /** The in-memory part of a replica's log. Methods throw RaftInvariantError if an index would become invalid. */
-export class RaftLog {
+export class CoreLog {
   /** The first index in the log. Earlier entries are compacted; only the term at `firstIndex - 1` is known. */
   firstIndex: LogIndex;
   /** The last index in the log, or `firstIndex - 1` if it is empty. */

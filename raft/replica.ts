@@ -11,7 +11,7 @@
  * quorum would also have voted for the new leader, which would then have the entries too.
  */
 import { assert } from './assert.js';
-import { RaftLog } from './log.js';
+import { CoreLog } from './log.js';
 import { decodeMembership, isVoter } from './membership.js';
 import type { Message } from './message.js';
 import type { RaftOptions, RestoredState } from './options.js';
@@ -38,7 +38,7 @@ type PendingRestore = SnapshotMeta & { readonly from: ReplicaId };
 export class Replica {
   readonly id: ReplicaId;
   readonly options: RaftOptions;
-  readonly log: RaftLog;
+  readonly log: CoreLog;
   /** Identifies the group's latest forced recovery, or is 0 if there was none (D07). */
   readonly generation: Generation;
   /**
@@ -113,7 +113,7 @@ export class Replica {
     this.memberships = [...state.memberships];
     assert(this.memberships.length > 0, () => 'a replica must have a membership');
     this.needsSnapshot = state.restoring;
-    this.log = new RaftLog(
+    this.log = new CoreLog(
       {
         firstIndex: state.firstIndex,
         lastIndex: state.lastIndex,

@@ -6,7 +6,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { RaftInvariantError } from '../../raft/index.js';
 import type { Entry, EntryId } from '../../raft/index.js';
-import { entryBytes, RaftLog } from '../../raft/log.js';
+import { entryBytes, CoreLog } from '../../raft/log.js';
 import { entry, voters } from './support/lone-member.js';
 
 const share = fc.double({ min: 0, max: 1, noNaN: true });
@@ -21,8 +21,8 @@ const step = fc.oneof(
   fc.record({ kind: fc.constant('reset' as const), ahead: fc.integer({ min: 1, max: 3 }) }),
 );
 
-const emptyLog = (windowBytesMax: number): RaftLog =>
-  new RaftLog(
+const emptyLog = (windowBytesMax: number): CoreLog =>
+  new CoreLog(
     {
       firstIndex: 1,
       lastIndex: 0,
@@ -144,7 +144,7 @@ describe('the Raft log in memory', () => {
     );
   });
 
-  function compare(log: RaftLog, model: Model): void {
+  function compare(log: CoreLog, model: Model): void {
     expect([log.firstIndex, log.lastIndex]).to.deep.equal([model.base + 1, model.last]);
     expect(log.lastTerm).to.equal(model.lastTerm);
     expect(log.termAt(model.base)).to.equal(model.baseTerm);
@@ -198,7 +198,7 @@ describe('the Raft log in memory', () => {
       { from: 0, term: 0 },
       { from: 1, term: 1 },
     ];
-    const log = new RaftLog(
+    const log = new CoreLog(
       { firstIndex: 1, lastIndex: 3, termRuns, tail: [], commitIndex: 1, appliedIndex: 1 },
       1000,
     );
