@@ -19,7 +19,7 @@ import {
   type Pair,
   type SnapshotPageOptions,
 } from './engine.js';
-import { createArrayScan } from './engine-job.js';
+import { createArrayScan } from './engine-task.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 
 /** Converts a key to a string with the same sort order; latin1 maps each byte to one code unit. */

@@ -32,7 +32,7 @@ import { RocksReads, type LookupResult } from './reads/rocks-reads.js';
 import { RecordCache } from './record-cache.js';
 import { createOpenError, createOperationError } from './rocks-errors.js';
 import { RocksEngineIterator, RocksSnapshot, type PairParts } from './rocks-iterators.js';
-import { RocksJobs } from './rocks-jobs.js';
+import { RocksJobs } from './rocks-tasks.js';
 import { toBindingOptions, type RocksEngineOptions } from './rocks-options.js';
 import { readTableTotals, SpaceReclaimer, type ReclaimHost } from './rocks-reclaim.js';
 import { writeBackWal } from './wal-write-back.js';

@@ -5,7 +5,7 @@
  */
 import type { RocksIterator, RocksLevel } from 'rocksdb';
 import { asBuffer } from './buffers.js';
-import { findFirstAtOrAfter } from './engine-job.js';
+import { findFirstAtOrAfter } from './engine-task.js';
 import type { KeyRange, Pair, RangeReader } from './engine.js';
 import { getNextKey } from './keys.js';
 import { rowsToPairs } from './rocks-iterators.js';

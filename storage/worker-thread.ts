@@ -5,7 +5,7 @@
 import { on } from 'node:events';
 import { parentPort, workerData } from 'node:worker_threads';
 import rocksdb from 'rocksdb';
-import { importExport } from './engine-job.js';
+import { importExport } from './engine-task.js';
 import { takeTransfers } from './reply-transfers.js';
 import type { WorkerFunction, WorkerMessage, WorkerReply, WorkerRequest } from './worker-pool.js';
 

@@ -7,7 +7,7 @@ import { groupId, replicaId } from '../../../raft/index.js';
 import { hashKey, RocksEngine, slotKey, replicaPrefix, KeyKind } from '../../../storage/index.js';
 import { WriteBuffer } from '../../../storage/write-buffer.js';
 import { bytes, everything, get, list, put } from './engine-contract.js';
-import { listJob, listScan, writeJob } from './sample-jobs.js';
+import { listJob, listScan, writeJob } from './sample-tasks.js';
 
 describe('the write buffer', () => {
   it('keeps the last write of each key, even if all hashes collide', () => {

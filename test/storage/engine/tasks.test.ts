@@ -17,7 +17,7 @@ import { toBindingOptions } from '../../../storage/rocks-options.js';
 import { WorkerPool } from '../../../storage/worker-pool.js';
 import { until } from '../../transport/fixture.js';
 import { bytes, everything, get, list, put } from './engine-contract.js';
-import { countSteps, exitJob, getThreadId, listJob, listScan, writeJob } from './sample-jobs.js';
+import { countSteps, exitJob, getThreadId, listJob, listScan, writeJob } from './sample-tasks.js';
 
 const MiB = 1 << 20;
 const small = { range: everything, bytes: 0 };

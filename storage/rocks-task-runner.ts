@@ -1,6 +1,6 @@
 /** Runs jobs and scans against RocksDB. This is the side of rocks-jobs.ts that worker threads load. */
 import type { RocksBatch, RocksLevel } from 'rocksdb';
-import { importExport, ScanSteps } from './engine-job.js';
+import { importExport, ScanSteps } from './engine-task.js';
 import type { EngineJob, ExportAddress, JobStore, KeyRange, ScanJob } from './engine.js';
 import { hashKey } from './key-hash.js';
 import { BindingError, callBinding, RocksRangeReader } from './rocks-range-reader.js';

@@ -4,7 +4,7 @@
  */
 import { availableParallelism } from 'node:os';
 import type { RocksLevel } from 'rocksdb';
-import { createArrayScan, registerExport } from './engine-job.js';
+import { createArrayScan, registerExport } from './engine-task.js';
 import {
   EngineClosed,
   EngineFailure,
@@ -23,7 +23,7 @@ import {
   runJobInThread,
   stepScanInThread,
   type JobOutcome,
-} from './rocks-job-runner.js';
+} from './rocks-task-runner.js';
 import { RocksRangeReader } from './rocks-range-reader.js';
 import { WorkerPool } from './worker-pool.js';
 
