@@ -1,9 +1,9 @@
 /**
- * Jobs are synchronous functions that the engine runs next to its data, so that bulk work does not
- * occupy the event loop. RocksDB runs a large job in a worker thread, which imports the job's
- * module. Small jobs, and all jobs of the memory engine, run on the calling thread.
+ * Tasks are synchronous functions that the engine runs next to its data, so that bulk work does not
+ * occupy the event loop. RocksDB runs a large task in a worker thread, which imports the task's
+ * module. Small tasks, and all tasks of the memory engine, run on the calling thread.
  *
- *     export const countKeys: EngineJob<KeyRange, number> = {
+ *     export const countKeys: EngineTask<KeyRange, number> = {
  *       module: import.meta.url,
  *       name: 'countKeys',
  *       run: (store, range) => [...store.read(range)].length,
@@ -18,10 +18,10 @@ import {
   type ExportAddress,
   type Pair,
   type RangeReader,
-  type ScanJob,
+  type ScanTask,
 } from './engine.js';
 
-/** Keeps the state of the jobs of one scan, on the thread that reads the data. */
+/** Keeps the state of the tasks of one scan, on the thread that reads the data. */
 export class ScanSteps {
   private readonly steps = new Map<ExportAddress, unknown>();
   private readonly reader: RangeReader;
@@ -30,9 +30,9 @@ export class ScanSteps {
     this.reader = reader;
   }
 
-  run<I, O>(job: ScanJob<I, O>, input: I): O {
-    if (!this.steps.has(job)) this.steps.set(job, job.start(this.reader));
-    return (this.steps.get(job) as (input: I) => O)(input);
+  run<I, O>(task: ScanTask<I, O>, input: I): O {
+    if (!this.steps.has(task)) this.steps.set(task, task.start(this.reader));
+    return (this.steps.get(task) as (input: I) => O)(input);
   }
 }
 
@@ -42,13 +42,13 @@ const loadedExports = new Map<string, unknown>();
 const formatAddress = ({ module, name }: ExportAddress): string => `${name} of ${module}`;
 
 /**
- * Lets this thread run a job without importing its module. The job may come from the node's bundle,
+ * Lets this thread run a task without importing its module. The task may come from the node's bundle,
  * and a process that cannot start a worker thread may also lack a file descriptor for the import.
- * Returns the job's address without its functions, which cannot be sent to a thread.
+ * Returns the task's address without its functions, which cannot be sent to a thread.
  */
-export function registerExport(job: ExportAddress): ExportAddress {
-  loadedExports.set(formatAddress(job), job);
-  return { module: job.module, name: job.name };
+export function registerExport(task: ExportAddress): ExportAddress {
+  loadedExports.set(formatAddress(task), task);
+  return { module: task.module, name: task.name };
 }
 
 /** Imports the value at an address. The caller vouches for its type. */
@@ -81,16 +81,16 @@ function createArrayReader(pairs: readonly Pair[]): RangeReader {
 }
 
 /**
- * Returns a scan of pairs that are in memory and sorted by key, which runs its jobs on the calling
+ * Returns a scan of pairs that are in memory and sorted by key, which runs its tasks on the calling
  * thread. `assertUsable` throws if the engine is closed or has failed.
  */
 export function createArrayScan(pairs: readonly Pair[], assertUsable: () => void): EngineScan {
   let steps: ScanSteps | undefined = new ScanSteps(createArrayReader(pairs));
   return {
-    run: async (job, input) => {
+    run: async (task, input) => {
       assertUsable();
       if (steps === undefined) throw new EngineClosed('the scan is closed');
-      return Promise.resolve(steps.run(job, input));
+      return Promise.resolve(steps.run(task, input));
     },
     close: () => {
       steps = undefined;

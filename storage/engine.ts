@@ -86,36 +86,36 @@ export interface RangeReader {
 }
 
 /**
- * The data access of a job. Its writes form one atomic, unsynced batch, which is written when the
- * job returns and dropped if it throws. `read` does not see them.
+ * The data access of a task. Its writes form one atomic, unsynced batch, which is written when the
+ * task returns and dropped if it throws. `read` does not see them.
  */
-export interface JobStore extends RangeReader {
+export interface TaskStore extends RangeReader {
   put(key: Uint8Array, value: Uint8Array): void;
   delete(key: Uint8Array): void;
 }
 
-/** A function that the engine runs next to its data, if possible in a worker thread; see engine-job.ts. */
-export interface EngineJob<I, O> extends ExportAddress {
-  run(store: JobStore, input: I): O;
+/** A function that the engine runs next to its data, if possible in a worker thread; see engine-task.ts. */
+export interface EngineTask<I, O> extends ExportAddress {
+  run(store: TaskStore, input: I): O;
 }
 
-export interface JobOptions {
-  /** The job sees only keys in this range. */
+export interface TaskOptions {
+  /** The task sees only keys in this range. */
   readonly range: KeyRange;
-  /** An estimate of the bytes that the job reads or writes. It decides whether a thread is used. */
+  /** An estimate of the bytes that the task reads or writes. It decides whether a thread is used. */
   readonly bytes: number;
 }
 
-/** A job that reads a scan in steps. */
-export interface ScanJob<I, O> extends ExportAddress {
-  /** Called once per scan. Returns the function for a step, whose closure keeps the job's state. */
+/** A task that reads a scan in steps. */
+export interface ScanTask<I, O> extends ExportAddress {
+  /** Called once per scan. Returns the function for a step, whose closure keeps the task's state. */
   start(reader: RangeReader): (input: I) => O;
 }
 
 /** A point-in-time view of a key range for long-running reads. The caller must close it. */
 export interface EngineScan {
-  /** Runs one step of `job`. Steps run in call order, and reject with `EngineClosed` after `close()`. */
-  run<I, O>(job: ScanJob<I, O>, input: I): Promise<O>;
+  /** Runs one step of `task`. Steps run in call order, and reject with `EngineClosed` after `close()`. */
+  run<I, O>(task: ScanTask<I, O>, input: I): Promise<O>;
   close(): Promise<void>;
 }
 
@@ -149,10 +149,10 @@ export interface Engine {
    */
   openScan(range: KeyRange): Promise<EngineScan>;
   /**
-   * Runs a job, and resolves once its writes are visible to all reads (D83). Until then, the caller must
-   * neither read nor change the keys that the job writes. An exception of the job does not break the engine.
+   * Runs a task, and resolves once its writes are visible to all reads (D83). Until then, the caller must
+   * neither read nor change the keys that the task writes. An exception of the task does not break the engine.
    */
-  runJob<I, O>(job: EngineJob<I, O>, input: I, options: JobOptions): Promise<O>;
+  runTask<I, O>(task: EngineTask<I, O>, input: I, options: TaskOptions): Promise<O>;
   /** Creates an empty write batch. */
   batch(): EngineBatch;
   /** Writes a batch atomically. With `sync`, this and all earlier writes are durable on return. */

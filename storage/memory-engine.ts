@@ -9,12 +9,12 @@ import {
   type Engine,
   type EngineBatch,
   type EngineIterator,
-  type EngineJob,
+  type EngineTask,
   type EngineScan,
   type EngineSnapshot,
   type IterateOptions,
-  type JobOptions,
-  type JobStore,
+  type TaskOptions,
+  type TaskStore,
   type KeyRange,
   type Pair,
   type SnapshotPageOptions,
@@ -198,10 +198,10 @@ export class MemoryEngine implements Engine {
     );
   }
 
-  async runJob<I, O>(job: EngineJob<I, O>, input: I, { range }: JobOptions): Promise<O> {
+  async runTask<I, O>(task: EngineTask<I, O>, input: I, { range }: TaskOptions): Promise<O> {
     this.assertUsable();
     const batch = new OperationList();
-    const store: JobStore = {
+    const store: TaskStore = {
       read: ({ start, end }) =>
         this.currentState.range({
           start: Buffer.compare(start, range.start) > 0 ? start : range.start,
@@ -214,7 +214,7 @@ export class MemoryEngine implements Engine {
         batch.delete(key);
       },
     };
-    const result = job.run(store, input);
+    const result = task.run(store, input);
     if (batch.length > 0) await this.write(batch, { sync: false });
     return result;
   }

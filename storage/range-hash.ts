@@ -3,7 +3,7 @@
  * every pair. Keys lack their replica prefix. Nodes of different releases must compute the same hash.
  */
 import { createHash } from 'node:crypto';
-import type { EngineScan, KeyRange, ScanJob } from './engine.js';
+import type { EngineScan, KeyRange, ScanTask } from './engine.js';
 import { getNextKey, replicaPrefixBytes } from './keys.js';
 import { packedChunkBytes } from './packed-chunk.js';
 
@@ -21,7 +21,7 @@ type HashStep =
 const stepBytesMax = 4 * packedChunkBytes;
 
 /** Each step hashes at least one more chunk of the range. */
-export const hashNextChunk: ScanJob<KeyRange, HashStep> = {
+export const hashNextChunk: ScanTask<KeyRange, HashStep> = {
   module: import.meta.url,
   name: 'hashNextChunk',
   start: (reader) => {

@@ -1,5 +1,5 @@
 /**
- * Lets a job hand a large result to the main thread without copying it. Structured cloning would
+ * Lets a task hand a large result to the main thread without copying it. Structured cloning would
  * copy the bytes twice, once on each thread.
  */
 import { isMainThread } from 'node:worker_threads';
@@ -10,8 +10,8 @@ const transferredBytesMin = 256 * 1024;
 const pendingTransfers: ArrayBuffer[] = [];
 
 /**
- * Marks the memory of `bytes` for transfer with the current job's result, and returns `bytes`. The
- * job must have allocated that memory, and must keep no reference to it.
+ * Marks the memory of `bytes` for transfer with the current task's result, and returns `bytes`. The
+ * task must have allocated that memory, and must keep no reference to it.
  */
 export function transferWithResult<Bytes extends Uint8Array>(bytes: Bytes): Bytes {
   const { buffer } = bytes;

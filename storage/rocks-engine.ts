@@ -16,11 +16,11 @@ import {
   type EngineFailure,
   type EngineBatch,
   type EngineIterator,
-  type EngineJob,
+  type EngineTask,
   type EngineScan,
   type EngineSnapshot,
   type IterateOptions,
-  type JobOptions,
+  type TaskOptions,
   type KeyRange,
   type ReclaimOptions,
   type SnapshotPageOptions,
@@ -32,7 +32,7 @@ import { RocksReads, type LookupResult } from './reads/rocks-reads.js';
 import { RecordCache } from './record-cache.js';
 import { createOpenError, createOperationError } from './rocks-errors.js';
 import { RocksEngineIterator, RocksSnapshot, type PairParts } from './rocks-iterators.js';
-import { RocksJobs } from './rocks-tasks.js';
+import { RocksTasks } from './rocks-tasks.js';
 import { toBindingOptions, type RocksEngineOptions } from './rocks-options.js';
 import { readTableTotals, SpaceReclaimer, type ReclaimHost } from './rocks-reclaim.js';
 import { writeBackWal } from './wal-write-back.js';
@@ -67,7 +67,7 @@ export class RocksEngine implements Engine {
   private readonly snapshots = new Set<RocksSnapshot>();
   private readonly cache: RecordCache | undefined;
   private readonly counts = { 'records-written': 0, 'iterators-opened': 0 };
-  private readonly jobs: RocksJobs;
+  private readonly tasks: RocksTasks;
   private readonly buffer = new WriteBuffer();
   private flushTimer: NodeJS.Timeout | undefined;
   /** The native batch, which is reused because creating one costs more than a small write. */
@@ -102,7 +102,7 @@ export class RocksEngine implements Engine {
     });
     this.directory = directory;
     this.hasUnreclaimedDeletes = readTableTotals(this.reclaimHost).tombstones > 0;
-    this.jobs = new RocksJobs(db, {
+    this.tasks = new RocksTasks(db, {
       assertUsable: () => {
         this.assertUsable();
       },
@@ -220,14 +220,14 @@ export class RocksEngine implements Engine {
 
   async openScan(range: KeyRange): Promise<EngineScan> {
     this.flushBuffer();
-    return this.jobs.openScan(range);
+    return this.tasks.openScan(range);
   }
 
-  async runJob<I, O>(job: EngineJob<I, O>, input: I, options: JobOptions): Promise<O> {
+  async runTask<I, O>(task: EngineTask<I, O>, input: I, options: TaskOptions): Promise<O> {
     this.assertUsable();
     this.pinSnapshots();
     this.flushBuffer();
-    return this.jobs.run(job, input, options);
+    return this.tasks.run(task, input, options);
   }
 
   batch(): EngineBatch {
@@ -274,7 +274,7 @@ export class RocksEngine implements Engine {
   }
 
   /**
-   * Passes the buffered writes to RocksDB. Iterators, jobs and range deletes bypass the buffer, so
+   * Passes the buffered writes to RocksDB. Iterators, tasks and range deletes bypass the buffer, so
    * they call this first (D97).
    */
   flushBuffer(): void {
@@ -372,11 +372,11 @@ export class RocksEngine implements Engine {
         names.map((name) => [name, Number(this.db.getProperty(`rocksdb.${name}`))]),
       ),
       ...this.counts,
-      'bulk-worker-threads': this.jobs.threadCount,
+      'bulk-worker-threads': this.tasks.threadCount,
       'record-cache-hits': this.cache?.hits ?? 0,
       'record-cache-misses': this.cache?.misses ?? 0,
       'reader-threads': this.reads.threadCount,
-      'thread-start-failures': this.jobs.threadStartFailures + this.reads.threadStartFailures,
+      'thread-start-failures': this.tasks.threadStartFailures + this.reads.threadStartFailures,
     };
   }
 
@@ -396,7 +396,7 @@ export class RocksEngine implements Engine {
     // Close all iterators first, because the binding's close can wait for them indefinitely.
     for (const view of this.snapshots) view.close();
     await Promise.all([...this.iterators].map((iterator) => iterator.close()));
-    await this.jobs.close();
+    await this.tasks.close();
     await this.syncsEnded;
     await this.db.close();
   }

@@ -1,6 +1,6 @@
 /**
  * Reads key ranges from one RocksDB iterator, and so from one point in time. The reader keeps the
- * last page, so that a range which starts in or right after it needs no seek. A job can therefore
+ * last page, so that a range which starts in or right after it needs no seek. A task can therefore
  * ask for thousands of small adjacent ranges, such as slots, at the cost of one sequential read.
  */
 import type { RocksIterator, RocksLevel } from 'rocksdb';
@@ -15,7 +15,7 @@ const pageBytesMax = 256 * 1024;
 /** Pages are short after a seek, because the range may be short, and then double in length. */
 const [pageLengthMin, pageLengthMax] = [2, 1024];
 
-/** Wraps an error of the binding, which must break the engine, unlike an exception of a job. */
+/** Wraps an error of the binding, which must break the engine, unlike an exception of a task. */
 export class BindingError extends Error {}
 
 /** Runs a call of the binding, and wraps its exception in a BindingError. */

@@ -1,7 +1,7 @@
-/** Runs jobs and scans against RocksDB. This is the side of rocks-jobs.ts that worker threads load. */
+/** Runs tasks and scans against RocksDB. This is the side of rocks-tasks.ts that worker threads load. */
 import type { RocksBatch, RocksLevel } from 'rocksdb';
 import { importExport, ScanSteps } from './engine-task.js';
-import type { EngineJob, ExportAddress, JobStore, KeyRange, ScanJob } from './engine.js';
+import type { EngineTask, ExportAddress, TaskStore, KeyRange, ScanTask } from './engine.js';
 import { hashKey } from './key-hash.js';
 import { BindingError, callBinding, RocksRangeReader } from './rocks-range-reader.js';
 import type { WorkerFunction } from './worker-pool.js';
@@ -9,18 +9,18 @@ import type { WorkerFunction } from './worker-pool.js';
 const noOptions = {};
 
 /** A failure of RocksDB is a value, because an exception loses its class between threads. */
-export type JobOutcome<O> =
+export type TaskOutcome<O> =
   | { readonly kind: 'done'; readonly result: O }
   | { readonly kind: 'engineFailed'; readonly cause: unknown };
 
-/** A job's result, and the `hashKey` of each key that it wrote, for the record cache. */
-export interface JobResult<O> {
+/** A task's result, and the `hashKey` of each key that it wrote, for the record cache. */
+export interface TaskResult<O> {
   readonly output: O;
   readonly keyHashes: Uint32Array;
 }
 
 /** Runs `work`, and turns a BindingError into an outcome. Other exceptions pass through. */
-export function catchBindingError<O>(work: () => O): JobOutcome<O> {
+export function catchBindingError<O>(work: () => O): TaskOutcome<O> {
   try {
     return { kind: 'done', result: work() };
   } catch (error) {
@@ -29,21 +29,21 @@ export function catchBindingError<O>(work: () => O): JobOutcome<O> {
   }
 }
 
-/** The native batch of this thread's jobs. It is reused, because only garbage collection frees its memory. */
+/** The native batch of this thread's tasks. It is reused, because only garbage collection frees its memory. */
 const batches = new WeakMap<RocksLevel, RocksBatch>();
 
-/** Runs a job on the calling thread, and writes its batch. */
-export function executeJob<I, O>(
+/** Runs a task on the calling thread, and writes its batch. */
+export function executeTask<I, O>(
   db: RocksLevel,
-  job: EngineJob<I, O>,
+  task: EngineTask<I, O>,
   { input, range }: { readonly input: I; readonly range: KeyRange },
-): JobResult<O> {
+): TaskResult<O> {
   const batch = batches.get(db) ?? db.batch();
   batches.set(db, batch);
   db.detachResource(batch);
   const keyHashes: number[] = [];
   let reader: RocksRangeReader | undefined;
-  const store: JobStore = {
+  const store: TaskStore = {
     read: (part) => (reader ??= new RocksRangeReader(db, range)).read(part),
     put: (key, value) => {
       keyHashes.push(hashKey(key));
@@ -55,7 +55,7 @@ export function executeJob<I, O>(
     },
   };
   try {
-    const output = job.run(store, input);
+    const output = task.run(store, input);
     if (keyHashes.length > 0)
       callBinding(() => {
         batch._writeSync({ sync: false });
@@ -67,20 +67,20 @@ export function executeJob<I, O>(
   }
 }
 
-interface JobCall {
-  readonly job: ExportAddress;
+interface TaskCall {
+  readonly task: ExportAddress;
   readonly input: unknown;
 }
 
-export const runJobInThread: WorkerFunction<
-  JobCall & { readonly range: KeyRange },
-  JobOutcome<JobResult<unknown>>
+export const runTaskInThread: WorkerFunction<
+  TaskCall & { readonly range: KeyRange },
+  TaskOutcome<TaskResult<unknown>>
 > = {
   module: import.meta.url,
-  name: 'runJobInThread',
+  name: 'runTaskInThread',
   run: async (db, call) => {
-    const job = await importExport<EngineJob<unknown, unknown>>(call.job);
-    return catchBindingError(() => executeJob(db, job, call));
+    const task = await importExport<EngineTask<unknown, unknown>>(call.task);
+    return catchBindingError(() => executeTask(db, task, call));
   },
 };
 
@@ -89,7 +89,7 @@ const scans = new Map<number, { readonly reader: RocksRangeReader; readonly step
 
 export const openScanInThread: WorkerFunction<
   { readonly id: number; readonly range: KeyRange },
-  JobOutcome<void>
+  TaskOutcome<void>
 > = {
   module: import.meta.url,
   name: 'openScanInThread',
@@ -101,16 +101,16 @@ export const openScanInThread: WorkerFunction<
 };
 
 export const stepScanInThread: WorkerFunction<
-  JobCall & { readonly id: number },
-  JobOutcome<unknown>
+  TaskCall & { readonly id: number },
+  TaskOutcome<unknown>
 > = {
   module: import.meta.url,
   name: 'stepScanInThread',
   run: async (_db, call) => {
-    const job = await importExport<ScanJob<unknown, unknown>>(call.job);
+    const task = await importExport<ScanTask<unknown, unknown>>(call.task);
     const scan = scans.get(call.id);
     if (scan === undefined) throw new Error(`scan ${call.id} is not open in this thread`);
-    return catchBindingError(() => scan.steps.run(job, call.input));
+    return catchBindingError(() => scan.steps.run(task, call.input));
   },
 };
 

@@ -1,5 +1,5 @@
 /**
- * The jobs and scans of the RocksDB engine. Large ones run in worker threads, and small ones on the
+ * The tasks and scans of the RocksDB engine. Large ones run in worker threads, and small ones on the
  * calling thread, because starting a thread costs more than they do.
  */
 import { availableParallelism } from 'node:os';
@@ -8,49 +8,49 @@ import { createArrayScan, registerExport } from './engine-task.js';
 import {
   EngineClosed,
   EngineFailure,
-  type EngineJob,
+  type EngineTask,
   type EngineScan,
-  type JobOptions,
+  type TaskOptions,
   type KeyRange,
   type Pair,
-  type ScanJob,
+  type ScanTask,
 } from './engine.js';
 import {
   catchBindingError,
   closeScanInThread,
-  executeJob,
+  executeTask,
   openScanInThread,
-  runJobInThread,
+  runTaskInThread,
   stepScanInThread,
-  type JobOutcome,
+  type TaskOutcome,
 } from './rocks-task-runner.js';
 import { RocksRangeReader } from './rocks-range-reader.js';
 import { WorkerPool } from './worker-pool.js';
 
-/** A smaller job runs on the calling thread. */
-const threadJobBytesMin = 64 * 1024;
+/** A smaller task runs on the calling thread. */
+const threadTaskBytesMin = 64 * 1024;
 /** A range within both limits is scanned from memory. Reading that much takes a few milliseconds. */
 const [smallRangeBytesMax, smallRangePairsMax] = [256 * 1024, 2048];
 const threadsMax = 4;
 /** Scan ids are unique across engines, whose scans share the main thread if no worker can start. */
 let scansOpened = 0;
 
-/** What the jobs need from their engine. */
-export interface JobHost {
+/** What the tasks need from their engine. */
+export interface TaskHost {
   /** Throws if the engine is closed or has failed. */
   assertUsable(): void;
   /** Breaks the engine, and returns the error to throw. */
   fail(operation: string, cause: unknown): EngineFailure;
-  /** Called with the `hashKey` of each key that a job has written, before the job resolves. */
+  /** Called with the `hashKey` of each key that a task has written, before the task resolves. */
   onWritten(keyHashes: Uint32Array): void;
 }
 
-export class RocksJobs {
+export class RocksTasks {
   private readonly db: RocksLevel;
-  private readonly host: JobHost;
+  private readonly host: TaskHost;
   private readonly pool: WorkerPool;
 
-  constructor(db: RocksLevel, host: JobHost) {
+  constructor(db: RocksLevel, host: TaskHost) {
     this.db = db;
     this.host = host;
     this.pool = new WorkerPool({
@@ -69,11 +69,11 @@ export class RocksJobs {
     return this.pool.startFailures;
   }
 
-  async run<I, O>(job: EngineJob<I, O>, input: I, { range, bytes }: JobOptions): Promise<O> {
+  async run<I, O>(task: EngineTask<I, O>, input: I, { range, bytes }: TaskOptions): Promise<O> {
     const { output, keyHashes } = this.unwrap(
-      bytes < threadJobBytesMin
-        ? catchBindingError(() => executeJob(this.db, job, { input, range }))
-        : await this.pool.call(runJobInThread, { job: registerExport(job), input, range }),
+      bytes < threadTaskBytesMin
+        ? catchBindingError(() => executeTask(this.db, task, { input, range }))
+        : await this.pool.call(runTaskInThread, { task: registerExport(task), input, range }),
     );
     if (keyHashes.length > 0) this.host.onWritten(keyHashes);
     return output as O;
@@ -129,17 +129,17 @@ export class RocksJobs {
       throw error;
     }
     return {
-      run: async <I, O>(job: ScanJob<I, O>, input: I): Promise<O> => {
+      run: async <I, O>(task: ScanTask<I, O>, input: I): Promise<O> => {
         this.host.assertUsable();
         if (closing !== undefined) throw new EngineClosed('the scan is closed');
-        const call = { id, job: registerExport(job), input };
+        const call = { id, task: registerExport(task), input };
         return this.unwrap(await lease.call(stepScanInThread, call)) as O;
       },
       close: () => (closing ??= close()),
     };
   }
 
-  private unwrap<O>(outcome: JobOutcome<O>): O {
+  private unwrap<O>(outcome: TaskOutcome<O>): O {
     if (outcome.kind === 'done') return outcome.result;
     throw this.host.fail('bulk work', outcome.cause);
   }

@@ -4,11 +4,11 @@
  * A chunk starts with version u8, kind u8 (0 pairs, 1 end) and sequence u32. A pairs chunk continues with a
  * packed chunk (packed-chunk.ts). The end chunk holds the total number of pairs as u64. Every chunk ends with
  * a CRC-32 of its other bytes. So a truncated stream is detected by its missing end chunk, and a lost chunk by
- * a gap in the sequence. Engine jobs encode and decode the chunks, so the event loop only hands them on.
+ * a gap in the sequence. Engine tasks encode and decode the chunks, so the event loop only hands them on.
  */
 import { crc32 } from 'node:zlib';
 import { asBuffer } from './buffers.js';
-import type { Engine, EngineJob, EngineScan, KeyRange, ScanJob } from './engine.js';
+import type { Engine, EngineTask, EngineScan, KeyRange, ScanTask } from './engine.js';
 import { getNextKey } from './keys.js';
 import { ChunkPacker, packedChunkBytes, unpackChunk } from './packed-chunk.js';
 import { transferWithResult } from './reply-transfers.js';
@@ -61,7 +61,7 @@ async function* streamChunks(scan: EngineScan, request: ExportRequest): AsyncGen
 }
 
 /** Each step returns the next chunk of the stream. */
-export const readSnapshotChunk: ScanJob<ExportRequest, Uint8Array> = {
+export const readSnapshotChunk: ScanTask<ExportRequest, Uint8Array> = {
   module: import.meta.url,
   name: 'readSnapshotChunk',
   start: (reader) => {
@@ -112,7 +112,7 @@ interface ReceivedChunk {
 }
 
 /** Verifies a chunk, and writes its pairs unless it is damaged. */
-export const writeSnapshotChunk: EngineJob<ReceivedChunk, ChunkContent> = {
+export const writeSnapshotChunk: EngineTask<ReceivedChunk, ChunkContent> = {
   module: import.meta.url,
   name: 'writeSnapshotChunk',
   run: (store, { bytes, sequence, prefix }) => {
@@ -160,7 +160,7 @@ export async function importSnapshot(
   for await (const bytes of chunks) {
     if (expectedCount !== undefined) throw new SnapshotDamaged('snapshot has data after its end');
     const chunk = { bytes, sequence: sequence++, prefix };
-    const content = await engine.runJob(writeSnapshotChunk, chunk, { range, bytes: bytes.length });
+    const content = await engine.runTask(writeSnapshotChunk, chunk, { range, bytes: bytes.length });
     if (content.kind === 'damaged') throw new SnapshotDamaged(content.reason);
     if (content.kind === 'end') expectedCount = content.count;
     else count += content.count;

@@ -53,7 +53,7 @@ export interface WorkerLease {
 }
 
 const defaultIdleMsMax = 10_000;
-/** Jobs create many short-lived buffers, which only a garbage collection frees. A small young generation keeps them few. */
+/** Tasks create many short-lived buffers, which only a garbage collection frees. A small young generation keeps them few. */
 const youngGenerationMib = 8;
 
 export class WorkerPool {

@@ -39,7 +39,7 @@ export const largeShardMutants: readonly Mutant[] = [
     checks: [tests('group/catch-up')],
   },
   {
-    name: 'job-writes-stay-cached',
+    name: 'task-writes-stay-cached',
     section: 'storage',
     breaks: 'The record cache keeps old values of keys that a worker thread wrote (D83)',
     file: 'storage/key-hash.ts',

@@ -168,7 +168,7 @@ export class Applier<R> {
       batch,
       this.yieldToEventLoop,
       (entry) => this.driver.getResultBudget(entry),
-      (job) => this.reportProgressUntil(job),
+      (task) => this.reportProgressUntil(task),
     );
     if (results.length !== commands.length) {
       throw new Error(

@@ -224,7 +224,7 @@ async function sendSnapshot<R>(
 /**
  * Yields the chunks within the node's rate limit, and pauses before a chunk if the current time
  * slice is used up (R48). Otherwise a fast receiver would starve the event loop whenever the engine
- * runs its jobs on this thread.
+ * runs its tasks on this thread.
  */
 async function* streamChunksWithPauses(
   chunks: AsyncIterable<Uint8Array>,

@@ -29,8 +29,8 @@ export interface Applied<R> {
  */
 export type ResultBudget = (part: number, bytes: number) => boolean;
 
-/** Waits for an engine job, which may first have to start a worker thread. */
-export type AwaitJob = <T>(job: Promise<T>) => Promise<T>;
+/** Waits for an engine task, which may first have to start a worker thread. */
+export type AwaitTask = <T>(task: Promise<T>) => Promise<T>;
 
 export interface StateMachine<R> {
   /**
@@ -44,14 +44,14 @@ export interface StateMachine<R> {
    * applied index and writes the batch before it calls this again. Reads see the engine plus the
    * batch so far. Long work must await `nextTick` every few milliseconds, so that heartbeats and
    * other groups keep running. `getResultBudget` limits the size of a command's result. An engine
-   * job must be passed to `awaitJob`, so that the wait is not mistaken for a hung disk.
+   * task must be passed to `awaitTask`, so that the wait is not mistaken for a hung disk.
    */
   apply(
     commands: readonly Entry[],
     batch: EngineBatch,
     nextTick: () => Promise<void>,
     getResultBudget: (command: Entry) => ResultBudget,
-    awaitJob: AwaitJob,
+    awaitTask: AwaitTask,
   ): Promise<Applied<R>>;
   /**
    * Called once the batch of the last `apply` is in the engine, to make its changes visible to

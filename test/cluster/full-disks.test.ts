@@ -105,12 +105,12 @@ describe('a shard with replicas on nearly full disks', () => {
     withShardCluster({}, async (cluster) => {
       const follower = await stopFollowerBehindLog(cluster);
       const { engine } = follower;
-      const runJob = engine.runJob.bind(engine);
+      const runTask = engine.runTask.bind(engine);
       // The disk becomes full when the first chunk is written.
-      engine.runJob = (...args) => {
+      engine.runTask = (...args) => {
         cluster.fullDisks.add(follower.id);
-        engine.runJob = runJob;
-        return runJob(...args);
+        engine.runTask = runTask;
+        return runTask(...args);
       };
       await follower.start();
       await cluster.tick(100);

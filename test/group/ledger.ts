@@ -5,7 +5,12 @@
 import { stateMachineKey, stateMachineRange } from '../../storage/index.js';
 import type { Engine, EngineBatch, KeyRange } from '../../storage/index.js';
 import type { Entry } from '../../raft/index.js';
-import type { Applied, AwaitJob, Leadership, StateMachine } from '../../src/group/state-machine.js';
+import type {
+  Applied,
+  AwaitTask,
+  Leadership,
+  StateMachine,
+} from '../../src/group/state-machine.js';
 
 export interface LedgerResult {
   /** Number of commands applied up to this one. */
@@ -27,7 +32,7 @@ export class Ledger implements StateMachine<LedgerResult> {
   onApply: (
     commands: readonly Entry[],
     nextTurn: () => Promise<void>,
-    awaitJob: AwaitJob,
+    awaitTask: AwaitTask,
   ) => Promise<void> = () => Promise.resolve();
   private readonly engine: Engine;
   private readonly prefix: Uint8Array;
@@ -48,9 +53,9 @@ export class Ledger implements StateMachine<LedgerResult> {
     batch: EngineBatch,
     nextTurn: () => Promise<void>,
     _getResultBudget: unknown,
-    awaitJob: AwaitJob,
+    awaitTask: AwaitTask,
   ): Promise<Applied<LedgerResult>> {
-    await this.onApply(commands, nextTurn, awaitJob);
+    await this.onApply(commands, nextTurn, awaitTask);
     const results = commands.map((command) => {
       this.pending++;
       batch.put(stateMachineKey(this.prefix, numberOf(this.pending)), command.data);

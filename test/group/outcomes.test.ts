@@ -270,8 +270,8 @@ describe('a Raft proposal', () => {
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       const { term } = leader.group();
-      leader.ledger().onApply = (_commands, _nextTurn, awaitJob) =>
-        awaitJob(
+      leader.ledger().onApply = (_commands, _nextTurn, awaitTask) =>
+        awaitTask(
           new Promise<void>((resolve) => {
             cluster.clock.after(2 * quickRaft.stalledTicksMax * tickMs, resolve);
           }),

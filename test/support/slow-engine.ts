@@ -36,9 +36,9 @@ export class SlowEngine extends MemoryEngine {
   override async openScan(range: KeyRange): Promise<EngineScan> {
     const scan = await super.openScan(range);
     return {
-      run: (job, input) => {
+      run: (task, input) => {
         this.clock.stall(this.blockMs);
-        return scan.run(job, input);
+        return scan.run(task, input);
       },
       close: () => scan.close(),
     };

@@ -19,7 +19,7 @@ import {
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import type {
   Applied,
-  AwaitJob,
+  AwaitTask,
   Leadership,
   ResultBudget,
   StateMachine,
@@ -344,7 +344,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     batch: EngineBatch,
     nextTick = resolveImmediately,
     getResultBudget: (command: Entry) => ResultBudget = () => unlimitedBudget,
-    awaitJob: AwaitJob = (job) => job,
+    awaitTask: AwaitTask = (task) => task,
   ): Promise<Applied<CommandResult>> {
     const decoded = entries.map((entry) => ({ entry, command: decodeCommand(entry.data) }));
     const commands = decoded.map(({ command }) => command);
@@ -393,7 +393,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
         results[n] = await this.flush(state, command, nextTick);
       }
       if (command.kind === 'step' && command.step.kind === 'packedChunk') {
-        await awaitJob(importPackedChunk(engine, state, command.step));
+        await awaitTask(importPackedChunk(engine, state, command.step));
         // Records that were prefetched as absent may exist now, so later commands load anew (D85).
         overlay.evictAllClean();
         isLoaded = false;

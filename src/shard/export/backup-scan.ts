@@ -1,5 +1,5 @@
-/** The engine job that encodes a shard's records for a backup. It runs in a worker thread. */
-import type { Pair, RangeReader, ScanJob } from '../../../storage/engine.js';
+/** The engine task that encodes a shard's records for a backup. It runs in a worker thread. */
+import type { Pair, RangeReader, ScanTask } from '../../../storage/engine.js';
 import { KeyKind, kindRange, type SlotInstance } from '../../../storage/keys.js';
 import { transferWithResult } from '../../../storage/reply-transfers.js';
 import { ByteWriter, KiB, MiB, noBytes } from '../../bytes.js';
@@ -51,7 +51,7 @@ interface PackedParts {
   ])[];
 }
 
-export const readBackupParts: ScanJob<PartsRequest, PackedParts> = {
+export const readBackupParts: ScanTask<PartsRequest, PackedParts> = {
   module: import.meta.url,
   name: 'readBackupParts',
   start: (reader) => (request) => {

@@ -3,7 +3,7 @@
  * only a few records, so one chunk spans many slots, which are read with one iterator. The records
  * and cursors are those of `readScanPart`.
  */
-import type { Engine, EngineJob, RangeReader } from '../../../storage/index.js';
+import type { Engine, EngineTask, RangeReader } from '../../../storage/index.js';
 import { slotRange, transferWithResult } from '../../../storage/index.js';
 import { ByteWriter } from '../../bytes.js';
 import type { Pause } from '../../observe/time-slice.js';
@@ -73,7 +73,7 @@ export async function readPackedChunk(
   };
   const bytes = Math.min(limits.bytesMax, sumBytes(described));
   const request = { prefix, positions: described, limits };
-  const chunk = await engine.runJob(packScan, request, { range, bytes });
+  const chunk = await engine.runTask(packScan, request, { range, bytes });
   await pause?.();
   return chunk;
 }
@@ -82,7 +82,7 @@ function sumBytes(positions: ExportRequest['positions']): number {
   return positions.reduce((sum, { bytes }) => sum + bytes, 0);
 }
 
-export const packScan: EngineJob<ExportRequest, ExportedChunk> = {
+export const packScan: EngineTask<ExportRequest, ExportedChunk> = {
   module: import.meta.url,
   name: 'packScan',
   run: (reader, { prefix, positions, limits }) => {

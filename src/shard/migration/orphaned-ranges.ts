@@ -11,7 +11,7 @@ import {
   slotRange,
   stateMachineRange,
   type Engine,
-  type EngineJob,
+  type EngineTask,
   type KeyRange,
 } from '../../../storage/index.js';
 import type { Pause } from '../../observe/time-slice.js';
@@ -27,7 +27,7 @@ const highestSlotNumber = 0xfffd;
 
 /** A shard has a gap for each slot. Looking into one takes a seek, which reads a block of this size. */
 const gapReadBytes = 16 * 1024;
-const gapsPerJob = 256;
+const gapsPerTask = 256;
 
 export interface ReplicaStorage {
   readonly engine: Engine;
@@ -51,8 +51,8 @@ export async function clearOrphanedData(
   const range = stateMachineRange(prefix);
   const clearGaps = async (gaps: readonly KeyRange[]): Promise<void> => {
     // A few gaps do not justify the start of a worker thread.
-    const bytes = known.length < gapsPerJob ? 0 : gaps.length * gapReadBytes;
-    for (const gap of await engine.runJob(selectOccupiedRanges, gaps, { range, bytes })) {
+    const bytes = known.length < gapsPerTask ? 0 : gaps.length * gapReadBytes;
+    for (const gap of await engine.runTask(selectOccupiedRanges, gaps, { range, bytes })) {
       await engine.clear(gap);
       await pause();
     }
@@ -60,12 +60,12 @@ export async function clearOrphanedData(
   };
   const gaps: KeyRange[] = [];
   for (const gap of listOrphanedRanges(prefix, known))
-    if (gaps.push(gap) === gapsPerJob) await clearGaps(gaps.splice(0));
+    if (gaps.push(gap) === gapsPerTask) await clearGaps(gaps.splice(0));
   await clearGaps(gaps);
 }
 
 /** Returns those of the ascending ranges that hold a key. */
-export const selectOccupiedRanges: EngineJob<readonly KeyRange[], readonly KeyRange[]> = {
+export const selectOccupiedRanges: EngineTask<readonly KeyRange[], readonly KeyRange[]> = {
   module: import.meta.url,
   name: 'selectOccupiedRanges',
   run: (reader, ranges) =>

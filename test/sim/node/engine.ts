@@ -6,11 +6,11 @@ import type {
   Engine,
   EngineBatch,
   EngineIterator,
-  EngineJob,
+  EngineTask,
   EngineScan,
   EngineSnapshot,
   IterateOptions,
-  JobOptions,
+  TaskOptions,
   KeyRange,
   MemoryEngine,
 } from '../../../storage/index.js';
@@ -76,13 +76,13 @@ export class LivedEngine implements Engine {
   async openScan(range: KeyRange): Promise<EngineScan> {
     const scan = await this.runWithPauses(() => this.inner.openScan(range));
     return {
-      run: (job, input) => this.runWithPauses(() => scan.run(job, input)),
+      run: (task, input) => this.runWithPauses(() => scan.run(task, input)),
       close: () => scan.close(),
     };
   }
 
-  runJob<I, O>(job: EngineJob<I, O>, input: I, options: JobOptions): Promise<O> {
-    return this.runWithPauses(() => this.inner.runJob(job, input, options));
+  runTask<I, O>(task: EngineTask<I, O>, input: I, options: TaskOptions): Promise<O> {
+    return this.runWithPauses(() => this.inner.runTask(task, input, options));
   }
 
   batch(): EngineBatch {

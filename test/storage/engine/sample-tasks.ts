@@ -1,6 +1,6 @@
-/** The jobs and worker functions of the tests. Worker threads import this module. */
+/** The tasks and worker functions of the tests. Worker threads import this module. */
 import { threadId } from 'node:worker_threads';
-import type { EngineJob, KeyRange, RangeReader, ScanJob } from '../../../storage/engine.js';
+import type { EngineTask, KeyRange, RangeReader, ScanTask } from '../../../storage/engine.js';
 import type { WorkerFunction } from '../../../storage/worker-pool.js';
 
 const module = import.meta.url;
@@ -18,20 +18,20 @@ function listPairs(reader: RangeReader, request: ListRequest): string[] {
   return found;
 }
 
-export const listScan: ScanJob<ListRequest, string[]> = {
+export const listScan: ScanTask<ListRequest, string[]> = {
   module,
   name: 'listScan',
   start: (reader) => (request) => listPairs(reader, request),
 };
 
-export const listJob: EngineJob<readonly ListRequest[], string[][]> = {
+export const listTask: EngineTask<readonly ListRequest[], string[][]> = {
   module,
-  name: 'listJob',
+  name: 'listTask',
   run: (store, requests) => requests.map((request) => listPairs(store, request)),
 };
 
 /** Returns the number of its steps so far, and the id of its thread. */
-export const countSteps: ScanJob<undefined, { steps: number; threadId: number }> = {
+export const countSteps: ScanTask<undefined, { steps: number; threadId: number }> = {
   module,
   name: 'countSteps',
   start: () => {
@@ -41,12 +41,12 @@ export const countSteps: ScanJob<undefined, { steps: number; threadId: number }>
 };
 
 /** Writes the pairs, where null deletes a key, and returns the id of its thread. The key `throw` makes it throw. */
-export const writeJob: EngineJob<Readonly<Record<string, string | null>>, number> = {
+export const writeTask: EngineTask<Readonly<Record<string, string | null>>, number> = {
   module,
-  name: 'writeJob',
+  name: 'writeTask',
   run: (store, pairs) => {
     for (const [key, value] of Object.entries(pairs)) {
-      if (key === 'throw') throw new Error('the job gave up');
+      if (key === 'throw') throw new Error('the task gave up');
       if (value === null) store.delete(Buffer.from(key));
       else store.put(Buffer.from(key), Buffer.from(value));
     }
@@ -55,9 +55,9 @@ export const writeJob: EngineJob<Readonly<Record<string, string | null>>, number
 };
 
 /** In a worker thread, `process.exit` ends only that thread. */
-export const exitJob: EngineJob<undefined, never> = {
+export const exitTask: EngineTask<undefined, never> = {
   module,
-  name: 'exitJob',
+  name: 'exitTask',
   run: () => process.exit(7),
 };
 

@@ -17,7 +17,14 @@ import { toBindingOptions } from '../../../storage/rocks-options.js';
 import { WorkerPool } from '../../../storage/worker-pool.js';
 import { until } from '../../transport/fixture.js';
 import { bytes, everything, get, list, put } from './engine-contract.js';
-import { countSteps, exitJob, getThreadId, listJob, listScan, writeJob } from './sample-tasks.js';
+import {
+  countSteps,
+  exitTask,
+  getThreadId,
+  listTask,
+  listScan,
+  writeTask,
+} from './sample-tasks.js';
 
 const MiB = 1 << 20;
 const small = { range: everything, bytes: 0 };
@@ -51,7 +58,7 @@ function replaceThreadSource(getSource?: () => string): void {
   syncBuiltinESMExports();
 }
 
-describe('engine jobs and scans', function () {
+describe('engine tasks and scans', function () {
   this.timeout(30_000);
   let base = '';
   let directories = 0;
@@ -69,7 +76,7 @@ describe('engine jobs and scans', function () {
   const openMemory = (): Promise<Engine> => Promise.resolve(new MemoryEngine());
 
   before(() => {
-    base = mkdtempSync(join(tmpdir(), 'quorate jobs-'));
+    base = mkdtempSync(join(tmpdir(), 'quorate tasks-'));
   });
   afterEach(() => Promise.all(engines.splice(0).map((engine) => engine.close())));
   afterEach(() => {
@@ -85,7 +92,7 @@ describe('engine jobs and scans', function () {
     ['on RocksDB, in a worker thread', openRocks, large, 3000],
   ] as const) {
     describe(name, () => {
-      it('reads any sequence of ranges like an iterator, within the bounds of the scan or job', async () => {
+      it('reads any sequence of ranges like an iterator, within the bounds of the scan or task', async () => {
         const engine = await open();
         await fill(engine, count);
         const range = { start: bytes(toKey(10)), end: bytes(toKey(2 * count - 10)) };
@@ -107,7 +114,7 @@ describe('engine jobs and scans', function () {
             });
             const scanned = await Promise.all(requests.map((each) => scan.run(listScan, each)));
             expect(scanned).to.deep.equal(expected);
-            const read = await engine.runJob(listJob, requests, { ...options, range });
+            const read = await engine.runTask(listTask, requests, { ...options, range });
             expect(read).to.deep.equal(expected);
           }),
           { numRuns: 60 },
@@ -131,23 +138,23 @@ describe('engine jobs and scans', function () {
         expect(await get(engine, 'a')).to.equal('1');
       });
 
-      it('D83: shows the writes of a job to reads of cached keys, but not to an earlier engine snapshot', async () => {
+      it('D83: shows the writes of a task to reads of cached keys, but not to an earlier engine snapshot', async () => {
         const engine = await open();
         await put(engine, { a: 'old', b: 'old' });
         const read = () => Promise.all(['a', 'b', 'c'].map((key) => get(engine, key)));
         expect(await read()).to.deep.equal(['old', 'old', undefined]);
         const snapshot = engine.openSnapshot(everything);
-        const threadId = await engine.runJob(writeJob, { a: 'new', b: null, c: 'new' }, options);
+        const threadId = await engine.runTask(writeTask, { a: 'new', b: null, c: 'new' }, options);
         expect(await read()).to.deep.equal(['new', undefined, 'new']);
         expect(snapshot.get(bytes('c'))).to.equal(undefined);
         expect(threadId > 0).to.equal(options === large);
       });
 
-      it('writes nothing of a job that throws, and stays usable', async () => {
+      it('writes nothing of a task that throws, and stays usable', async () => {
         const engine = await open();
-        const error = await catchError(engine.runJob(writeJob, { a: '1', throw: '' }, options));
-        expect(String(error)).to.equal('Error: the job gave up');
-        await engine.runJob(writeJob, { b: '2' }, options);
+        const error = await catchError(engine.runTask(writeTask, { a: '1', throw: '' }, options));
+        expect(String(error)).to.equal('Error: the task gave up');
+        await engine.runTask(writeTask, { b: '2' }, options);
         expect(await list(engine)).to.deep.equal(['b=2']);
       });
     });
@@ -157,7 +164,7 @@ describe('engine jobs and scans', function () {
     const engine = await openRocks();
     await fill(engine, 3000);
     const scan = await engine.openScan(everything);
-    const error = await catchError(engine.runJob(exitJob, undefined, large));
+    const error = await catchError(engine.runTask(exitTask, undefined, large));
     expect(error).to.be.instanceOf(EngineFailure);
     expect(String(error)).to.match(/a worker thread failed: the thread exited with code 7/);
     expect(await catchError(get(engine, 'a'))).to.equal(error);
@@ -166,18 +173,18 @@ describe('engine jobs and scans', function () {
   });
 
   for (const [problem, getSource] of Object.entries(brokenThreadSources)) {
-    it(`runs jobs and scans on the main thread if a worker thread ${problem}`, async () => {
+    it(`runs tasks and scans on the main thread if a worker thread ${problem}`, async () => {
       const engine = await openRocks();
       await fill(engine, 3000);
       replaceThreadSource(getSource);
       const scan = await engine.openScan(everything);
       expect(await get(engine, 'a')).to.equal(undefined);
-      const jobs = ['1', '2', '3'].map((value) =>
-        engine.runJob(writeJob, { [value]: value, a: 'new' }, large),
+      const tasks = ['1', '2', '3'].map((value) =>
+        engine.runTask(writeTask, { [value]: value, a: 'new' }, large),
       );
-      expect(await Promise.all(jobs)).to.deep.equal([0, 0, 0]);
+      expect(await Promise.all(tasks)).to.deep.equal([0, 0, 0]);
       expect(await get(engine, 'a')).to.equal('new');
-      expect(await catchError(engine.runJob(writeJob, { throw: '' }, large))).to.be.instanceOf(
+      expect(await catchError(engine.runTask(writeTask, { throw: '' }, large))).to.be.instanceOf(
         Error,
       );
       expect(await scan.run(listScan, all)).to.have.length(3000);
@@ -186,14 +193,14 @@ describe('engine jobs and scans', function () {
       await scan.close();
     });
 
-    it(`imports no module for a job or scan if a worker thread ${problem}`, async () => {
+    it(`imports no module for a task or scan if a worker thread ${problem}`, async () => {
       const engine = await openRocks();
       await fill(engine, 3000);
       replaceThreadSource(getSource);
       const module = 'file:///missing.js';
       const scan = await engine.openScan(everything);
       expect(await scan.run({ ...listScan, module }, all)).to.have.length(3000);
-      const [pairs] = await engine.runJob({ ...listJob, module }, [all], large);
+      const [pairs] = await engine.runTask({ ...listTask, module }, [all], large);
       expect(pairs).to.have.length(3000);
       await scan.close();
     });
@@ -273,20 +280,20 @@ describe('engine jobs and scans', function () {
       writeFileSync(path, readFileSync(path).fill(0x55, 100, 200));
     }
     const engine = await openRocks(options);
-    const error = await catchError(engine.runJob(listJob, [all], large));
+    const error = await catchError(engine.runTask(listTask, [all], large));
     expect(error).to.be.instanceOf(EngineFailure);
     expect(String(error)).to.match(/bulk work failed: .*(orruption|checksum)/);
     expect(await catchError(put(engine, { a: '1' }))).to.equal(error);
   });
 
-  it('closes with an open scan, after the jobs in flight and its threads have ended', async () => {
+  it('closes with an open scan, after the tasks in flight and its threads have ended', async () => {
     const options = createOptions();
     const engine = await openRocks(options);
     await fill(engine, 3000);
     const scan = await engine.openScan(everything);
-    const job = engine.runJob(writeJob, { a: '1' }, large);
+    const task = engine.runTask(writeTask, { a: '1' }, large);
     await engine.close();
-    expect(await job).to.be.above(0);
+    expect(await task).to.be.above(0);
     expect(await catchError(scan.run(listScan, all))).to.be.instanceOf(EngineClosed);
     await scan.close();
     expect(await get(await openRocks(options), 'a')).to.equal('1');

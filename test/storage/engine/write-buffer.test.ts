@@ -7,7 +7,7 @@ import { groupId, replicaId } from '../../../raft/index.js';
 import { hashKey, RocksEngine, slotKey, replicaPrefix, KeyKind } from '../../../storage/index.js';
 import { WriteBuffer } from '../../../storage/write-buffer.js';
 import { bytes, everything, get, list, put } from './engine-contract.js';
-import { listJob, listScan, writeJob } from './sample-tasks.js';
+import { listTask, listScan, writeTask } from './sample-tasks.js';
 
 describe('the write buffer', () => {
   it('keeps the last write of each key, even if all hashes collide', () => {
@@ -103,14 +103,14 @@ describe('RocksDB with a buffered write (D97)', () => {
     expect(await scan.run(listScan, listAll)).to.deep.equal(['a=new']);
   });
 
-  it('shows it to a job in a worker thread', async () => {
+  it('shows it to a task in a worker thread', async () => {
     const options = { range: everything, bytes: 1 << 20 };
-    expect(await engine.runJob(listJob, [listAll], options)).to.deep.equal([['a=new']]);
+    expect(await engine.runTask(listTask, [listAll], options)).to.deep.equal([['a=new']]);
   });
 
-  it("lets a job's write replace it", async () => {
-    await engine.runJob(writeJob, { a: 'job', b: 'job' }, { range: everything, bytes: 1 });
-    expect(await list(engine)).to.deep.equal(['a=job', 'b=job']);
+  it("lets a task's write replace it", async () => {
+    await engine.runTask(writeTask, { a: 'task', b: 'task' }, { range: everything, bytes: 1 });
+    expect(await list(engine)).to.deep.equal(['a=task', 'b=task']);
   });
 
   it('lets a range delete remove it', async () => {

@@ -13,8 +13,8 @@ import {
   slotKey,
   stateMachineRange,
   type Engine,
-  type EngineJob,
-  type JobStore,
+  type EngineTask,
+  type TaskStore,
   type SlotInstance,
 } from '../../../../storage/index.js';
 import { ByteReader, noBytes } from '../../../bytes.js';
@@ -75,7 +75,7 @@ export async function importPackedChunk(
   if (accepted.length === 0) return;
   const { prefix } = state;
   const work = { range: stateMachineRange(prefix), bytes: records.length };
-  for (const totals of await engine.runJob(storeParts, { prefix, parts: accepted, records }, work))
+  for (const totals of await engine.runTask(storeParts, { prefix, parts: accepted, records }, work))
     addPartTotals(state, totals);
 }
 
@@ -92,7 +92,7 @@ function addPartTotals(state: WorkingState, totals: PartTotals): void {
   state.dueTimes.lowerTo(totals.slot, totals.earliestDueMs);
 }
 
-export const storeParts: EngineJob<ImportRequest, readonly PartTotals[]> = {
+export const storeParts: EngineTask<ImportRequest, readonly PartTotals[]> = {
   module: import.meta.url,
   name: 'storeParts',
   run: (store, { prefix, parts, records }) =>
@@ -100,7 +100,7 @@ export const storeParts: EngineJob<ImportRequest, readonly PartTotals[]> = {
 };
 
 function storePart(
-  store: JobStore,
+  store: TaskStore,
   prefix: Uint8Array,
   part: AcceptedPart,
   records: Uint8Array,
