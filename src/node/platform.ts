@@ -6,7 +6,7 @@ import { randomInt } from 'node:crypto';
 import { statfs } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Dial } from '../../proto/dial.js';
-import { watchTopology, type TopologyWatchOptions } from '../../proto/topology-watch.js';
+import { watchTopology, type TopologyWatchOptions } from '../wire/topology-watch.js';
 import { MemoryEngine, RocksEngine, defaultDependencies as realLog } from '../../storage/index.js';
 import { lockWithSocket, type DirectoryLock } from '../../storage/index.js';
 import type { Engine, RaftLogDependencies } from '../../storage/index.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { createCodec } from '../../proto/definitions.js';
 import { OutcomeCode, type ErrorDetail, type SessionTokenMessage } from '../../proto/messages.js';
-import { watchTopology } from '../../proto/topology-watch.js';
+import { watchTopology } from '../../src/wire/topology-watch.js';
 import { SessionToken } from '../../src/client/index.js';
 import { slotCount } from '../../src/slots/slot.js';
 import { statusToError } from '../../src/wire/status.js';

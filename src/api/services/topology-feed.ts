@@ -7,7 +7,7 @@
  * Both ways transfer patches if the other node has them, and otherwise the full topology. Every
  * update goes through `onTopology`, which ignores older versions.
  */
-import { watchTopology } from '../../../proto/topology-watch.js';
+import { watchTopology } from '../../wire/topology-watch.js';
 import type { WatchEvent } from '../../../proto/messages.js';
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import { digestTopology, applyPatch } from '../../meta/topology/patch.js';

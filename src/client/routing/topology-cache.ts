@@ -3,7 +3,7 @@
  * and moves to another node when it fails. Its connection and timers do not keep the process alive.
  */
 import type { WatchEvent } from '../../../proto/messages.js';
-import { watchTopology } from '../../../proto/topology-watch.js';
+import { watchTopology } from '../../wire/topology-watch.js';
 import type { Connections } from '../connections.js';
 import type { Routes } from './routes.js';
 

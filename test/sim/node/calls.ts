@@ -5,7 +5,7 @@
  */
 import type { WatchEvent } from '../../../proto/messages.js';
 import { createCodec, serviceDefinition } from '../../../proto/definitions.js';
-import type { TopologyWatchOptions } from '../../../proto/topology-watch.js';
+import type { TopologyWatchOptions } from '../../../src/wire/topology-watch.js';
 import type { Deadlines, DeadlineWaiter } from '../../../src/router/deadlines.js';
 import type { ForwardRequest, RpcForwarder } from '../../../src/router/forwarder.js';
 import type { ReplySink } from '../../../src/api/grpc/stream-methods.js';

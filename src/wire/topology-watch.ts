@@ -8,9 +8,9 @@
  */
 import { connect, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
 import type { Socket } from 'node:net';
-import { createCodec } from './definitions.js';
-import { dialPlain, dialUrl, type Dial } from './dial.js';
-import type { WatchEvent, WatchRequest } from './messages.js';
+import { createCodec } from '../../proto/definitions.js';
+import { dialPlain, dialUrl, type Dial } from '../../proto/dial.js';
+import type { WatchEvent, WatchRequest } from '../../proto/messages.js';
 
 /** The timeout for the first event, which allows for connecting and for a busy node. */
 const firstEventTimeoutMs = 5000;
