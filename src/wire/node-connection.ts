@@ -26,6 +26,13 @@ const silentChecksMax = 4;
 /** The limit on unanswered pings. A long request sends one ping after each chunk. */
 const unansweredPingsMax = 512;
 
+export interface NodeConnectionOptions {
+  /** Whether a call in flight keeps the process alive. An idle connection never does. */
+  readonly keepsProcessAlive: boolean;
+  /** Whether the liveness check runs while calls are in flight. */
+  readonly checksLiveness: boolean;
+}
+
 export class NodeConnection {
   /**
    * A counter that increases with each received byte, and with each chunk of a long request that
@@ -35,6 +42,7 @@ export class NodeConnection {
   private readonly session: ClientHttp2Session;
   private socket: Socket | undefined;
   private readonly startTimer: StartTimer;
+  private readonly options: NodeConnectionOptions;
   private callsInFlight = 0;
   private connected = false;
   /** The socket's `bytesRead` at the previous liveness check. */
@@ -47,7 +55,13 @@ export class NodeConnection {
   private cancelLivenessCheck: () => void = () => undefined;
 
   /** Starts connecting to `address`, which is host:port. Throws if the address is malformed. */
-  constructor(address: string, startTimer: StartTimer, dial: Dial) {
+  constructor(
+    address: string,
+    startTimer: StartTimer,
+    dial: Dial,
+    options: NodeConnectionOptions = { keepsProcessAlive: true, checksLiveness: true },
+  ) {
+    this.options = options;
     this.startTimer = startTimer;
     this.session = connect(`http://${address}`, {
       // Server push is disabled because errors on a pushed stream would have no listener.
@@ -59,6 +73,9 @@ export class NodeConnection {
     this.session.unref();
     this.session.on('connect', () => {
       this.connected = true;
+      // If the host name has several addresses, each attempt creates a new socket, which must be
+      // unreferenced again.
+      if (!options.keepsProcessAlive) this.session.unref();
       // `initialWindowSize` applies to each stream. The connection as a whole has a separate
       // window.
       this.session.setLocalWindowSize(windowBytes);
@@ -82,10 +99,7 @@ export class NodeConnection {
     return !this.session.destroyed && !this.session.closed;
   }
 
-  /**
-   * Opens a stream, which keeps the process alive until it closes. Throws if the connection accepts
-   * no more calls.
-   */
+  /** Opens a stream. Throws if the connection accepts no more calls. */
   open(headers: Readonly<Record<string, string>>): ClientHttp2Stream {
     const stream = this.session.request({
       ':method': 'POST',
@@ -95,8 +109,8 @@ export class NodeConnection {
     });
     this.callsInFlight += 1;
     if (this.callsInFlight === 1) {
-      this.session.ref();
-      this.scheduleLivenessCheck();
+      if (this.options.keepsProcessAlive) this.session.ref();
+      if (this.options.checksLiveness) this.scheduleLivenessCheck();
     }
     stream.on('error', (cause) => {
       // Stream ids run out after 2^30 calls. Unless it is closed, the session would stay open and

@@ -2,29 +2,18 @@
  * Runs one Topology.Watch stream to one node over a dedicated connection. Clients use it, and so do
  * nodes without a metadata replica. Missed heartbeats reveal a node that is still connected but no
  * longer responds.
- *
- * This module does not use grpc-js, whose connections keep the process alive while a stream is
- * open.
  */
-import { connect, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
-import type { Socket } from 'node:net';
-import { createCodec } from '../../proto/definitions.js';
-import { dialPlain, dialUrl, type Dial } from '../../proto/dial.js';
+import { dialPlain, type Dial } from '../../proto/dial.js';
 import type { WatchEvent, WatchRequest } from '../../proto/messages.js';
+import { GrpcCall, type CallEnd } from './grpc-call.js';
+import { decodeGrpcMessage } from './grpc-frame.js';
+import { NodeConnection, type StartTimer } from './node-connection.js';
+import { rpc } from './rpc.js';
 
 /** The timeout for the first event, which allows for connecting and for a busy node. */
 const firstEventTimeoutMs = 5000;
 /** The watch ends when no event has arrived for this many heartbeat intervals. */
 const missedHeartbeatsMax = 3;
-/**
- * The largest event is a full topology: 16384 slot ranges of 20 bytes and 1024 shards, plus the
- * same data as JSON.
- */
-const eventBytesMax = 16 * 1024 * 1024;
-const grpcFrameHeaderBytes = 5;
-
-const requestCodec = createCodec<WatchRequest>('quorate.v1.WatchRequest');
-const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 export interface TopologyWatchOptions {
   /** The node's client address, as host:port. */
@@ -32,8 +21,7 @@ export interface TopologyWatchOptions {
   readonly request: WatchRequest;
   /** Request headers in addition to the standard gRPC ones. */
   readonly headers?: Readonly<Record<string, string>>;
-  /** Calls `fire` after `ms` milliseconds, and returns a function that cancels the timer. */
-  readonly startTimer: (ms: number, fire: () => void) => () => void;
+  readonly startTimer: StartTimer;
   /** Opens the connection. Defaults to plain TCP. */
   readonly dial?: Dial;
   /** Whether the connection keeps the process alive. */
@@ -49,128 +37,60 @@ export interface TopologyWatchOptions {
  * asynchronously, as an unreachable one does.
  */
 export function watchTopology(options: TopologyWatchOptions): () => void {
-  let watch: WatchStream;
-  try {
-    watch = new WatchStream(options);
-  } catch (error) {
-    return options.startTimer(0, () => {
-      options.onEnd(
-        `'${options.endpoint}' is no address that can be connected to: ${String(error)}`,
-      );
-    });
-  }
-  return () => {
-    watch.end(undefined);
+  const { endpoint, startTimer, dial = dialPlain, keepsProcessAlive } = options;
+  let connection: NodeConnection | undefined;
+  let cancelTimeout = (): void => undefined;
+  let hasEnded = false;
+
+  const stop = (): void => {
+    hasEnded = true;
+    cancelTimeout();
+    connection?.destroy();
   };
+  const end = (reason: string): void => {
+    if (hasEnded) return;
+    stop();
+    options.onEnd(reason);
+  };
+  const endAfter = (ms: number, reason = `nothing was heard for ${ms} ms`): void => {
+    cancelTimeout();
+    cancelTimeout = startTimer(ms, () => {
+      end(reason);
+    });
+  };
+  // A malformed or rejected event ends the watch, so that the caller can try another node.
+  const onMessage = (message: Buffer): void => {
+    if (hasEnded) return;
+    try {
+      const event = rpc.watchTopology.reply.decode(message);
+      endAfter((event.heartbeatMs ?? 0) * missedHeartbeatsMax || firstEventTimeoutMs);
+      options.onEvent(event);
+    } catch (error) {
+      end(`a malformed event: ${String(error)}`);
+    }
+  };
+  const onEnd = (callEnd: CallEnd): void => {
+    end(describeEnd(callEnd));
+  };
+
+  try {
+    // The node's heartbeats take the place of pings.
+    connection = new NodeConnection(endpoint, startTimer, dial, {
+      keepsProcessAlive,
+      checksLiveness: false,
+    });
+    const headers = { ':path': rpc.watchTopology.path, ...options.headers };
+    const call = new GrpcCall(connection, headers, { onMessage, onEnd });
+    call.finish(rpc.watchTopology.request.encode(options.request));
+    endAfter(firstEventTimeoutMs);
+  } catch (error) {
+    endAfter(0, `'${endpoint}' is no address that can be connected to: ${String(error)}`);
+  }
+  return stop;
 }
 
-class WatchStream {
-  private readonly options: TopologyWatchOptions;
-  private readonly session: ReturnType<typeof connect>;
-  private socket: Socket | undefined;
-  private unparsedBytes: Buffer = Buffer.alloc(0);
-  private cancelTimeout: () => void = () => undefined;
-  private ended = false;
-
-  constructor(options: TopologyWatchOptions) {
-    this.options = options;
-    const { dial = dialPlain } = options;
-    this.session = connect(`http://${options.endpoint}`, {
-      createConnection: (authority) => (this.socket = dialUrl(dial, authority)),
-      // Server push is disabled because errors on a pushed stream would have no listener.
-      settings: { initialWindowSize: 1024 * 1024, enablePush: false },
-    });
-    if (!options.keepsProcessAlive) {
-      this.session.unref();
-      // If the host name has several addresses, each attempt creates a new socket, which must be
-      // unreferenced again.
-      this.session.on('connect', () => {
-        this.session.unref();
-      });
-    }
-    this.session.on('error', (error: Error) => {
-      this.end(error.message);
-    });
-    this.startStream(
-      this.session.request({
-        ':method': 'POST',
-        ':path': '/quorate.v1.Topology/Watch',
-        'content-type': 'application/grpc+proto',
-        te: 'trailers',
-        ...options.headers,
-      }),
-    );
-    this.resetTimeout(firstEventTimeoutMs);
-  }
-
-  /** Ends the watch. `onEnd` is called only if there is a reason. */
-  end(reason: string | undefined): void {
-    if (this.ended) return;
-    this.ended = true;
-    this.cancelTimeout();
-    this.session.destroy();
-    // A session does not destroy a socket that is still connecting, and that socket would keep the
-    // process alive.
-    this.socket?.destroy();
-    if (reason !== undefined) this.options.onEnd(reason);
-  }
-
-  private startStream(stream: ClientHttp2Stream): void {
-    const onStatus = (headers: IncomingHttpHeaders): void => {
-      const status = headers['grpc-status'];
-      if (status !== undefined)
-        this.end(`status ${String(status)}: ${String(headers['grpc-message'] ?? '')}`);
-    };
-    stream.on('response', onStatus);
-    stream.on('trailers', onStatus);
-    stream.on('data', (bytes: Buffer) => {
-      this.onData(bytes);
-    });
-    stream.on('error', (error) => {
-      this.end(error.message);
-    });
-    stream.on('close', () => {
-      this.end('the stream was closed');
-    });
-    const request = requestCodec.encode(this.options.request);
-    const prefix = Buffer.alloc(grpcFrameHeaderBytes);
-    prefix.writeUInt32BE(request.byteLength, 1);
-    stream.end(Buffer.concat([prefix, request]));
-  }
-
-  private onData(bytes: Buffer): void {
-    this.unparsedBytes = Buffer.concat([this.unparsedBytes, bytes]);
-    while (!this.ended && this.unparsedBytes.byteLength >= grpcFrameHeaderBytes) {
-      const frameEnd = grpcFrameHeaderBytes + this.unparsedBytes.readUInt32BE(1);
-      if (this.unparsedBytes[0] !== 0 || frameEnd > eventBytesMax) {
-        this.end('a compressed or too large event');
-      } else if (this.unparsedBytes.byteLength < frameEnd) return;
-      else {
-        const message = this.unparsedBytes.subarray(grpcFrameHeaderBytes, frameEnd);
-        this.unparsedBytes = this.unparsedBytes.subarray(frameEnd);
-        this.deliverEvent(message);
-      }
-    }
-  }
-
-  /**
-   * Decodes and delivers one event. A malformed or rejected event ends the watch, so the caller can
-   * try another node.
-   */
-  private deliverEvent(message: Buffer): void {
-    try {
-      const event = eventCodec.decode(message);
-      this.resetTimeout((event.heartbeatMs ?? 0) * missedHeartbeatsMax || firstEventTimeoutMs);
-      this.options.onEvent(event);
-    } catch (error) {
-      this.end(`a malformed event: ${String(error)}`);
-    }
-  }
-
-  private resetTimeout(ms: number): void {
-    this.cancelTimeout();
-    this.cancelTimeout = this.options.startTimer(ms, () => {
-      this.end(`nothing was heard for ${ms} ms`);
-    });
-  }
+function describeEnd(end: CallEnd): string {
+  if (end.kind === 'broken') return end.tlsProblem ?? end.cause.message;
+  const { 'grpc-status': code, 'grpc-message': message = '' } = end.status;
+  return `status ${String(code)}: ${decodeGrpcMessage(String(message))}`;
 }
