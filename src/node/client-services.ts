@@ -46,6 +46,9 @@ import { PubSubBroker } from '../resp/pubsub/broker.js';
 import { divideMemory } from '../config/memory-budget.js';
 import { PubSubRelay } from '../resp/pubsub/relay.js';
 
+/** WAIT asks again after this time, so that one silent leader does not hold up its polls. */
+const replicationTimeoutMs = 2000;
+
 export interface ClientServicesOptions {
   readonly components: NodeComponents;
   /** Keeps this node's copy of the topology up to date. */
@@ -185,7 +188,7 @@ export class ClientServices {
     }
     const replies = await awaitAllParts(
       Array.from(owners, (shardId) =>
-        leaderCalls.flushShard({ shardId, slots: [...slots], database }, false),
+        leaderCalls.call('flushShard', { shardId, slots: [...slots], database }),
       ),
     );
     return mergeSpans(replies.flatMap(({ emptiedSlots }) => emptiedSlots));
@@ -196,7 +199,8 @@ export class ClientServices {
     return new ReplicaWaits({
       clock: components.clock,
       listShards: () => components.view.topology.shards.map(({ id }) => id),
-      fetchReplication: (shardId) => leaderCalls.getShardReplication({ shardId }, false),
+      fetchReplication: (shardId) =>
+        leaderCalls.call('shardReplication', { shardId }, { timeoutMs: replicationTimeoutMs }),
     });
   }
 

@@ -15,6 +15,7 @@ import type { IssuedIds } from '../../proto/issued-ids.js';
 import type { NodeComponents } from './components.js';
 import { buildInitCommand, buildReport, fetchReport, parseLabels } from './seeds/report.js';
 import type { InitialNode, InitOptions, NodeReport } from './seeds/report.js';
+import { rpc } from '../wire/rpc.js';
 
 /** How long a Join waits for the status of other nodes. The joining node gives up after 2 s. */
 const statusTimeoutMs = 1000;
@@ -120,7 +121,8 @@ export class ClusterAdmission {
     };
     const nodeId = await admitNode(joining, {
       topology: view.topology,
-      fetchStatus: (address) => infrastructure.link.getStatus(address, statusTimeoutMs),
+      fetchStatus: (address) =>
+        infrastructure.link.call(address, rpc.status, {}, { withinMs: statusTimeoutMs }),
       submit: async (command) => {
         const reply = await metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
         return (JSON.parse(reply.issued) as IssuedIds).node ?? 0;

@@ -33,6 +33,7 @@ import { DiskSpace } from '../observe/disk-space.js';
 import type { Log } from '../observe/log.js';
 import { NodeTransactionLink } from '../router/transactions/link.js';
 import { HistoryRing } from '../shard/watch/history-ring.js';
+import { rpc } from '../wire/rpc.js';
 
 const diskFullWarning =
   'disk nearly full: other nodes take over the leadership of its shards, and a shard refuses writes once ' +
@@ -282,7 +283,8 @@ function createPermissionCache(
       view.topology.metadata
         .filter(({ node }) => node !== own)
         .flatMap(({ node }) => view.findClientAddress(node) ?? []),
-    fetchPermissions: (address) => link.getPermissions(address),
+    fetchPermissions: async (address) =>
+      JSON.parse((await link.call(address, rpc.getRights, {})).document) as Permissions,
   });
 }
 

@@ -29,6 +29,7 @@ import { sampleLocks } from '../shard/transactions/lock-sample.js';
 import type { NodeComponents } from './components.js';
 import { packageVersion } from '../config/package-version.js';
 import { noClusterMessage } from '../errors.js';
+import { rpc } from '../wire/rpc.js';
 
 /**
  * Lists, by migration id, the statistics of the migrations that run on this node and have `shard`
@@ -219,7 +220,7 @@ export class NodeStatus {
         statusRequests.clear();
       });
     const request =
-      statusRequests.get(address) ?? components.infrastructure.link.getStatus(address);
+      statusRequests.get(address) ?? components.infrastructure.link.call(address, rpc.status, {});
     statusRequests.set(address, request);
     return request;
   }

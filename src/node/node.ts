@@ -3,7 +3,14 @@
  * storage and transport, components.ts the replicas and the cluster view, and client-port.ts the
  * listeners. This file adds the background tasks, such as the controller and the migration drivers.
  */
-import { createAdminMethods } from '../api/services/admin-service.js';
+import {
+  buildRebalanceReply,
+  buildTopologyReply,
+  buildTopologyUpdate,
+  createAdminMethods,
+  type AdminHandlers,
+  type TopologySource,
+} from '../api/services/admin-service.js';
 import { BackupService } from '../api/services/backup-service.js';
 import { ClusterAdmission } from './cluster-admission.js';
 import { LeaderCalls } from '../router/leader-calls.js';
@@ -89,14 +96,15 @@ export class QuorateNode {
     this.admission = new ClusterAdmission(components, this.metadataCalls);
     this.seedWatcher = new SeedWatcher(components, this.admission, this.status);
     this.leaderCalls = new LeaderCalls({
-      groups: () => this.replicaAdmin.groups(),
+      handlers: this.replicaAdmin,
+      findGroup: (id) => this.replicaAdmin.findGroup(id),
       view,
       link,
       clock,
       findAddress: findClientAddress,
     });
     metadata.readShardUsage = async (shardId) =>
-      (await this.leaderCalls.getShardStats({ shardId, withUsage: true }, false)).usage;
+      (await this.leaderCalls.call('shardFigures', { shardId, withUsage: true })).usage;
     this.migrationDrivers = this.createMigrationDrivers();
     this.pinDrivers = this.createPinDrivers();
     this.backupService = new BackupService({
@@ -332,23 +340,33 @@ export class QuorateNode {
   }
 
   private buildAdminMethods(): AdminMethods {
-    const { view, permissions } = this.components;
-    const { status, metadataCalls, admission } = this;
-    const methods = createAdminMethods({
-      groups: () => this.replicaAdmin.groups(),
-      leaderCalls: this.leaderCalls,
-      nodeStatus: () => status.nodeStatus(),
+    const { components, status, metadataCalls, admission } = this;
+    const { view, permissions, infrastructure } = components;
+    const topologies: TopologySource = {
       topology: () => view.topology,
       patchesSince: (version, digest) => this.topologyService.patchesSince(version, digest),
-      rights: () => permissions.current,
-      previewChange: (command) => previewJsonCommand(this.components, command),
-      stats: (afterMs) => this.history.read(afterMs),
-      initCluster: (request, forwarded) => admission.init(request, forwarded),
-      discover: () => admission.report,
-      join: (request, forwarded) => admission.join(request, forwarded),
+    };
+    const handlers: AdminHandlers = {
+      status: () => ({
+        ...status.nodeStatus(),
+        groups: infrastructure.host.allGroups().map((group) => status.groupStatus(group)),
+      }),
+      stats: ({ afterMs }) => this.history.read(afterMs),
+      replicaHash: (request) => this.replicaAdmin.replicaHash(request),
+      getTopology: (request) => buildTopologyUpdate(topologies, request),
+      getRights: () => ({ document: JSON.stringify(permissions.current) }),
+      planRebalance: (request) => buildRebalanceReply(view.topology, request),
+      previewChange: ({ command }) => previewJsonCommand(components, command),
       changeCluster: ({ command, ifVersion }, forwarded) =>
         metadataCalls.submitJsonCommand(command, forwarded, ifVersion),
-    });
-    return { ...methods, ...this.backupService.methods };
+      initCluster: async (request, forwarded) =>
+        buildTopologyReply(await admission.init(request, forwarded)),
+      discover: () => admission.report,
+      join: async (request, forwarded) => {
+        const { nodeId, topology } = await admission.join(request, forwarded);
+        return { nodeId, topology: buildTopologyReply(topology) };
+      },
+    };
+    return { ...createAdminMethods(handlers, this.leaderCalls), ...this.backupService.methods };
   }
 }

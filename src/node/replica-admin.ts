@@ -1,25 +1,34 @@
 /**
- * Exposes this node's replicas to the Admin service, for status, leadership transfer, state hashes
- * and migration steps.
+ * The admin RPCs that act on one of this node's replicas. Each handler has the name of its row in
+ * `wire/rpc.ts`.
  */
 import { invalid } from '../errors.js';
-import { groupId, replicaId, type GroupId } from '../../raft/index.js';
+import { groupId } from '../../raft/index.js';
 import type { NodeComponents } from './components.js';
 import type { MigrationStatsSource, NodeStatus } from './node-status.js';
-import type { AdminGroup } from '../router/leader-calls.js';
+import { transferAndAwaitNewLeader } from './leader-transfer.js';
+import type { LeaderHandlers } from '../router/leader-calls.js';
 import { metadataGroup } from '../meta/topology/topology.js';
 import type {
   AdvanceRevisionsReply,
   AdvanceRevisionsRequest,
   FlushShardReply,
   FlushShardRequest,
+  ReplicaHashReply,
+  ReplicaHashRequest,
   ShardFiguresReply,
   ShardFiguresRequest,
   ShardReplicationReply,
+  ShardReplicationRequest,
   StepMigrationReply,
   StepMigrationRequest,
+  TakeHashReply,
+  TakeHashRequest,
+  TransferLeaderReply,
+  TransferLeaderRequest,
 } from '../../proto/messages.js';
-import type { Group } from '../group/group.js';
+import type { ReplicaHash } from '../group/group.js';
+import type { HostedGroup } from '../group/host.js';
 import { readError } from '../shard/base/shard-errors.js';
 import { buildShardStats } from '../router/shard-stats.js';
 import { applyStepsAtTarget } from '../router/migration-steps.js';
@@ -27,7 +36,7 @@ import { databaseCount } from '../slots/databases.js';
 import { pinSlotMax, slotCount } from '../slots/slot.js';
 import { mergeSpans } from '../slots/slot-spans.js';
 
-export class ReplicaAdmin {
+export class ReplicaAdmin implements LeaderHandlers {
   private readonly components: NodeComponents;
   private readonly status: NodeStatus;
   private readonly listMigrationStats: MigrationStatsSource;
@@ -42,41 +51,65 @@ export class ReplicaAdmin {
     this.listMigrationStats = listMigrationStats;
   }
 
-  groups(): readonly AdminGroup[] {
-    return this.components.infrastructure.host.allGroups().map((group) => ({
-      id: group.id,
-      isLeader: () => group.isLeader,
-      leaderNode: () => group.leaderNode,
-      status: () => this.status.groupStatus(group),
-      transferLeadership: (to) =>
-        group.transferLeadership(to === 0 ? anyTransferTarget : replicaId(to)),
-      hash: () => group.hash(),
-      hashAt: (index) => group.hashAt(index),
-      takeHash: () => this.proposeStateHash(group.id),
-      stepMigration: (request) => this.stepMigration(request),
-      getReplication: () => readReplication(group),
-      flush: (request) => this.flush(request),
-      advanceRevisions: (request) => this.advanceRevisions(request),
-      getShardStats: (request) => this.getShardStats(group.id, request),
-    }));
+  findGroup(id: number): HostedGroup | undefined {
+    return this.components.infrastructure.host.allGroups().find((group) => group.id === id);
   }
 
-  private proposeStateHash(id: GroupId): Promise<number> {
-    if (id === metadataGroup) return this.components.metadata.proposeHash();
+  transferLeader({
+    groupId: id,
+    toReplica = 0,
+  }: TransferLeaderRequest): Promise<TransferLeaderReply> {
+    const group = this.requireGroup(id);
+    return transferAndAwaitNewLeader(
+      group,
+      this.status.groupStatus(group),
+      toReplica,
+      this.components.clock,
+    );
+  }
+
+  async takeHash({ groupId: id }: TakeHashRequest): Promise<TakeHashReply> {
+    if (id === metadataGroup) return { index: await this.components.metadata.proposeHash() };
     return new Promise((resolve, reject) => {
-      const local = this.components.shards.get(id);
+      const local = this.components.shards.get(groupId(id));
       if (local === undefined) throw new Error(`this node no longer has a replica of group ${id}`);
       local.shard.proposeHash((error, index) => {
-        if (error === undefined) resolve(index);
+        if (error === undefined) resolve({ index });
         else reject(error);
       });
     });
   }
 
-  private async getShardStats(
-    id: GroupId,
-    request: ShardFiguresRequest,
-  ): Promise<ShardFiguresReply> {
+  /** Returns the state hash of the local replica. This request is never forwarded. */
+  async replicaHash({ groupId: id, atIndex = 0 }: ReplicaHashRequest): Promise<ReplicaHashReply> {
+    const group = this.requireGroup(id);
+    if (atIndex === 0) return toHashReply(await group.hash());
+    const found = group.hashAt(atIndex);
+    if (found.kind === 'hash') return toHashReply(found.hash);
+    if (found.kind === 'pending') {
+      const { appliedIndex, hashedBytes } = found;
+      return { appliedIndex, hashedBytes, hash: '', keys: 0, pending: true };
+    }
+    throw invalid(
+      `this replica of group ${id} has no hash of index ${atIndex}: it was restarted, skipped the index ` +
+        'with a snapshot, has replaced the hash by newer ones, or was not asked for it in time: check again',
+    );
+  }
+
+  /** Confirms the leadership first, because a deposed leader would report an old commit index (D121). */
+  shardReplication({ shardId }: ShardReplicationRequest): Promise<ShardReplicationReply> {
+    const group = this.requireGroup(shardId);
+    return new Promise((resolve, reject) => {
+      group.readIndex({ lease: false }, (outcome) => {
+        const followerIndexes = group.status().progress.map(({ match }) => match);
+        if (outcome.kind === 'ready') resolve({ commitIndex: outcome.index, followerIndexes });
+        else reject(readError(outcome.reason));
+      });
+    });
+  }
+
+  async shardFigures(request: ShardFiguresRequest): Promise<ShardFiguresReply> {
+    const id = groupId(request.shardId);
     const { withSlots = false, withDatabases = false, withUsage = false } = request;
     const local = this.components.shards.get(id);
     if (local === undefined) throw invalid('only shards have slots: name one, from 1 up');
@@ -87,11 +120,7 @@ export class ReplicaAdmin {
     return { ...counts, ...stats, usage: withUsage ? await local.shard.readUsage() : null };
   }
 
-  private async flush({
-    shardId,
-    slots,
-    database = 0,
-  }: FlushShardRequest): Promise<FlushShardReply> {
+  async flushShard({ shardId, slots, database = 0 }: FlushShardRequest): Promise<FlushShardReply> {
     const { shards, config } = this.components;
     const local = shards.get(groupId(shardId));
     if (local === undefined) throw invalid('only shards have keys: name one, from 1 up');
@@ -104,7 +133,7 @@ export class ReplicaAdmin {
     return { emptiedSlots: [...emptied] };
   }
 
-  private async advanceRevisions({
+  async advanceRevisions({
     shardId,
     skippedSlots,
   }: AdvanceRevisionsRequest): Promise<AdvanceRevisionsReply> {
@@ -115,7 +144,7 @@ export class ReplicaAdmin {
     return { advancedSlots: [...(await local.shard.advanceRevisions(mergeSpans(skippedSlots)))] };
   }
 
-  private async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {
+  async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {
     const { shards, infrastructure, config } = this.components;
     const nowMs = shards.get(groupId(request.shardId))?.shard.nowMs ?? 0;
     const bytes = request.steps.reduce((sum, step) => sum + step.length, 0);
@@ -127,19 +156,15 @@ export class ReplicaAdmin {
       gapMsMax: config.migrationTimeGapMs,
     });
   }
+
+  private requireGroup(id: number): HostedGroup {
+    const group = this.findGroup(id);
+    if (group !== undefined) return group;
+    const ids = this.components.infrastructure.host.allGroups().map((each) => each.id);
+    throw invalid(`no group ${id} on this node: it has ${ids.join(', ')}`);
+  }
 }
 
-/** Confirms the leadership first, because a deposed leader would report an old commit index (D121). */
-function readReplication(
-  group: Pick<Group<unknown>, 'readIndex' | 'status'>,
-): Promise<ShardReplicationReply> {
-  return new Promise((resolve, reject) => {
-    group.readIndex({ lease: false }, (outcome) => {
-      const followerIndexes = group.status().progress.map(({ match }) => match);
-      if (outcome.kind === 'ready') resolve({ commitIndex: outcome.index, followerIndexes });
-      else reject(readError(outcome.reason));
-    });
-  });
+function toHashReply({ appliedIndex, hash, keys }: ReplicaHash): ReplicaHashReply {
+  return { appliedIndex, hash, keys, pending: false };
 }
-
-const anyTransferTarget = 0 as ReturnType<typeof replicaId>;

@@ -35,7 +35,7 @@ interface TargetLogTime {
 export function createStepSender(leaderCalls: LeaderCalls): StepAtTarget {
   return async (shardId, steps, slots, timeoutMs, source) => {
     const request = { shardId, steps: steps.map(serializeStep), slots: [...slots], ...source };
-    const { states } = await leaderCalls.stepMigration(request, false, timeoutMs);
+    const { states } = await leaderCalls.call('stepMigration', request, { timeoutMs });
     const reports = new Map<Slot, SlotState>();
     for (const [n, slot] of slots.entries()) {
       const state = states[n];

@@ -1,40 +1,25 @@
 /** The client for admin RPCs to other nodes. It shares its connections with forwarded requests. */
-import { type RpcMethod } from '../../proto/definitions.js';
 import type {
-  AdvanceRevisionsReply,
-  AdvanceRevisionsRequest,
   ChangeClusterReply,
   ChangeClusterRequest,
   DiscoverReply,
-  FlushShardReply,
-  FlushShardRequest,
   JoinReply,
   JoinRequest,
-  ShardFiguresReply,
-  ShardFiguresRequest,
-  ShardReplicationReply,
-  ShardReplicationRequest,
-  StatusReply,
-  StepMigrationReply,
-  StepMigrationRequest,
-  TakeHashReply,
-  TakeHashRequest,
   TopologyReply,
-  TransferLeaderReply,
-  TransferLeaderRequest,
 } from '../../proto/messages.js';
-import type { Permissions } from '../auth/permissions.js';
+import type { RpcMethod } from '../../proto/rpc-method.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { RpcForwarder } from './forwarder.js';
 import { toKvError } from '../wire/status.js';
-import { rpc } from '../wire/rpc.js';
+import { rpc, type RpcOptions } from '../wire/rpc.js';
 
 const defaultTimeoutMs = 2000;
-/** A flush reads the session records of every slot, which can take long on a slow disk. */
-const flushTimeoutMs = 60_000;
 
-/** Sends admin RPCs without retrying. Every method rejects with KvError. */
+/**
+ * Sends admin RPCs without retrying. Every method rejects with KvError. `call` sends any RPC, and
+ * the named methods exist only for components whose tests replace the link.
+ */
 export class NodeLink {
   private readonly forwarder: RpcForwarder;
   private readonly clock: Clock;
@@ -45,11 +30,11 @@ export class NodeLink {
   }
 
   discover(address: string): Promise<DiscoverReply> {
-    return this.call(address, rpc.discover, {}, { asOrigin: true });
+    return this.call(address, rpc.discover, {});
   }
 
   join(address: string, request: JoinRequest): Promise<JoinReply> {
-    return this.call(address, rpc.join, request, { asOrigin: true });
+    return this.call(address, rpc.join, request);
   }
 
   changeCluster(address: string, request: ChangeClusterRequest): Promise<ChangeClusterReply> {
@@ -61,62 +46,14 @@ export class NodeLink {
     return this.call(address, rpc.getTopology, { knownVersion, knownDigest });
   }
 
-  async getPermissions(address: string): Promise<Permissions> {
-    const { document } = await this.call(address, rpc.getRights, {});
-    return JSON.parse(document) as Permissions;
-  }
-
-  getStatus(address: string, withinMs = defaultTimeoutMs): Promise<StatusReply> {
-    return this.call(address, rpc.status, {}, { withinMs });
-  }
-
-  transferLeader(address: string, request: TransferLeaderRequest): Promise<TransferLeaderReply> {
-    return this.call(address, rpc.transferLeader, request);
-  }
-
-  takeHash(address: string, request: TakeHashRequest): Promise<TakeHashReply> {
-    return this.call(address, rpc.takeHash, request);
-  }
-
-  getShardStats(address: string, request: ShardFiguresRequest): Promise<ShardFiguresReply> {
-    return this.call(address, rpc.shardFigures, request);
-  }
-
-  getShardReplication(
-    address: string,
-    request: ShardReplicationRequest,
-    withinMs: number,
-  ): Promise<ShardReplicationReply> {
-    return this.call(address, rpc.shardReplication, request, { withinMs });
-  }
-
-  flushShard(address: string, request: FlushShardRequest): Promise<FlushShardReply> {
-    return this.call(address, rpc.flushShard, request, { withinMs: flushTimeoutMs });
-  }
-
-  advanceRevisions(
-    address: string,
-    request: AdvanceRevisionsRequest,
-    withinMs: number,
-  ): Promise<AdvanceRevisionsReply> {
-    return this.call(address, rpc.advanceRevisions, request, { withinMs });
-  }
-
-  /** Sends migration steps, and fails if no reply arrives within `withinMs`. */
-  stepMigration(
-    address: string,
-    request: StepMigrationRequest,
-    withinMs: number,
-  ): Promise<StepMigrationReply> {
-    return this.call(address, rpc.stepMigration, request, { withinMs });
-  }
-
+  /** Sends an RPC, and waits for its reply for `withinMs`, or else for the timeout of its row. */
   call<Q extends object, R extends object>(
     address: string,
-    { path, request, reply }: RpcMethod<Q, R>,
+    method: RpcMethod<Q, R> & Partial<RpcOptions>,
     message: Q,
-    { asOrigin = false, withinMs = defaultTimeoutMs } = {},
+    { withinMs = method.timeoutMs ?? defaultTimeoutMs }: { readonly withinMs?: number } = {},
   ): Promise<R> {
+    const { path, request, reply, asOrigin = false } = method;
     return new Promise((resolve, reject) => {
       const call = {
         deadlineMs: this.clock.monotonicMs() + withinMs,

@@ -4,7 +4,7 @@ import type { Clock } from '../observe/clock.js';
 import { toKvError } from '../wire/status.js';
 
 /** The delay between two attempts to reach a leader. */
-export const retryDelayMs = 100;
+const retryDelayMs = 100;
 const defaultTimeoutMs = 5000;
 
 export interface LeaderRequest<T> {

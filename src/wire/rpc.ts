@@ -26,10 +26,6 @@ export interface RpcOptions<GroupField = string> {
   readonly asOrigin?: boolean;
 }
 
-/** A row of the table. */
-export type Rpc<Request extends object, Reply extends object> = RpcMethod<Request, Reply> &
-  RpcOptions;
-
 function defineRpc<
   Name extends keyof RpcMessages,
   const Options extends RpcOptions<keyof RpcMessages[Name]['request']>,
@@ -116,8 +112,8 @@ type Table = typeof rpc;
 export type RpcKey<Shape = unknown> = {
   [Key in keyof Table]: Table[Key] extends Shape ? Key : never;
 }[keyof Table];
-export type RpcRequest<Key extends keyof Table> = RpcMessages[Table[Key]['name']]['request'];
-export type RpcReply<Key extends keyof Table> = RpcMessages[Table[Key]['name']]['reply'];
+export type RpcRequest<Key extends RpcKey> = RpcMessages[Table[Key]['name']]['request'];
+export type RpcReply<Key extends RpcKey> = RpcMessages[Table[Key]['name']]['reply'];
 
 /** The options of every RPC, by its HTTP/2 path. */
 export const rpcsByPath: ReadonlyMap<string, RpcOptions> = new Map(

@@ -62,7 +62,9 @@ for (const kind of endpointKinds)
       ]);
       const forwarder = new Forwarder(systemClock);
       forwarder.cluster = () => cluster;
-      const ofNode = await outcome(new NodeLink(forwarder, systemClock).getStatus(endpoint));
+      const ofNode = await outcome(
+        new NodeLink(forwarder, systemClock).call(endpoint, rpc.status, {}),
+      );
       forwarder.close();
       connections.close();
       await port.close();

@@ -14,6 +14,7 @@ import { toStatusTrailers, toKvError } from '../../src/wire/status.js';
 import { KvError, type ErrorCode } from '../../src/errors.js';
 import { systemClock } from '../../src/observe/clock.js';
 import { slotOf } from '../../src/slots/slot.js';
+import { rpc } from '../../src/wire/rpc.js';
 
 const requests = createCodec<BatchRequest>('quorate.v1.BatchRequest');
 const replies = createCodec<BatchReply>('quorate.v1.BatchReply');
@@ -163,7 +164,7 @@ describe("RPCs to a node's address at which some other kind of server is listeni
         const { results = [] } = await batchAt(address, forwarder);
         expect(results.map(({ error }) => error?.code ?? 'none')).to.not.include('none');
         // The next RPC may use the same connection or a new one.
-        expect((await errorOf(link.getStatus(address))).message).to.not.equal('none');
+        expect((await errorOf(link.call(address, rpc.status, {}))).message).to.not.equal('none');
       }));
 
   it('D04: treats "unavailable" as an unknown outcome, because a proxy may have forwarded the write', () =>

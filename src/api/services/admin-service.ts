@@ -1,35 +1,17 @@
 /**
- * Implements the Admin gRPC service: node status, topology queries and the operator's cluster
- * commands.
+ * The Admin gRPC service: connects its RPCs with their handlers, and builds the replies that
+ * describe the topology.
  */
-import type { Permissions } from '../../auth/permissions.js';
 import { invalid, noClusterMessage } from '../../errors.js';
 import { formatClusterIdentity } from '../../router/cluster-guard.js';
 import type {
-  AdvanceRevisionsRequest,
-  ChangeClusterReply,
-  ChangeClusterRequest,
-  FlushShardRequest,
   GetTopologyRequest,
-  InitClusterRequest,
-  JoinRequest,
   MigrationInfo,
   PinInfo,
   PlanRebalanceReply,
   PlanRebalanceRequest,
-  PreviewChangeReply,
-  PreviewChangeRequest,
-  ReplicaHashRequest,
-  ShardFiguresRequest,
-  ShardReplicationRequest,
   SlotSpanMessage,
-  StatsReply,
-  StatsRequest,
-  StatusReply,
-  StepMigrationRequest,
-  TakeHashRequest,
   TopologyReply,
-  TransferLeaderRequest,
 } from '../../../proto/messages.js';
 import { openMigrationsMax as migrationsOpenMax } from '../../meta/commands/migration-commands.js';
 import { listOpenMigrations } from '../../meta/topology/migrations.js';
@@ -39,87 +21,55 @@ import { describeSettings, getSetting } from '../../meta/topology/settings.js';
 import { slotOf } from '../../slots/slot.js';
 import { countSlots, type SlotSpan } from '../../slots/slot-spans.js';
 import type { MigrationRecord, PinRecord, Topology } from '../../meta/topology/topology.js';
-import type { AdminGroup, LeaderCalls } from '../../router/leader-calls.js';
+import { leaderRpcKeys, type LeaderCalls, type LeaderRpcKey } from '../../router/leader-calls.js';
+import { rpc, type RpcKey, type RpcReply, type RpcRequest } from '../../wire/rpc.js';
 import type { AdminMethods } from '../grpc/grpc-js/grpc-js-server.js';
 
-export interface AdminServiceOptions {
-  /** Returns the Raft groups that have a replica on this node. */
-  readonly groups: () => readonly AdminGroup[];
-  /** Runs admin RPCs on a group's leader, forwarding them if necessary. */
-  readonly leaderCalls: LeaderCalls;
+/** Handles a decoded request, and fails with KvError. `forwarded` is true if a node relayed it. */
+type AdminHandler<Key extends RpcKey> = (
+  request: RpcRequest<Key>,
+  forwarded: boolean,
+) => DeepReadonly<RpcReply<Key>> | Promise<DeepReadonly<RpcReply<Key>>>;
+
+/** A reply is only encoded, so it may share immutable data. */
+type DeepReadonly<T> = T extends Uint8Array
+  ? T
+  : { readonly [Key in keyof T]: DeepReadonly<T[Key]> };
+
+/** One handler for each row of the Admin service in `wire/rpc.ts` that has no `leaderOf`. */
+export type AdminHandlers = {
+  readonly [Key in Exclude<RpcKey<{ name: `Admin/${string}` }>, LeaderRpcKey>]: AdminHandler<Key>;
+};
+
+export interface TopologySource {
   readonly topology: () => Topology;
   /**
    * Returns the patches that lead from an earlier topology to the current one, or undefined if they
    * are no longer available.
    */
   readonly patchesSince: (version: number, digest: number) => string[] | undefined;
-  /**
-   * Bootstraps the cluster through the metadata leader. Rejects with KvError, including
-   * KV_NOT_LEADER.
-   */
-  readonly initCluster: (request: InitClusterRequest, forwarded: boolean) => Promise<Topology>;
-  /** Describes this node to one that looks for its cluster. */
-  readonly discover: () => object;
-  /** Handles a new node's request to join the cluster. */
-  readonly join: (
-    request: JoinRequest,
-    forwarded: boolean,
-  ) => Promise<{ nodeId: number; topology: Topology }>;
-  readonly changeCluster: (
-    request: ChangeClusterRequest,
-    forwarded: boolean,
-  ) => Promise<ChangeClusterReply>;
-  /** Previews a command that is given as JSON. Throws KvError if it would be rejected. */
-  readonly previewChange: (command: string) => PreviewChangeReply;
-  readonly stats: (afterMs: number | undefined) => StatsReply;
-  /** Returns the users and their permissions. */
-  readonly rights: () => Permissions;
-  /** Returns the node-level fields of the Status reply, without the Raft groups. */
-  readonly nodeStatus: () => Omit<StatusReply, 'groups'>;
 }
 
-export function createAdminMethods(options: AdminServiceOptions): AdminMethods {
-  const { groups, nodeStatus, leaderCalls } = options;
-  // The casts are safe, because each request was decoded with its own method's codec.
-  return {
-    Status: () =>
-      Promise.resolve({ ...nodeStatus(), groups: groups().map((group) => group.status()) }),
-    InitCluster: async (request, forwarded) =>
-      buildTopologyReply(await options.initCluster(request as InitClusterRequest, forwarded)),
-    Discover: () => Promise.resolve(options.discover()),
-    Join: async (request, forwarded) => {
-      const { nodeId, topology } = await options.join(request as JoinRequest, forwarded);
-      return { nodeId, topology: buildTopologyReply(topology) };
-    },
-    ChangeCluster: (request, forwarded) =>
-      options.changeCluster(request as ChangeClusterRequest, forwarded),
-    PreviewChange: (request) =>
-      new Promise((resolve) => {
-        resolve(options.previewChange((request as PreviewChangeRequest).command));
-      }),
-    Stats: (request) => Promise.resolve(options.stats((request as StatsRequest).afterMs)),
-    GetTopology: (request) =>
-      Promise.resolve(buildTopologyUpdate(options, request as GetTopologyRequest)),
-    GetRights: () => Promise.resolve({ document: JSON.stringify(options.rights()) }),
-    PlanRebalance: (request) =>
-      new Promise((resolve) => {
-        resolve(buildRebalanceReply(options.topology(), request as PlanRebalanceRequest));
-      }),
-    TransferLeader: (request, forwarded) =>
-      leaderCalls.transferLeader(request as TransferLeaderRequest, forwarded),
-    TakeHash: (request, forwarded) => leaderCalls.takeHash(request as TakeHashRequest, forwarded),
-    ShardFigures: (request, forwarded) =>
-      leaderCalls.getShardStats(request as ShardFiguresRequest, forwarded),
-    StepMigration: (request, forwarded) =>
-      leaderCalls.stepMigration(request as StepMigrationRequest, forwarded),
-    ShardReplication: (request, forwarded) =>
-      leaderCalls.getShardReplication(request as ShardReplicationRequest, forwarded),
-    FlushShard: (request, forwarded) =>
-      leaderCalls.flushShard(request as FlushShardRequest, forwarded),
-    AdvanceRevisions: (request, forwarded) =>
-      leaderCalls.advanceRevisions(request as AdvanceRevisionsRequest, forwarded),
-    ReplicaHash: (request) => leaderCalls.replicaHash(request as ReplicaHashRequest),
-  };
+/** Returns the methods of the whole service. Those that run at a leader need no entry in `handlers`. */
+export function createAdminMethods(
+  handlers: AdminHandlers,
+  leaderCalls: LeaderCalls,
+): AdminMethods {
+  const viaLeader = leaderRpcKeys.map((key): [RpcKey, AdminHandler<LeaderRpcKey>] => [
+    key,
+    (request, forwarded) => leaderCalls.call(key, request, { forwarded }),
+  ]);
+  // The cast is safe, because each request was decoded with the codec of its handler's row.
+  const all = [...Object.entries(handlers), ...viaLeader] as [
+    RpcKey,
+    (request: object, forwarded: boolean) => object,
+  ][];
+  return Object.fromEntries(
+    all.map(([key, handle]) => [
+      rpc[key].name.slice('Admin/'.length),
+      async (request: object, forwarded: boolean) => Promise.resolve(handle(request, forwarded)),
+    ]),
+  );
 }
 
 /** Builds the reply to PlanRebalance. Throws KvError if the options are invalid. */
@@ -173,7 +123,7 @@ function buildVersionOnlyReply(topology: Topology): TopologyReply {
  * of patches, or the full topology.
  */
 export function buildTopologyUpdate(
-  source: Pick<AdminServiceOptions, 'topology' | 'patchesSince'>,
+  source: TopologySource,
   { knownVersion = 0, knownDigest = 0 }: GetTopologyRequest,
 ): TopologyReply {
   const topology = source.topology();

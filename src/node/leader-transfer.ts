@@ -1,0 +1,51 @@
+/** Serves Admin.TransferLeader at the leader of a group. */
+import { replicaId } from '../../raft/index.js';
+import type { GroupStatusMessage, TransferLeaderReply } from '../../proto/messages.js';
+import { KvError, invalid } from '../errors.js';
+import type { Group } from '../group/group.js';
+import type { Clock } from '../observe/clock.js';
+import { describeGroup } from '../router/leader-calls.js';
+
+/** A leadership transfer fails if no new leader is known within this time. */
+const transferTimeoutMs = 1500;
+const pollIntervalMs = 100;
+const anyTransferTarget = 0 as ReturnType<typeof replicaId>;
+
+/**
+ * Transfers the leadership to `toReplica`, or to the best replica if that is 0, and resolves once
+ * the new leader is known. Rejects with KvError.
+ */
+export async function transferAndAwaitNewLeader(
+  group: Pick<Group<unknown>, 'isLeader' | 'leaderNode' | 'transferLeadership'>,
+  status: GroupStatusMessage,
+  toReplica: number,
+  clock: Clock,
+): Promise<TransferLeaderReply> {
+  const name = describeGroup(status.groupId);
+  if (toReplica === status.replicaId) return { leaderNode: group.leaderNode ?? 0 };
+  if (status.voters.length + status.learners.length === 1)
+    throw invalid(`${name} has only one replica, so its leader cannot change: add a replica first`);
+  if (!group.transferLeadership(toReplica === 0 ? anyTransferTarget : replicaId(toReplica))) {
+    const whom = toReplica === 0 ? 'no other voter' : `replica ${toReplica} is not a voter that`;
+    throw unavailableError(`${name}: ${whom} can take over now: try again later`);
+  }
+  const deadline = clock.monotonicMs() + transferTimeoutMs;
+  while (group.isLeader || group.leaderNode === undefined) {
+    if (clock.monotonicMs() > deadline)
+      throw unavailableError(
+        `${name}: the new leader did not take over in time: it may lag; try again`,
+      );
+    await new Promise<void>((resolve) => {
+      clock.after(pollIntervalMs, resolve);
+    });
+  }
+  return { leaderNode: group.leaderNode };
+}
+
+function unavailableError(message: string): KvError {
+  return new KvError(message, {
+    code: 'KV_UNAVAILABLE',
+    outcome: 'notApplied',
+    retryAfterMs: 1000,
+  });
+}
