@@ -40,6 +40,7 @@ import { Health } from './health.js';
 import { addReflection } from './reflection.js';
 import { publicMessageBytesMax } from './request-guard.js';
 import type { ApiLimits } from '../../../config/limits.js';
+import { rpcsByPath } from '../../../wire/rpc.js';
 import { toStatusTrailers, toKvError } from '../../../wire/status.js';
 import { deadlineError, computeDeadline } from '../unary-call.js';
 import {
@@ -319,13 +320,6 @@ function toGrpcStatus(error: unknown): { code: number; details: string; metadata
   return { code, details: message, metadata };
 }
 
-/** The operator RPCs that change the cluster, and are therefore written to the audit log. */
-const auditedMethods: ReadonlySet<string> = new Set([
-  'InitCluster',
-  'ChangeCluster',
-  'TransferLeader',
-]);
-
 function createAdminImplementation(options: GrpcServerOptions): UntypedServiceImplementation {
   const implementation: UntypedServiceImplementation = {};
   const { adminMethods, accessControl, onChange } = options;
@@ -337,7 +331,8 @@ function createAdminImplementation(options: GrpcServerOptions): UntypedServiceIm
       // were checked.
       const access = createAccessCheck(metadata, options)();
       if (access !== undefined) authorizeRpc(access, call.getPath());
-      if (accessControl?.isEnabled === true && auditedMethods.has(name) && !isForwarded)
+      const isAudited = rpcsByPath.get(call.getPath())?.audited === true;
+      if (accessControl?.isEnabled === true && isAudited && !isForwarded)
         onChange?.(access?.user, name, request);
       return method(request, isForwarded);
     };
