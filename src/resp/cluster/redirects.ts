@@ -19,6 +19,8 @@ const leaderPollIntervalMs = 15;
  */
 type Route = Reply | 'here' | 'nowhere';
 
+type Redirection = Reply | Promise<Reply | undefined> | undefined;
+
 const crossSlotError = error("CROSSSLOT Keys in request don't hash to the same slot");
 const noLeaderError = error(
   'CLUSTERDOWN Hash slot not served: its shard has no leader, and nothing was applied',
@@ -32,11 +34,20 @@ const noLeaderError = error(
 export function findRedirect(
   command: Command,
   argv: readonly Buffer[],
-  { cluster, store, client }: CommandContext,
-): Reply | Promise<Reply | undefined> | undefined {
-  const keys = cluster === undefined ? [] : extractKeys(command, argv);
+  context: CommandContext,
+): Redirection {
+  return context.cluster && findClusterRedirect(command, argv, context.cluster, context);
+}
+
+function findClusterRedirect(
+  command: Command,
+  argv: readonly Buffer[],
+  cluster: ClusterTopology,
+  { store, client }: CommandContext,
+): Redirection {
+  const keys = extractKeys(command, argv);
   const [first] = keys;
-  if (cluster === undefined || first === undefined) return undefined;
+  if (first === undefined) return undefined;
   const hashSlot = slotOf(first);
   if (keys.some((key) => slotOf(key) !== hashSlot)) return crossSlotError;
   const isReplicaRead = client.readsReplicas && command.flags.includes('readonly');

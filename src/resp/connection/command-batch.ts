@@ -14,14 +14,11 @@ import { toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
 import { extractKeys, type Argv, type CommandContext, type SlotCommand } from '../command.js';
-import { dispatchCommandAsync } from '../execution/dispatch.js';
+import { dispatchBatch, dispatchCommandAsync } from '../execution/dispatch.js';
 import { keepsConnectionOrder } from '../execution/plain-port.js';
 import { connectionClosedReply, kvErrorToReply } from '../protocol/errors.js';
-import { findRedirect } from '../cluster/redirects.js';
-import { error, type Reply } from '../protocol/reply.js';
+import type { Reply } from '../protocol/reply.js';
 import { executeSlotJob } from '../execution/slot-job.js';
-import { tryStringReads } from '../execution/string-reads.js';
-import { tryStringWrites } from '../execution/string-writes.js';
 
 interface BatchedCommand {
   readonly command: SlotCommand;
@@ -96,21 +93,10 @@ async function executeBatch(
   entries: readonly BatchedCommand[],
   context: CommandContext,
 ): Promise<void> {
-  // The redirect check uses a write command if the batch has one, because the whole batch must then
-  // go to the leader.
-  const routingEntry = entries.find(({ command }) => command.flags.includes('write')) ?? entries[0];
-  if (routingEntry === undefined || entries.length === 1) return;
-  const isOrdered = context.client.database !== 0 || keepsConnectionOrder(context);
-  // A pinned key is stored in a dedicated slot, so keys with the same hash slot may still be in
-  // different slots. A batch by slot then cannot execute as one job.
-  if (!isOrdered && findKeyPerSlot(entries, context).size > 1) return;
-  const redirectReply = await findRedirect(routingEntry.command, routingEntry.argv, context);
-  if (redirectReply !== undefined) {
-    for (const entry of entries) entry.reply = redirectReply;
-    return;
-  }
+  if (entries.length < 2) return;
   const failure = await tryTogether(entries, context);
   if (failure === undefined || singleCommandErrorCodes.has(failure.code)) return;
+  const isOrdered = context.client.database !== 0 || keepsConnectionOrder(context);
   const mayNeedOtherSlots =
     findKeyPerSlot(entries, context).size > 1 ||
     (context.client.database === 0 && entries.some(({ command }) => command.loadsKeys));
@@ -119,24 +105,17 @@ async function executeBatch(
 }
 
 /**
- * Executes the commands as one snapshot read, one-phase commit or job. If that fails without any
- * effect, it returns the error and sets no reply.
+ * Executes the commands together, if they have a common path. If that fails without any effect, it
+ * returns the error and sets no reply.
  */
 async function tryTogether(
   entries: readonly BatchedCommand[],
   context: CommandContext,
 ): Promise<KvError | undefined> {
-  const { version, database } = context.client;
   try {
-    const replies =
-      (await tryStringReads(entries, context)) ??
-      (await tryStringWrites(entries, context)) ??
-      (await executeSlotJob(
-        { commands: entries.map(({ argv }) => argv), version, database },
-        context,
-      ));
+    const replies = await dispatchBatch(entries, context);
     entries.forEach((entry, n) => {
-      entry.reply = replies[n] ?? error('ERR internal error: no reply');
+      entry.reply = replies?.[n];
     });
   } catch (cause) {
     const failure = toKvError(cause);

@@ -1,55 +1,46 @@
 /**
- * The command dispatcher, which chooses how a command executes from the fields of its definition.
+ * The command dispatcher. It redirects a command whose slot another node leads (cluster port only),
+ * runs the path that `choose-path.ts` chooses, and falls back to a job if that path declines.
  *
- * - On the cluster port, a command whose slot another node leads is redirected with MOVED or ASK.
- * - A node command, such as PING, executes on this node.
- * - GET, unconditional SET and the counters take a fast path: one read or one log operation, batched with those of other clients.
- * - On the plain port, MGET first tries a snapshot read, and MSET a one-phase commit.
- * - Any other slot command, such as HSET, becomes a job for the leader of its slot.
- * - Below cluster level 5 and with `--redis-plain-order slot`, the plain port splits a command such as MGET by slot.
- *
- * The dispatcher uses callbacks, so that the fast paths allocate no promise per command.
+ * The dispatcher uses callbacks, so that a single GET or SET allocates no promise.
  */
 import { noBytes } from '../../bytes.js';
-import { KvError } from '../../errors.js';
-import { isValidKey } from '../../router/convert.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
-import type { WriteOperation } from '../../shard/apply/command.js';
-import { toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
+import { findRedirect } from '../cluster/redirects.js';
 import {
   CommandError,
   extractKeys,
-  findBlocking,
   type Argv,
   type Command,
   type CommandContext,
-  type ReplyMerger,
-  type SlotCommand,
 } from '../command.js';
 import { kvErrorToReply } from '../protocol/errors.js';
-import { awaitAllParts, callbackToPromise } from './partial-failure.js';
-import { findRedirect } from '../cluster/redirects.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import { error, type Reply } from '../protocol/reply.js';
-import type { WriteOutcome } from '../../router/outcomes.js';
-import type { OwnChange } from '../tracking/own-writes.js';
-import { keepsConnectionOrder } from './plain-port.js';
-import { executeSlotJob } from './slot-job.js';
-import { toStringReply, tryStringReads } from './string-reads.js';
-import { listWriteOperations, toWriteReply, tryStringWrites } from './string-writes.js';
 import { executeBlockingCommand } from './blocking.js';
+import { choosePath, jobPath, type Invocation, type Path } from './choose-path.js';
+import {
+  runLogWrite,
+  runOnePhase,
+  runPointRead,
+  runSnapshotRead,
+  type Attempt,
+} from './fast-paths.js';
+import { awaitAllParts, callbackToPromise } from './partial-failure.js';
+import { executeSlotJob } from './slot-job.js';
 
-type ResultCallback = (result: Reply | Error) => void;
+export interface DispatchContext extends CommandContext {
+  /** Replaces `choosePath`, so that a test can force a path. A node never sets this field. */
+  readonly choosePath?: typeof choosePath;
+}
 
-/**
- * If the fast path of INCR fails with one of these errors, the command is retried with its handler,
- * which supports the full 64-bit range.
- */
-const counterErrorCodes: ReadonlySet<string> = new Set(['KV_NOT_INTEGER', 'KV_OUT_OF_RANGE']);
+/** The reply of a single command, or one reply per command. */
+type Replies = Reply | readonly Reply[];
 
 const crossSlotRemedy = 'or run `quorate cluster upgrade`: cluster level 5 allows any keys';
+const missingReply = error('ERR internal error: no reply');
 
 /** Executes or redirects a command. Calls `done` exactly once and never synchronously. Failures become error replies. */
 export function dispatchCommand(
@@ -58,16 +49,20 @@ export function dispatchCommand(
   context: CommandContext,
   done: (reply: Reply) => void,
 ): void {
-  const onResult: ResultCallback = (result) => {
-    done(result instanceof Error ? toErrorReply(command, result, context) : result);
-  };
+  const execution = new Execution([{ command, argv }], context, toCommandReply, done);
   const redirection = findRedirect(command, argv, context);
-  if (redirection === undefined) executeCommand(command, argv, context, onResult);
-  else
-    void Promise.resolve(redirection).then((reply) => {
-      if (reply === undefined) executeCommand(command, argv, context, onResult);
-      else done(reply);
-    });
+  if (redirection === undefined) execution.start();
+  else void followRedirect(redirection, execution, done);
+}
+
+async function followRedirect(
+  redirection: Reply | Promise<Reply | undefined>,
+  execution: Execution<Reply>,
+  done: (reply: Reply) => void,
+): Promise<void> {
+  const reply = await redirection;
+  if (reply === undefined) execution.start();
+  else done(reply);
 }
 
 /** Calls `dispatchCommand` and returns the reply as a promise, which never rejects. */
@@ -81,112 +76,113 @@ export function dispatchCommandAsync(
   });
 }
 
-function executeCommand(
-  command: Command,
-  argv: Argv,
+/**
+ * Executes or redirects several slot commands together, and returns one reply for each. Resolves to
+ * undefined if they must execute one by one, and rejects if they fail together.
+ */
+export async function dispatchBatch(
+  commands: readonly Invocation[],
   context: CommandContext,
-  done: ResultCallback,
-): void {
-  try {
-    const blocking = findBlocking(command, argv);
-    if (command.kind === 'node')
-      forwardResult(Promise.resolve(command.execute(argv.slice(1), context)), done);
-    else if (blocking !== undefined)
-      forwardResult(executeBlockingCommand(command, blocking, argv, context), done);
-    // Only commands of non-cluster clients are split by slot, because Redis Cluster clients split
-    // multi-key commands themselves. A numbered database has only one slot.
-    else if (
-      command.mergeReplies !== undefined &&
-      context.cluster === undefined &&
-      context.client.database === 0 &&
-      !keepsConnectionOrder(context)
-    )
-      forwardResult(executeAcrossSlots(command, argv, context, command.mergeReplies), done);
-    else executeInSlot(command, argv, context, done);
-  } catch (cause) {
-    queueMicrotask(() => {
-      done(toErrorReply(command, cause, context));
-    });
-  }
+): Promise<readonly Reply[] | undefined> {
+  const path = findPath(commands, context);
+  // If the batch has a write, the whole batch must go to the leader.
+  const routed = commands.find(({ command }) => command.flags.includes('write')) ?? commands[0];
+  if (path.kind === 'oneByOne' || routed === undefined) return undefined;
+  const redirection = await findRedirect(routed.command, routed.argv, context);
+  const replies = redirection ?? (await execute(commands, context, path));
+  return commands.map((_, n) => pickReply(replies, n));
 }
 
-/** Executes a command whose keys share a slot, on a fast path if possible. Throws KvError for an invalid key. */
-function executeInSlot(
-  command: SlotCommand,
-  argv: Argv,
-  context: CommandContext,
-  done: ResultCallback,
-): void {
-  if (command.isPointRead) {
-    executePointRead(argv, context, done);
-    return;
+function findPath(commands: readonly Invocation[], context: DispatchContext): Path {
+  return (context.choosePath ?? choosePath)(commands, context);
+}
+
+/** One execution of a command or a batch, from its first path to its result. */
+class Execution<T> implements Attempt {
+  readonly commands: readonly Invocation[];
+  readonly context: CommandContext;
+  private readonly convert: (result: Replies | Error, attempt: Attempt) => T;
+  private readonly done: (result: T) => void;
+
+  /**
+   * `done` is called exactly once and never synchronously. `convert` is separate from it, so that a
+   * command needs no closure of its own.
+   */
+  constructor(
+    commands: readonly Invocation[],
+    context: CommandContext,
+    convert: Execution<T>['convert'],
+    done: Execution<T>['done'],
+  ) {
+    this.commands = commands;
+    this.context = context;
+    this.convert = convert;
+    this.done = done;
   }
-  const operations = listWriteOperations(command, argv, context);
-  const operation = operations?.length === 1 ? operations[0] : undefined;
-  if (operation !== undefined) executeWriteOperation(operation, argv, context, done);
-  else if (operations === undefined && command.replyWithStrings === undefined)
-    forwardResult(executeOnLeader(argv, context), done);
-  else {
-    const tryFastPath = operations === undefined ? tryStringReads : tryStringWrites;
-    const tried = tryFastPath([{ command, argv }], context);
-    forwardResult(
-      tried.then((replies) => replies?.[0] ?? executeOnLeader(argv, context)),
-      done,
+
+  start(path = findPath(this.commands, this.context)): void {
+    try {
+      if (path.kind === 'pointRead') runPointRead(path.key, this);
+      else if (path.kind === 'logWrite') runLogWrite(path.operation, this);
+      else this.settleWith(this.run(path));
+    } catch (cause) {
+      this.settleWith(Promise.reject(toError(cause)));
+    }
+  }
+
+  /** This is the only fallback: a path that declines is followed by a job, which never declines. */
+  settle(result: Replies | Error | undefined): void {
+    if (result === undefined) this.start(jobPath);
+    else this.done(this.convert(result, this));
+  }
+
+  private settleWith(result: Promise<Replies | undefined>): void {
+    result.then(
+      (replies) => this.settle(replies),
+      (cause: unknown) => this.settle(toError(cause)),
     );
   }
-}
 
-async function executeOnLeader(argv: Argv, context: CommandContext): Promise<Reply> {
-  const { version, database } = context.client;
-  const [reply] = await executeSlotJob({ commands: [argv], version, database }, context);
-  return reply ?? error('ERR internal error: no reply');
-}
-
-function executePointRead(argv: Argv, context: CommandContext, done: ResultCallback): void {
-  const key = toStoredKey(context.client.database, argv[1] ?? noBytes);
-  if (!isValidKey(key, context.store.limits)) {
-    // The fast path may forward a key over gRPC, which would reject this one.
-    forwardResult(executeOnLeader(argv, context), done);
-    return;
+  private run(
+    path: Exclude<Path, { kind: 'pointRead' | 'logWrite' }>,
+  ): Promise<Replies | undefined> {
+    const { context } = this;
+    switch (path.kind) {
+      case 'local':
+        return Promise.resolve(path.command.execute(path.argv.slice(1), context));
+      case 'blocking':
+        return executeBlockingCommand(path.command, path.blocking, path.argv, context);
+      case 'split':
+        return executeAcrossSlots(path, context);
+      case 'snapshotRead':
+        return runSnapshotRead(path, this);
+      case 'onePhase':
+        return runOnePhase(path, this);
+      // A batch never gets here with `oneByOne`, and a single command is already alone.
+      case 'oneByOne':
+      case 'job': {
+        const { version, database } = context.client;
+        const commands = this.commands.map(({ argv }) => argv);
+        return executeSlotJob({ commands, version, database }, context);
+      }
+    }
   }
-  context.store.read(key, (entry) => {
-    if (entry instanceof KvError) done(entry);
-    else if (entry === 'due') forwardResult(executeOnLeader(argv, context), done);
-    else done(toStringReply(key, entry, context));
-  });
 }
 
-function executeWriteOperation(
-  operation: WriteOperation,
-  argv: Argv,
+function execute(
+  commands: readonly Invocation[],
   context: CommandContext,
-  done: ResultCallback,
-): void {
-  const { tracking } = context.client;
-  context.store.write(operation, (result) => {
-    endWrite?.(result instanceof KvError ? [] : [findOwnChange(result)]);
-    if (!(result instanceof KvError)) done(toWriteReply(result));
-    // The increment failed on the fast path, so the command's handler takes over. The handler
-    // supports 64-bit counters, and produces Redis' error messages.
-    else if (result.outcome === 'notApplied' && counterErrorCodes.has(result.code))
-      forwardResult(executeOnLeader(argv, context), done);
-    else done(result);
+  path?: Path,
+): Promise<Replies> {
+  return callbackToPromise<Replies>((done) => {
+    new Execution(commands, context, (result) => result, done).start(path);
   });
-  // This comes second because an invalid key throws. The write is not sent before the tick ends.
-  const endWrite = tracking.settings && tracking.beginWrite([operation.key]);
-}
-
-/** A fast-path write always changes its key, and no other write has the same revision. */
-function findOwnChange(result: WriteOutcome): OwnChange {
-  return result.kind === 'put' || result.kind === 'increment' ? result.revision - 1 : 'none';
 }
 
 /** Splits a multi-key command by slot and executes the parts independently. The command as a whole is not atomic. */
 async function executeAcrossSlots(
-  command: SlotCommand,
-  argv: Argv,
+  { command, argv, mergeReplies }: Extract<Path, { kind: 'split' }>,
   context: CommandContext,
-  mergeReplies: ReplyMerger,
 ): Promise<Reply> {
   const [name = noBytes] = argv;
   const [, , step] = command.keys;
@@ -197,37 +193,32 @@ async function executeAcrossSlots(
     if (keyIndexes === undefined) keyIndexesBySlot.set(slot, [index]);
     else keyIndexes.push(index);
   }
-  const executePart = (partArgv: Argv): Promise<Reply> =>
-    callbackToPromise((done) => {
-      executeInSlot(command, partArgv, context, done);
-    });
-  if (keyIndexesBySlot.size <= 1 || (argv.length - 1) % step !== 0) return executePart(argv);
   const sliceKeyArgs = (index: number): readonly Buffer[] =>
     argv.slice(1 + index * step, 1 + (index + 1) * step);
   const parts = await awaitAllParts(
-    [...keyIndexesBySlot.values()].map(async (keyIndexes) => ({
-      keyIndexes,
-      reply: decodeReply(await executePart([name, ...keyIndexes.flatMap(sliceKeyArgs)])),
-    })),
+    [...keyIndexesBySlot.values()].map(async (keyIndexes) => {
+      const part = { command, argv: [name, ...keyIndexes.flatMap(sliceKeyArgs)] };
+      return { keyIndexes, reply: decodeReply(pickReply(await execute([part], context), 0)) };
+    }),
   );
   return parts.find(({ reply }) => reply.kind === 'error')?.reply ?? mergeReplies(parts);
 }
 
-/** Passes the promise's reply, or its rejection as an Error, to the callback. */
-function forwardResult(promise: Promise<Reply>, done: ResultCallback): void {
-  promise.then(done, (reason: unknown) => {
-    done(reason instanceof Error ? reason : toKvError(reason));
-  });
+/** Returns the reply of the n-th command. A single reply, such as a redirect, stands for all commands. */
+function pickReply(replies: Replies, n: number): Reply {
+  return isList(replies) ? (replies[n] ?? missingReply) : replies;
 }
 
-function toErrorReply(
-  { flags }: Command,
-  cause: unknown,
-  { cluster, client }: CommandContext,
-): Reply {
-  if (cause instanceof CommandError) return error(cause.message);
-  const failure = toKvError(cause);
-  if (cluster === undefined && client.database === 0 && isCrossSlotError(failure))
+const isList = (replies: Replies): replies is readonly Reply[] => Array.isArray(replies);
+
+const toError = (cause: unknown): Error => (cause instanceof Error ? cause : toKvError(cause));
+
+/** Turns the result of a single command into its reply. */
+function toCommandReply(result: Replies | Error, { commands, context }: Attempt): Reply {
+  if (!(result instanceof Error)) return pickReply(result, 0);
+  if (result instanceof CommandError) return error(result.message);
+  const failure = toKvError(result);
+  if (context.cluster === undefined && context.client.database === 0 && isCrossSlotError(failure))
     return error(`ERR ${failure.message}; ${crossSlotRemedy}`);
-  return kvErrorToReply(failure, flags.includes('readonly'));
+  return kvErrorToReply(failure, commands[0]?.command.flags.includes('readonly') === true);
 }

@@ -1,12 +1,10 @@
 /**
- * Chooses how a Redis job runs. A job in one slot goes to that slot's executor. If its client may use
- * any keys, a job that spans slots runs in a round instead, as does one that turns out to leave its
- * slot (rule D177). For example, a script that names a key of another slot is stopped without any
- * effect, and starts again as a transaction.
+ * Runs a Redis job in its slot's executor or in a round, as `chooseJobPath` decides. If its client may
+ * use any keys, a job that turns out to leave its slot starts again in a round (rule D177). For example,
+ * a script that names a key of another slot is stopped without any effect, and becomes a transaction.
  */
-import type { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
-import type { Dispatch, Done, JobRequest } from '../../router/dispatch.js';
+import type { Dispatch, Done } from '../../router/dispatch.js';
 import type { Job, JobCall } from '../../shard/executor/job.js';
 import {
   awaitChangeAtOwner,
@@ -18,21 +16,15 @@ import {
   type RedisRoundExecutorOptions,
   type RedisRoundJob,
 } from '../../shard/transactions/redis/redis-round-executor.js';
-import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import type { TransactionLink } from '../../shard/transactions/calls.js';
 import type { RoundRunner } from '../../shard/transactions/job.js';
-import { noKey } from '../../slots/slot.js';
+import type { Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
+import { chooseJobPath, needsRound } from './choose-path.js';
 import { createKeyLister, ListingStalled } from './round-listing.js';
+import type { RoutedJob } from './store.js';
 
 type Replies = readonly Reply[];
-
-/** Whether a job must stay in one slot, may leave it, or is expected to leave it. */
-export type JobReach = 'oneSlot' | 'mayLeave' | 'leaves';
-
-export interface RoutedJob extends JobRequest<Replies> {
-  readonly reach: JobReach;
-}
 
 export interface JobRouterOptions extends Omit<RedisRoundExecutorOptions, 'listKeys'> {
   readonly clock: Clock;
@@ -58,8 +50,8 @@ export class JobRouter {
 
   execute(request: RoutedJob, done: Done<Replies>): void {
     const { reach, job } = request;
-    if (reach === 'oneSlot') this.dispatch.execute(request, done);
-    else if (reach === 'leaves' || this.spansSlots(job.keys)) this.coordinate(request, done);
+    if (chooseJobPath(reach, job.keys, this) === 'round') this.coordinate(request, done);
+    else if (reach === 'oneSlot') this.dispatch.execute(request, done);
     else
       this.dispatch.execute(request, (error, replies) => {
         if (error !== undefined && needsRound(job, error)) this.coordinate(request, done);
@@ -67,10 +59,9 @@ export class JobRouter {
       });
   }
 
-  private spansSlots(keys: readonly Uint8Array[]): boolean {
-    if (keys.length < 2) return false;
-    const slot = this.dispatch.findSlot(keys[0] ?? noKey);
-    return keys.some((key) => this.dispatch.findSlot(key) !== slot);
+  /** Called by `chooseJobPath`. */
+  slotOf(key: Uint8Array): Slot {
+    return this.dispatch.findSlot(key);
   }
 
   private coordinate(request: RoutedJob, done: Done<Replies>): void {
@@ -105,11 +96,4 @@ export class JobRouter {
         return this.runInRound(request, runner);
       });
   }
-}
-
-/** Returns whether a round can run a job that has failed in one slot. Only a round can omit values. */
-function needsRound({ keys, loadsKeys, listValueKeys }: Job<Replies>, error: KvError): boolean {
-  if (isCrossSlotError(error)) return true;
-  if (error.code !== 'KV_TOO_LARGE' || error.outcome !== 'notApplied') return false;
-  return loadsKeys !== true && (listValueKeys?.() ?? keys).length < keys.length;
 }

@@ -1,6 +1,6 @@
 /**
  * Turns Redis commands into a job, which the leader of its first key executes atomically. The keys
- * must share a slot, except on the plain port from cluster level 5 (see job-router.ts).
+ * must share a slot, except on the plain port from cluster level 5 (see choose-path.ts).
  *
  * A job holds a single command, a batch of pipelined commands, or a transaction. The job calls the
  * commands' handlers if this node is the leader. Otherwise the job is encoded and forwarded to the
@@ -46,8 +46,8 @@ import {
 import { Outbox } from '../pubsub/outbox.js';
 import { scriptTimeoutMs, stopwatch } from '../scripts/lua-interpreter.js';
 import { beginChangeReport, decodeChangeReport } from '../tracking/change-report.js';
+import { findReach } from './choose-path.js';
 import { encodeWithHashes, encodeWithSources, scriptsNeeded } from './forwarded-scripts.js';
-import type { JobReach } from './job-router.js';
 import { allowsAnyKeys } from './plain-port.js';
 import { countKeyLookups } from './key-lookups.js';
 import { attachSession, executeExactlyOnce, type SessionTicket } from './job-sessions.js';
@@ -212,7 +212,7 @@ export function buildJobRequest(
   if (keys.length === 0 && loadsKeys && startKey !== undefined) keys.push(Buffer.from(startKey));
   checkSize('number of keys', keys.length, limits.batchLengthMax, '--batch-length-max');
   const blocking = slotJob.wait && buildBlockingOptions(steps, slotJob.wait, database);
-  const reach = findReach(slotJob, steps);
+  const reach = findReach(steps, database, slotJob.plainPort?.allowsAnyKeys === true);
   let job: JobContext | undefined;
   let appendReport: (() => void) | undefined;
   return {
@@ -269,13 +269,6 @@ function leadWithLowestSlot(keys: readonly Buffer[]): readonly Buffer[] {
   const slots = keys.map((key) => slotOf(key));
   const at = slots.reduce((best, slot, n) => (slot < (slots[best] ?? slot) ? n : best), 0);
   return [...keys.slice(at), ...keys.slice(0, at)];
-}
-
-function findReach({ plainPort, database = 0 }: SlotJob, steps: readonly JobCommand[]): JobReach {
-  if (plainPort?.allowsAnyKeys !== true) return 'oneSlot';
-  const leavesSlot = ({ command, argv }: JobCommand): boolean =>
-    command.kind === 'slot' && command.leavesSlot?.(argv, database) === true;
-  return steps.some(leavesSlot) ? 'leaves' : 'mayLeave';
 }
 
 /** Runs a job's commands once, in their database. Rejects with KvError if they exceed a limit. */

@@ -13,6 +13,7 @@ import type {
   RequestContext,
   Dispatch,
   Done,
+  JobRequest,
   Route,
   RoutedRequest,
 } from '../../router/dispatch.js';
@@ -40,15 +41,14 @@ import { findDatabase } from '../../slots/databases.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
 import { buildKeyScan, type KeyPageRequest } from '../commands/support/key-scan.js';
-import type { JobRouter, RoutedJob } from './job-router.js';
 import { PutSessions, type KeyWrite } from './put-sessions.js';
 import { RequestBatcher } from './request-batcher.js';
-import { coalesceWrites, keepWrites } from './write-coalescing.js';
 
 export interface StoreOptions {
   /** The request router, which executes a request on the local replica or forwards it. */
   readonly dispatch: Dispatch;
-  readonly jobs: JobRouter;
+  /** The `JobRouter`, which runs a job in its slot or in a round. */
+  readonly jobs: { execute(request: RoutedJob, done: Done<readonly Reply[]>): void };
   /** Returns true if the clients of database 0 expect one Redis server, and so do not retry. */
   readonly servesPlainClients?: () => boolean;
   readonly limits: ApiLimits;
@@ -57,6 +57,13 @@ export interface StoreOptions {
   readonly deadlines: Deadlines;
   /** Calls `run` after all input of the current event-loop tick has been read. */
   readonly atEndOfTick: (run: () => void) => void;
+}
+
+/** Whether a job must stay in one slot, may leave it, or is expected to leave it. */
+export type JobReach = 'oneSlot' | 'mayLeave' | 'leaves';
+
+export interface RoutedJob extends JobRequest<readonly Reply[]> {
+  readonly reach: JobReach;
 }
 
 export type RedisJobRequest = Pick<
@@ -80,11 +87,8 @@ export const leaderWaitMs = 1500;
  */
 const plainLeaderWaitMs = 10_000;
 
-/**
- * A larger snapshot read or one-phase commit is left to a job, which yields to other clients and
- * enforces the limits.
- */
-const [fastKeysMax, snapshotBytesMax, onePhaseBytesMax] = [1000, 4 * MiB, MiB];
+/** A snapshot read with larger values is left to a job, which enforces the size limits of replies. */
+const snapshotBytesMax = 4 * MiB;
 
 type AppliedOutcome<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
 
@@ -157,18 +161,13 @@ export class Store {
   }
 
   /**
-   * Tries to read strings of several slots atomically from the local replicas. If that fails for any
+   * Tries to read the strings at valid keys atomically from the local replicas. If that fails for any
    * reason, it resolves to undefined, and the caller falls back to a job, which reports errors.
    */
   async readSnapshot(keys: readonly Uint8Array[]): Promise<SnapshotValues | undefined> {
-    const { dispatch, limits } = this.options;
-    if (keys.length > Math.min(fastKeysMax, limits.batchLengthMax)) return undefined;
-    // A job in one slot also needs only one ReadIndex round, and concurrent writes cannot disturb it.
-    const slot = this.slotOf(keys[0] ?? noKey);
-    if (keys.every((key) => this.slotOf(key) === slot)) return undefined;
+    const { dispatch } = this.options;
     const budget = { bytes: 0, bytesMax: snapshotBytesMax };
     try {
-      for (const key of keys) checkKey(key, limits);
       const values = await this.callWithDeadline<SnapshotValues | undefined>((call, done) => {
         call.replyBudget = budget;
         readSnapshot(keys, dispatch.findKeyRoute, call, done);
@@ -195,41 +194,34 @@ export class Store {
     else this.putSessions.write(operation, route.kind === 'none' ? this : route.shard, done);
   }
 
-  /** Returns true if this node leads the key's shard. */
-  leads(key: Uint8Array): boolean {
-    return isLedHere(this.options.dispatch.findKeyRoute(key));
+  /** Returns true if this node leads the key's shard, and that shard also owns all of `slots`. */
+  leads(key: Uint8Array, slots: Iterable<Slot> = []): boolean {
+    const { dispatch } = this.options;
+    const route = dispatch.findKeyRoute(key);
+    if (route.kind !== 'local' || !route.shard.isLeader) return false;
+    for (const slot of slots) if (dispatch.getOwnerIdentity(slot) !== route.shard) return false;
+    return true;
   }
 
   /**
-   * Tries to apply writes atomically in one log entry, which needs their keys in one shard that this
-   * node leads. A repeated key needs `mayCoalesce`, and writes that `coalesceWrites` accepts.
-   * Otherwise nothing is applied, and it resolves to undefined. Rejects with KvError if the outcome
-   * is unknown.
+   * Tries to apply writes of distinct, valid keys atomically in one log entry, which needs the keys in
+   * one shard that this node leads. Resolves to undefined if nothing was applied, and rejects with
+   * KvError if the outcome is unknown.
    */
   async commitInOnePhase(
     operations: readonly KeyOperation[],
-    { mayCoalesce }: { readonly mayCoalesce: boolean },
-  ): Promise<readonly (OperationOutcome | undefined)[] | undefined> {
-    const { dispatch, limits } = this.options;
+  ): Promise<readonly OperationOutcome[] | undefined> {
+    const { dispatch } = this.options;
     const key = operations[0]?.key ?? noKey;
-    if (!fitsFastPath(operations, limits)) return undefined;
-    const slots = new Set(operations.map((each) => this.slotOf(each.key)));
-    if (!this.leadsAll(key, slots)) return undefined;
-    // Keys of different slots differ, so most pipelines need no comparison of their keys.
-    const coalesced =
-      slots.size < operations.length ? coalesceWrites(operations) : keepWrites(operations);
-    if (coalesced === undefined) return undefined;
-    if (!mayCoalesce && coalesced.operations.length < operations.length) return undefined;
     const operation: Transaction = {
       kind: 'transaction',
       compare: [],
-      then: coalesced.operations,
+      then: operations,
       else: [],
       isOnePhase: true,
     };
     const writes = [{ operation, session: undefined }];
     try {
-      for (const { key } of operations) checkKey(key, limits);
       return await this.callWithDeadline((call, done, fail) => {
         // The request is neither forwarded nor retried. If another node applied it and its reply was
         // lost, no stored result (a receipt, D140) would let this node recover the outcome.
@@ -237,25 +229,13 @@ export class Store {
         dispatch.write(Object.assign(this.buildKeyRouting(call, [key]), once), (error, written) => {
           const result = written?.results[0];
           if (result === undefined) fail(error ?? missingResultError());
-          else
-            done(
-              result.kind === 'transaction' ? coalesced.expandResults(result.results) : undefined,
-            );
+          else done(result.kind === 'transaction' ? result.results : undefined);
         });
       });
     } catch (cause) {
       if (cause instanceof KvError && cause.outcome === 'notApplied') return undefined;
       throw cause;
     }
-  }
-
-  /** Returns true if this node leads the key's shard, and that shard owns all the slots. */
-  private leadsAll(key: Uint8Array, slots: ReadonlySet<Slot>): boolean {
-    const { dispatch } = this.options;
-    const route = dispatch.findKeyRoute(key);
-    if (route.kind !== 'local' || !route.shard.isLeader) return false;
-    for (const slot of slots) if (dispatch.getOwnerIdentity(slot) !== route.shard) return false;
-    return true;
   }
 
   private readBatch(keys: readonly Uint8Array[]): Promise<readonly (ReadValue | KvError)[]> {
@@ -398,14 +378,6 @@ function isLedHere(route: Route): boolean {
 function toReadValue({ values, logTimeMs }: ReadResult, index: number, clock: Clock): ReadValue {
   const value = values[index];
   return value !== undefined && mayHaveExpired(value, logTimeMs, clock) ? 'due' : value;
-}
-
-function fitsFastPath(operations: readonly KeyOperation[], limits: ApiLimits): boolean {
-  if (operations.length > Math.min(fastKeysMax, limits.batchLengthMax)) return false;
-  let bytes = 0;
-  for (const each of operations)
-    bytes += each.key.length + (each.kind === 'put' ? each.value.length : 0);
-  return bytes <= onePhaseBytesMax;
 }
 
 function unwrapOutcome(outcome: WriteOutcome | undefined): AppliedOutcome<WriteOutcome> | KvError {

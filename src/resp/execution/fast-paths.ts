@@ -1,0 +1,95 @@
+/**
+ * Runs the four fast paths of `choose-path.ts`, which read and write strings without a job.
+ *
+ * A result of undefined means that the path has declined without any effect. The paths of a single
+ * GET or SET use callbacks, so that they allocate no promise.
+ */
+import { KvError } from '../../errors.js';
+import { countLookup } from '../../observe/keyspace-counts.js';
+import type { WriteOutcome } from '../../router/outcomes.js';
+import type { KeyOperation } from '../../shard/apply/command.js';
+import type { CommandContext } from '../command.js';
+import { bulk, integer, nil, ok, type Reply } from '../protocol/reply.js';
+import type { OwnChange } from '../tracking/own-writes.js';
+import type { Invocation, OnePhasePath, SnapshotReadPath } from './choose-path.js';
+
+/** The commands that a path runs, and the receiver of its result. */
+export interface Attempt {
+  readonly commands: readonly Invocation[];
+  readonly context: CommandContext;
+  settle(result: Reply | KvError | undefined): void;
+}
+
+/**
+ * After one of these errors, a counter command needs its handler, which supports the full 64-bit
+ * range and produces Redis' error messages.
+ */
+const counterErrorCodes: ReadonlySet<string> = new Set(['KV_NOT_INTEGER', 'KV_OUT_OF_RANGE']);
+
+/** Declines if the key seems to have expired, which only a job can confirm. */
+export function runPointRead(key: Uint8Array, attempt: Attempt): void {
+  attempt.context.store.read(key, (entry) => {
+    if (entry instanceof KvError) attempt.settle(entry);
+    else attempt.settle(entry === 'due' ? undefined : toStringReply(key, entry, attempt.context));
+  });
+}
+
+/** Declines if a counter needs its handler. Throws KvError for an invalid key. */
+export function runLogWrite(operation: KeyOperation, attempt: Attempt): void {
+  const { store, client } = attempt.context;
+  store.write(operation, (result) => {
+    endWrite?.(result instanceof KvError ? [] : [findOwnChange(result)]);
+    if (!(result instanceof KvError)) attempt.settle(toWriteReply(result));
+    else if (result.outcome === 'notApplied' && counterErrorCodes.has(result.code))
+      attempt.settle(undefined);
+    else attempt.settle(result);
+  });
+  // This comes second because an invalid key throws. The write is not sent before the tick ends.
+  const endWrite = client.tracking.settings && client.tracking.beginWrite([operation.key]);
+}
+
+/** Declines if a key changes during the read, holds another type, or has no replica on this node. */
+export async function runSnapshotRead(
+  { keys, ends }: SnapshotReadPath,
+  { commands, context }: Attempt,
+): Promise<readonly Reply[] | undefined> {
+  const values = await context.store.readSnapshot(keys);
+  if (values === undefined) return undefined;
+  const strings = keys.map((key, n) => toStringReply(key, values[n], context));
+  return commands.map(({ command }, n) => {
+    const own = strings.slice(n === 0 ? 0 : ends[n - 1], ends[n]);
+    return (command.kind === 'slot' ? command.replyWithStrings?.(own) : undefined) ?? nil;
+  });
+}
+
+/** Declines if any write cannot be applied at once. Rejects with KvError if the outcome is unknown. */
+export async function runOnePhase(
+  { writes, starts }: OnePhasePath,
+  { context }: Attempt,
+): Promise<readonly Reply[] | undefined> {
+  const committed = await context.store.commitInOnePhase(writes.operations);
+  const results = committed && writes.expandResults(committed);
+  return results && starts.map((n) => toWriteReply(results[n]));
+}
+
+/** Returns the reply for a string, and counts the hit or miss as a job would. */
+function toStringReply(
+  key: Uint8Array,
+  entry: { readonly value: Uint8Array } | undefined,
+  { notifier }: CommandContext,
+): Reply {
+  countLookup(entry !== undefined);
+  if (entry !== undefined) return bulk(entry.value);
+  notifier?.publish('keymiss', key);
+  return nil;
+}
+
+/** Returns a command's reply, given the result of its first write operation. */
+function toWriteReply(result: WriteOutcome | undefined): Reply {
+  return result?.kind === 'increment' ? integer(result.value) : ok;
+}
+
+/** A log write always changes its key, and no other write has the same revision. */
+function findOwnChange(result: WriteOutcome): OwnChange {
+  return result.kind === 'put' || result.kind === 'increment' ? result.revision - 1 : 'none';
+}
