@@ -1,4 +1,4 @@
-/** `npm run docs`: regenerates docs/reference/ from the code. */
+/** `npm run docs`: regenerates the generated pages and tables of the manual. */
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { projectRoot } from './project-root.js';

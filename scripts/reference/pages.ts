@@ -7,6 +7,7 @@ import { renderMetricsPage } from './metrics-page.js';
 import { renderRedisCommandsPage } from './redis-commands-page.js';
 import { renderRpcsPage } from './rpcs-page.js';
 import { renderServerOptionsPage } from './server-options-page.js';
+import { renderUpgradePage, upgradePage } from './upgrade-page.js';
 
 type RenderPage = () => string | Promise<string>;
 
@@ -20,4 +21,5 @@ export const referencePages: ReadonlyMap<string, RenderPage> = new Map<string, R
   ['docs/reference/metrics.md', renderMetricsPage],
   ['docs/reference/redis-commands.md', renderRedisCommandsPage],
   ['docs/reference/rpcs.md', renderRpcsPage],
+  [upgradePage, renderUpgradePage],
 ]);

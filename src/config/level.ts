@@ -80,14 +80,12 @@ export const features = {
     level: 5,
     summary: 'Nodes forward requests on their Raft connection, as soon as both support this level',
   },
-  leasedValues: {
-    level: 6,
-    summary: 'A key names its lease, and a watch continues its listing on another node',
-  },
+  leasedValues: { level: 6, summary: 'A key that is attached to a lease names that lease' },
+  resumableListings: { level: 6, summary: 'A watch continues its listing on another node' },
   largeResults: { level: 6, summary: 'The retry of a large transaction returns all its results' },
   woundedVotes: {
     level: 6,
-    summary: 'A transaction that has lost its reservation to an older one is told so',
+    summary: 'Two-phase commit tells a lost reservation from a conflict',
   },
   wallClockTtl: {
     level: 6,

@@ -24,7 +24,7 @@ import type { TopologyService } from '../api/services/topology-service.js';
 import type { LeaderCalls } from '../router/leader-calls.js';
 import type { UnaryMethods } from '../router/unary.js';
 import type { Config } from '../config/config.js';
-import { decodeClusterLevel } from '../config/level.js';
+import { decodeClusterLevel, hasFeature } from '../config/level.js';
 import { KvError, noClusterMessage } from '../errors.js';
 import type { NodeComponents } from './components.js';
 import { KeyspaceNotifications } from './keyspace-notifications.js';
@@ -180,7 +180,7 @@ export class ClientServices {
   async flushSlots(slots: readonly SlotSpan[], database = 0): Promise<readonly SlotSpan[]> {
     const { components, leaderCalls } = this.options;
     const { view } = components;
-    if (decodeClusterLevel(view.topology.level) < 5) return [];
+    if (!hasFeature(decodeClusterLevel(view.topology.level), 'shardFlush')) return [];
     const owners = new Set<number>();
     for (const slot of iterateSlots(slots)) {
       const owner = view.findOwningShard(slot);

@@ -4,7 +4,7 @@
  */
 import type { KeyWatchRequest } from '../../proto/messages.js';
 import { MiB } from '../bytes.js';
-import { checkClusterLevel, decodeClusterLevel, features } from '../config/level.js';
+import { checkClusterLevel, decodeClusterLevel, features, hasFeature } from '../config/level.js';
 import { invalid, KvError, noClusterMessage } from '../errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
 import type { Cancel } from '../observe/clock.js';
@@ -65,7 +65,8 @@ export class WatchService {
       starts,
       reader: this.reader,
       counts: this.counts,
-      canResumeListings: () => decodeClusterLevel(topology().level) >= 6,
+      canResumeListings: () =>
+        hasFeature(decodeClusterLevel(topology().level), 'resumableListings'),
       listShards: () => topology().shards,
       mayBeNewShard: (shard) =>
         shard >= topology().next.shard || findShard(topology(), shard)?.birthSlots.length === 0,

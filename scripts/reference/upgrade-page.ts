@@ -1,0 +1,29 @@
+/** Generates the table of features in the upgrade guide. The rest of that page is written by hand. */
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { features, type Feature } from '../../src/config/level.js';
+import { projectRoot } from '../project-root.js';
+import { renderTable } from './markdown.js';
+
+export const upgradePage = 'docs/operate/upgrade.md';
+
+const firstVersions: Record<(typeof features)[Feature]['level'], string> = {
+  4: '0.2.0',
+  5: '0.3.0',
+  6: '0.4.0',
+};
+
+const notice =
+  '<!-- Generated from src/config/level.ts by `npm run docs`. Do not edit this table. -->\n\n';
+
+export function renderUpgradePage(): string {
+  const [before, after] = readFileSync(join(projectRoot, upgradePage), 'utf8').split(notice);
+  if (after === undefined) throw new Error(`${upgradePage} lacks the line ${notice.trim()}`);
+  const rows = Object.values(features).map(({ level, summary }) => [
+    String(level),
+    firstVersions[level],
+    summary,
+  ]);
+  const table = renderTable(['level', 'first version', 'feature'], rows);
+  return `${before}${notice}${table}\n${after.replace(/^(\|.*\n)*/, '')}`;
+}
