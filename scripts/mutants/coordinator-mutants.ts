@@ -34,7 +34,7 @@ export const coordinatorMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'txn-no-check',
     breaks: 'A read-only transaction returns values that have changed since it read them (T8)',
-    file: `${directory}/slot-reader.ts`,
+    file: `${directory}/coordinator-reader.ts`,
     find: "if (vote !== 'valid') calls.fail(",
     replace: 'if (vote === undefined) calls.fail(',
     checks: safety('T8'),

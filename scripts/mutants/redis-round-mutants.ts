@@ -21,7 +21,7 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'prediction-fails-job',
     breaks: 'Large values that a script never reads make it fail',
-    file: 'src/shard/transactions/coordinator/slot-reader.ts',
+    file: 'src/shard/transactions/coordinator/coordinator-reader.ts',
     find: "purpose === 'prefetch' ? reply.catch(ignoreTooLarge) : reply",
     replace: "purpose === 'heads' ? reply.catch(ignoreTooLarge) : reply",
     checks: [tests('resp/execution/many-keys', 'D186')],

@@ -57,7 +57,10 @@ import { receiptBytesMax } from '../../src/shard/executor/job-receipts.js';
 import { loadedBytesMax, loadedKeysMax } from '../../src/shard/executor/snapshot-loader.js';
 import { writeSetBytesMax } from '../../src/shard/executor/write-set.js';
 import { waitingJobsMax } from '../../src/shard/transactions/coordinator/coordinator.js';
-import { jobKeysMax, readBytesMax } from '../../src/shard/transactions/coordinator/slot-reader.js';
+import {
+  jobKeysMax,
+  readBytesMax,
+} from '../../src/shard/transactions/coordinator/coordinator-reader.js';
 import { preparedBytesMax } from '../../src/shard/transactions/participant/participant.js';
 import { changedElementsMax } from '../../src/shard/values/collection-value.js';
 import { copiedBytesMax, storedBytesMax } from '../../src/shard/values/keyspace.js';

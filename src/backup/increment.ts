@@ -12,7 +12,7 @@ import { ByteWriter } from '../bytes.js';
 import { decodeChangeList, RecordCounter, RecordCursor } from '../shard/export/backup-records.js';
 import type { ManifestSlot } from './manifest.js';
 import { addTotals, areTotalsEqual, emptyTotals } from './records.js';
-import { mergedBlockBytes, RecordStream } from './slot-reader.js';
+import { mergedBlockBytes, RecordStream } from './slot-chain-reader.js';
 
 /** The slots with the shortest chains are copied whole after this many increments. */
 const shortestChainLimit = 16;

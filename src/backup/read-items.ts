@@ -18,7 +18,7 @@ import { encodeBulkStrings, type DumpItem, type CollectionType } from './dump-it
 import type { BackupRepository } from './repository.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
 import { decodeRecords, type BackupRecord } from './records.js';
-import { SlotReader } from './slot-reader.js';
+import { SlotReader } from './slot-chain-reader.js';
 import { StreamRecordConverter } from './stream-rows.js';
 
 /**

@@ -27,7 +27,7 @@ import { Unhealthy, UsageError } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
 import type { Manifest, SlotChain } from './manifest.js';
 import { decodeRecords, type RecordTotals } from './records.js';
-import { SlotReader } from './slot-reader.js';
+import { SlotReader } from './slot-chain-reader.js';
 
 /** The backed-up data of a hash slot, including its keys that were pinned to slots of their own. */
 export interface HashSlotData {

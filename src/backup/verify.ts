@@ -9,7 +9,7 @@ import { groupBy, type Extent, type Manifest, type ManifestSlot, type Pack } fro
 import { decompressBlocks, packDirectory, readAndVerifyPack, requirePacks } from './packs.js';
 import { addTotals, areTotalsEqual, computeTotals, emptyTotals } from './records.js';
 import type { RecordTotals } from './records.js';
-import { SlotReader } from './slot-reader.js';
+import { SlotReader } from './slot-chain-reader.js';
 import type { BackupStore } from './stores/store.js';
 
 /**

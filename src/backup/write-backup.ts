@@ -26,7 +26,7 @@ import { runWorkers } from './parallel.js';
 import { packDirectory, PackWriter, UnreadablePack, type PackSizes } from './packs.js';
 import { addTotals, computeTotals, hasLeasedValues, needsLevel5, emptyTotals } from './records.js';
 import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';
-import { SlotReader } from './slot-reader.js';
+import { SlotReader } from './slot-chain-reader.js';
 import { verifyWrittenRuns, type WrittenRun } from './verify.js';
 import { shellQuote } from '../config/shell-quote.js';
 

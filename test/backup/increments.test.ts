@@ -5,7 +5,7 @@ import { createHash, randomBytes } from 'node:crypto';
 import { listExtents, type Manifest } from '../../src/backup/manifest.js';
 import { pruneBackups } from '../../src/backup/prune.js';
 import { BackupRepository, manifestPath } from '../../src/backup/repository.js';
-import { SlotReader } from '../../src/backup/slot-reader.js';
+import { SlotReader } from '../../src/backup/slot-chain-reader.js';
 import { verifyBackup } from '../../src/backup/verify.js';
 import { writeBackup, type WrittenBackup } from '../../src/backup/write-backup.js';
 import { computeRecordChecksum } from '../../src/shard/apply/codecs/content-checksum.js';

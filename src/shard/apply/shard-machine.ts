@@ -70,7 +70,7 @@ import {
   RoundRecords,
   type DecisionRecord,
   type RoundEvent,
-} from './transactions/round-records.js';
+} from './transactions/stored-rounds.js';
 import { SessionBuffer } from './sessions/session-buffer.js';
 import { listSlotsToWriteBack, writeBackSessions } from './sessions/stored-sessions.js';
 import { SlotJournal } from './state/slot-journal.js';

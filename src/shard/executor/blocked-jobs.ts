@@ -9,7 +9,7 @@ import type { Cancel, Clock } from '../../observe/clock.js';
 import { TransientMap } from '../../transient-map.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
 import { listWrittenKeys } from '../apply/transactions/part.js';
-import type { RoundEvent } from '../apply/transactions/round-records.js';
+import type { RoundEvent } from '../apply/transactions/stored-rounds.js';
 import { toMapKey } from '../values/packed.js';
 import { getValueType, type CollectionType, type Value } from '../values/value.js';
 

@@ -9,7 +9,7 @@ import type {
   RoundVote,
   SlotQuery,
 } from '../../../src/shard/transactions/calls.js';
-import { findVisibleRevision } from '../../../src/shard/transactions/participant/slot-reader.js';
+import { findVisibleRevision } from '../../../src/shard/transactions/participant/participant-reader.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { bytes, put, remove, text, write } from '../support/command-texts.js';
 import { HookedEngine } from '../support/hooked-engine.js';

@@ -7,7 +7,7 @@
 import { ByteReader } from '../../../src/bytes.js';
 import { takeClusterSnapshot, type ClusterAccess } from '../../../src/backup/cut.js';
 import { BackupRepository } from '../../../src/backup/repository.js';
-import { SlotReader } from '../../../src/backup/slot-reader.js';
+import { SlotReader } from '../../../src/backup/slot-chain-reader.js';
 import type { Cut, SlotSource } from '../../../src/backup/slot-source.js';
 import { writeBackup } from '../../../src/backup/write-backup.js';
 import { Unhealthy } from '../../../src/cli/output.js';

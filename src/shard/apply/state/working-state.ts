@@ -36,7 +36,7 @@ import type { InsertedKey } from './prefix-bitmaps.js';
 import type { RecentRemovals } from './recent-removals.js';
 import type { SessionBuffer } from '../sessions/session-buffer.js';
 import type { Locks } from '../transactions/lock-table.js';
-import type { RoundRecords } from '../transactions/round-records.js';
+import type { RoundRecords } from '../transactions/stored-rounds.js';
 import { decodeValue, type StoredValue } from '../codecs/value-codec.js';
 import type { EventBatch } from '../../watch/event-batch.js';
 import { findSlotOfKey } from '../../migration/slot-lookup.js';

@@ -26,7 +26,7 @@ import { Decisions } from './decisions.js';
 import { JobQueue, type QueuedJob } from './job-queue.js';
 import { coordinatorFullError, jobTooLargeError, notLeadingError } from './round-errors.js';
 import { Round, type RoundOptions, type RoundOutcome } from './round.js';
-import { jobKeysMax } from './slot-reader.js';
+import { jobKeysMax } from './coordinator-reader.js';
 
 export interface CoordinatorOptions extends RoundOptions {
   readonly group: Group<CommandResult>;

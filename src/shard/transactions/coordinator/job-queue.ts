@@ -14,7 +14,7 @@ import { isAbandonedWait, listDeclaredKeys, type RoundExecutor, type RoundJob } 
 import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js';
 import type { Blockage } from './round-calls.js';
 import { callEndedError } from './round-errors.js';
-import { jobKeysMax } from './slot-reader.js';
+import { jobKeysMax } from './coordinator-reader.js';
 
 export interface QueuedJob {
   readonly job: RoundJob;

@@ -44,7 +44,7 @@ import {
   type Blockage,
   type Setback,
 } from './round-calls.js';
-import { SlotReader } from './slot-reader.js';
+import { SlotReader } from './coordinator-reader.js';
 
 export interface RoundOptions {
   readonly machine: Pick<ShardMachine, 'logTimeMs'>;

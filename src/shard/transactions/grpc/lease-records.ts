@@ -12,7 +12,7 @@ import {
   type Member,
 } from '../../apply/leases/lease-codec.js';
 import type { RoundJob } from '../job.js';
-import type { RoundRecords } from './round-records.js';
+import type { RoundRecords } from './working-set.js';
 
 export interface LeaseContents {
   readonly ttlMs: number;

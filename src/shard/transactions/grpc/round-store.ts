@@ -10,7 +10,7 @@ import type { StoredValue } from '../../apply/codecs/value-codec.js';
 import { computeExpiry, type StoreCause, type WriteStore } from '../../apply/state/write-store.js';
 import { decodeElement } from '../../values/element-codec.js';
 import { toMapKey } from '../../values/packed.js';
-import type { RoundRecords, SlotChange } from './round-records.js';
+import type { RoundRecords, SlotChange } from './working-set.js';
 
 export class RoundStore implements WriteStore {
   readonly namesLeases: boolean;

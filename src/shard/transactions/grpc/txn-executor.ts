@@ -46,7 +46,7 @@ import {
   readLeaseContents,
   type LeaseContents,
 } from './lease-records.js';
-import { RoundRecords } from './round-records.js';
+import { RoundRecords } from './working-set.js';
 import { RoundStore } from './round-store.js';
 
 /** Reports a job's result, once its round is validated. */

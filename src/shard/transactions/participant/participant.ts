@@ -44,7 +44,7 @@ import { KeyWaits } from './key-waits.js';
 import { LockResolver } from './lock-resolver.js';
 import type { Reservations } from './reservations.js';
 import { RoundLog } from './round-log.js';
-import { findVisibleRevision, SlotReader, type SlotKey } from './slot-reader.js';
+import { findVisibleRevision, SlotReader, type SlotKey } from './participant-reader.js';
 
 /** Limits the parts that a shard stores for prepared rounds, including those being proposed. */
 export const preparedBytesMax = 64 * MiB;
