@@ -18,7 +18,7 @@ import { encodeBulkStrings, type DumpItem, type CollectionType } from './dump-it
 import type { BackupRepository } from './repository.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
 import { decodeRecords, type BackupRecord } from './records.js';
-import { SlotReader } from './slot-chain-reader.js';
+import { SlotChainReader } from './slot-chain-reader.js';
 import { StreamRecordConverter } from './stream-rows.js';
 
 /**
@@ -49,8 +49,8 @@ export async function* readDumpItems(
   onLeasedKey: () => void = () => undefined,
 ): AsyncGenerator<DumpItem> {
   const slots = manifest.slots.filter((each) => mayContainPrefix(each, prefix));
-  const openReader = (wanted: readonly ManifestSlot[]): SlotReader =>
-    new SlotReader(repository.store, manifest.packs, wanted);
+  const openReader = (wanted: readonly ManifestSlot[]): SlotChainReader =>
+    new SlotChainReader(repository.store, manifest.packs, wanted);
   const mayHaveLeases = manifest.hasStreams === true;
   // A key's lease can be in any slot.
   const isAttached = mayHaveLeases

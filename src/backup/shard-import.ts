@@ -27,7 +27,7 @@ import { Unhealthy, UsageError } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
 import type { Manifest, SlotChain } from './manifest.js';
 import { decodeRecords, type RecordTotals } from './records.js';
-import { SlotReader } from './slot-chain-reader.js';
+import { SlotChainReader } from './slot-chain-reader.js';
 
 /** The backed-up data of a hash slot, including its keys that were pinned to slots of their own. */
 export interface HashSlotData {
@@ -82,7 +82,7 @@ export class ShardImport {
   async run(hashSlots: readonly HashSlotData[]): Promise<void> {
     const { repository, manifest } = this.options;
     const chains = hashSlots.flatMap((hashSlot) => hashSlot.chains);
-    const reader = new SlotReader(repository.store, manifest.packs, chains);
+    const reader = new SlotChainReader(repository.store, manifest.packs, chains);
     for (const batch of splitIntoBatches(hashSlots)) {
       const states = await this.executeSteps(batch, [
         buildMigrationStep('importBegin', batch.map(buildSlotStepArgs)),
@@ -116,7 +116,7 @@ export class ShardImport {
 
   private async importSlots(
     hashSlots: readonly PendingImport[],
-    reader: SlotReader,
+    reader: SlotChainReader,
   ): Promise<void> {
     const isPacked =
       hasFeature(this.options.level, 'packedChunks') &&
@@ -223,7 +223,7 @@ interface ScanPart extends ScanProgress {
  */
 async function* readScanParts(
   { slot, chains, sent, copied }: PendingImport,
-  reader: SlotReader,
+  reader: SlotChainReader,
 ): AsyncGenerator<ScanPart> {
   if (copied) return;
   let [recordsRead, after] = [0, sent];

@@ -13,7 +13,7 @@ import type { BackupStore } from './stores/store.js';
 /** Merged records are passed on in blocks of about this size. */
 export const mergedBlockBytes = MiB;
 
-export class SlotReader {
+export class SlotChainReader {
   private readonly packReader: PackReader;
 
   /** `slots` lists the slots in the order in which they will be read, for prefetching. */

@@ -9,7 +9,7 @@ import { groupBy, type Extent, type Manifest, type ManifestSlot, type Pack } fro
 import { decompressBlocks, packDirectory, readAndVerifyPack, requirePacks } from './packs.js';
 import { addTotals, areTotalsEqual, computeTotals, emptyTotals } from './records.js';
 import type { RecordTotals } from './records.js';
-import { SlotReader } from './slot-chain-reader.js';
+import { SlotChainReader } from './slot-chain-reader.js';
 import type { BackupStore } from './stores/store.js';
 
 /**
@@ -32,7 +32,7 @@ export async function verifyBackup(
   await readPacks(store, [...packs.entries()], copies, countBlock);
   // A chain spans several packs, so it is read again, and merged as a restore would merge it.
   const chains = slots.filter(({ increments }) => increments !== undefined);
-  const reader = new SlotReader(store, packs, chains);
+  const reader = new SlotChainReader(store, packs, chains);
   for (const slot of chains) for await (const block of reader.read(slot)) countBlock(slot, block);
   for (const slot of slots) {
     const content = found.get(slot) ?? emptyTotals;

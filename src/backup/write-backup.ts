@@ -26,7 +26,7 @@ import { runWorkers } from './parallel.js';
 import { packDirectory, PackWriter, UnreadablePack, type PackSizes } from './packs.js';
 import { addTotals, computeTotals, hasLeasedValues, needsLevel5, emptyTotals } from './records.js';
 import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';
-import { SlotReader } from './slot-chain-reader.js';
+import { SlotChainReader } from './slot-chain-reader.js';
 import { verifyWrittenRuns, type WrittenRun } from './verify.js';
 import { shellQuote } from '../config/shell-quote.js';
 
@@ -334,7 +334,7 @@ class BackupWriter {
 
   private async extendChains(batch: readonly ChainExtension[], writer: PackWriter): Promise<void> {
     const chains = batch.map(({ previous }) => previous);
-    const reader = new SlotReader(this.repository.store, this.base?.packs ?? [], chains);
+    const reader = new SlotChainReader(this.repository.store, this.base?.packs ?? [], chains);
     for (const extension of batch)
       try {
         await this.extendChain(extension, reader, writer);
@@ -347,7 +347,7 @@ class BackupWriter {
 
   private async extendChain(
     { source, previous, changeLists }: ChainExtension,
-    reader: SlotReader,
+    reader: SlotChainReader,
     writer: PackWriter,
   ): Promise<void> {
     const builder = new IncrementBuilder(reader.read(previous));

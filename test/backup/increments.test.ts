@@ -5,7 +5,7 @@ import { createHash, randomBytes } from 'node:crypto';
 import { listExtents, type Manifest } from '../../src/backup/manifest.js';
 import { pruneBackups } from '../../src/backup/prune.js';
 import { BackupRepository, manifestPath } from '../../src/backup/repository.js';
-import { SlotReader } from '../../src/backup/slot-chain-reader.js';
+import { SlotChainReader } from '../../src/backup/slot-chain-reader.js';
 import { verifyBackup } from '../../src/backup/verify.js';
 import { writeBackup, type WrittenBackup } from '../../src/backup/write-backup.js';
 import { computeRecordChecksum } from '../../src/shard/apply/codecs/content-checksum.js';
@@ -87,7 +87,7 @@ describe('an incremental backup at cluster level 5', () => {
   }
 
   async function readSlots({ packs, slots }: Manifest): Promise<readonly string[]> {
-    const reader = new SlotReader(store, packs, slots);
+    const reader = new SlotChainReader(store, packs, slots);
     const found: string[] = [];
     for (const slot of slots) {
       const blocks: Buffer[] = [];

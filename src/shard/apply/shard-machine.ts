@@ -67,7 +67,7 @@ import { RecentRemovals } from './state/recent-removals.js';
 import { decodeSummary, emptySummary, encodeSummary } from './codecs/summary-codec.js';
 import type { Locks } from './transactions/lock-table.js';
 import {
-  RoundRecords,
+  StoredRounds,
   type DecisionRecord,
   type RoundEvent,
 } from './transactions/stored-rounds.js';
@@ -154,7 +154,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   protected readonly oldBytesMax: number = 8 * 1024 * 1024;
   private readonly clock: MachineClock;
   private readonly summaryKey: Uint8Array;
-  private readonly rounds: RoundRecords;
+  private readonly rounds: StoredRounds;
   private readonly roundListeners = new Set<(event: RoundEvent) => void>();
   private readonly sessionBuffer: SessionBuffer;
   private journal: SlotJournal;
@@ -188,7 +188,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.journal = new SlotJournal(prefix);
     this.summaryKey = stateMachineKey(prefix, 'summary');
     this.sessionBuffer = new SessionBuffer(prefix);
-    this.rounds = new RoundRecords(prefix);
+    this.rounds = new StoredRounds(prefix);
     this.locks = this.rounds.locks;
     this.decisions = this.rounds.decisions;
   }

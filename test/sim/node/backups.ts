@@ -7,7 +7,7 @@
 import { ByteReader } from '../../../src/bytes.js';
 import { takeClusterSnapshot, type ClusterAccess } from '../../../src/backup/cut.js';
 import { BackupRepository } from '../../../src/backup/repository.js';
-import { SlotReader } from '../../../src/backup/slot-chain-reader.js';
+import { SlotChainReader } from '../../../src/backup/slot-chain-reader.js';
 import type { Cut, SlotSource } from '../../../src/backup/slot-source.js';
 import { writeBackup } from '../../../src/backup/write-backup.js';
 import { Unhealthy } from '../../../src/cli/output.js';
@@ -159,7 +159,7 @@ export class Backups implements Script {
   private async storeIncrement(cut: Cut): Promise<void> {
     const { manifest, copied } = await writeBackup(this.repository, cut, { since: 'latest' });
     this.tally.increments += copied.filter(({ increments }) => increments !== undefined).length;
-    const reader = new SlotReader(this.repository.store, manifest.packs, manifest.slots);
+    const reader = new SlotChainReader(this.repository.store, manifest.packs, manifest.slots);
     for (const [n, source] of cut.sources.entries()) {
       const stored = await joinChunks(reader.readAll(manifest.slots.slice(n, n + 1)));
       if (!stored.equals(await joinChunks(source.readChunks())))

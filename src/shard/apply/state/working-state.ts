@@ -36,7 +36,7 @@ import type { InsertedKey } from './prefix-bitmaps.js';
 import type { RecentRemovals } from './recent-removals.js';
 import type { SessionBuffer } from '../sessions/session-buffer.js';
 import type { Locks } from '../transactions/lock-table.js';
-import type { RoundRecords } from '../transactions/stored-rounds.js';
+import type { StoredRounds } from '../transactions/stored-rounds.js';
 import { decodeValue, type StoredValue } from '../codecs/value-codec.js';
 import type { EventBatch } from '../../watch/event-batch.js';
 import { findSlotOfKey } from '../../migration/slot-lookup.js';
@@ -82,7 +82,7 @@ export interface WorkingStateOptions {
   readonly getPinsBefore: (home: Slot) => readonly Slot[];
   readonly removals: Pick<RecentRemovals, 'add'>;
   readonly events: EventBatch | undefined;
-  readonly rounds: RoundRecords;
+  readonly rounds: StoredRounds;
   readonly sessionBuffer: SessionBuffer;
 }
 
@@ -112,7 +112,7 @@ export class WorkingState {
   hasLevel5Records: boolean;
   /** The Raft term of the entry that is being applied. */
   entryTerm = 0;
-  readonly rounds: RoundRecords;
+  readonly rounds: StoredRounds;
   readonly sessionBuffer: SessionBuffer;
   /** The locked slots, including the changes of this batch. No command may change one (T2). */
   readonly locks: Locks;

@@ -48,7 +48,7 @@ export type RoundEvent =
 const formatVersion = 1;
 const [preparedPrefix, decidedPrefix] = ['prepared/', 'decided/'];
 
-export class RoundRecords {
+export class StoredRounds {
   /** The locks as `apply` sees them. */
   readonly workingLocks = new LockTable();
   /** The locks as readers see them. */

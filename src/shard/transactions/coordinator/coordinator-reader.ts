@@ -48,7 +48,7 @@ const reserveTicksMax = 3;
 /** Keys are prefetched 500 at a time, so that no call times out, until 16 MiB have been read. */
 const [prefetchStepKeys, prefetchedBytesMax] = [500, 16 * MiB];
 
-export interface SlotReaderOptions {
+export interface CoordinatorReaderOptions {
   readonly clock: Clock;
   readonly calls: RoundCalls;
   readonly locate: TransactionLink['locate'];
@@ -74,9 +74,9 @@ interface PendingQuery {
   readonly reject: (error: unknown) => void;
 }
 
-export class SlotReader implements RoundReader {
+export class CoordinatorReader implements RoundReader {
   time: ShardTime;
-  private readonly options: SlotReaderOptions;
+  private readonly options: CoordinatorReaderOptions;
   private readonly slots = new Map<Slot, { shard: GroupId; snapshot: SlotSnapshot }>();
   private readonly shardStates = new Map<GroupId, ShardState>();
   private readonly keys = new Map<string, LoadedKey>();
@@ -88,7 +88,7 @@ export class SlotReader implements RoundReader {
   /** The time and byte count at which the execution began, and its maximum duration. */
   private execution = { ms: 0, msMax: 0, bytes: 0 };
 
-  constructor(options: SlotReaderOptions) {
+  constructor(options: CoordinatorReaderOptions) {
     this.options = options;
     this.time = options.now();
   }

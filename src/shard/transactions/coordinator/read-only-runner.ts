@@ -12,7 +12,7 @@ import { TimeScale, type ShardTime } from '../../base/time-scale.js';
 import type { TransactionLink } from '../calls.js';
 import { RoundInterrupted, type RoundExecutor, type RoundJob, type RoundRunner } from '../job.js';
 import { RoundCalls } from './round-calls.js';
-import { jobKeysMax, SlotReader } from './coordinator-reader.js';
+import { jobKeysMax, CoordinatorReader } from './coordinator-reader.js';
 
 export interface ReadOnlyRunnerOptions {
   readonly link: Pick<TransactionLink, 'locate' | 'nearestOf'>;
@@ -49,7 +49,7 @@ export class ReadOnlyRunner implements RoundRunner {
       await (queriedBytes < longJobBytesMin ? lane.wait() : pause());
       if (job.call.ended === true) throw abandonedError();
     };
-    const reader = new SlotReader({
+    const reader = new CoordinatorReader({
       clock,
       calls,
       claim: undefined,

@@ -44,7 +44,7 @@ import {
   type Blockage,
   type Setback,
 } from './round-calls.js';
-import { SlotReader } from './coordinator-reader.js';
+import { CoordinatorReader } from './coordinator-reader.js';
 
 export interface RoundOptions {
   readonly machine: Pick<ShardMachine, 'logTimeMs'>;
@@ -84,7 +84,7 @@ const ticksPerRenewal = 3;
 
 export class Round {
   readonly id: RoundId;
-  readonly reader: SlotReader;
+  readonly reader: CoordinatorReader;
   readonly batch: Batch;
   private readonly options: RoundOptions;
   private readonly calls: RoundCalls;
@@ -100,7 +100,7 @@ export class Round {
       // A read that no job awaits may fail after the commit is proposed, and must not abort it (T3).
       if (!this.isProposed) this.release(shard, 'aborted');
     });
-    this.reader = new SlotReader({
+    this.reader = new CoordinatorReader({
       clock,
       now,
       calls: this.calls,

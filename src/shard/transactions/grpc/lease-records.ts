@@ -12,7 +12,7 @@ import {
   type Member,
 } from '../../apply/leases/lease-codec.js';
 import type { RoundJob } from '../job.js';
-import type { RoundRecords } from './working-set.js';
+import type { WorkingSet } from './working-set.js';
 
 export interface LeaseContents {
   readonly ttlMs: number;
@@ -22,7 +22,7 @@ export interface LeaseContents {
 
 /** Loads all lease records that evaluating `operation` may read. */
 export async function loadLeases(
-  records: RoundRecords,
+  records: WorkingSet,
   operation: Write['operation'],
   job: RoundJob,
 ): Promise<void> {
@@ -43,13 +43,13 @@ export async function loadLeases(
   }
 }
 
-export function countMembers(records: RoundRecords, { key, revision }: LeaseId): number {
+export function countMembers(records: WorkingSet, { key, revision }: LeaseId): number {
   return findLeaseIn(records.read(key), revision)?.memberCount ?? 0;
 }
 
 /** Returns undefined if the lease has ended. */
 export async function readLeaseContents(
-  records: RoundRecords,
+  records: WorkingSet,
   { key, revision }: LeaseId,
   job: RoundJob,
 ): Promise<LeaseContents | undefined> {
@@ -63,7 +63,7 @@ export async function readLeaseContents(
 
 /** Loads a lease's members without their values, so that large values do not exceed the read limit. */
 async function loadMembers(
-  records: RoundRecords,
+  records: WorkingSet,
   leaseKey: Uint8Array,
   lease: Lease,
   job: RoundJob,
@@ -79,7 +79,7 @@ async function loadMembers(
 
 /** Loads the buckets, and returns their keys. */
 async function loadBuckets(
-  records: RoundRecords,
+  records: WorkingSet,
   leaseKey: Uint8Array,
   lease: Lease,
   buckets: readonly number[],

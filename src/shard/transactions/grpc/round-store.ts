@@ -10,17 +10,17 @@ import type { StoredValue } from '../../apply/codecs/value-codec.js';
 import { computeExpiry, type StoreCause, type WriteStore } from '../../apply/state/write-store.js';
 import { decodeElement } from '../../values/element-codec.js';
 import { toMapKey } from '../../values/packed.js';
-import type { RoundRecords, SlotChange } from './working-set.js';
+import type { WorkingSet, SlotChange } from './working-set.js';
 
 export class RoundStore implements WriteStore {
   readonly namesLeases: boolean;
-  private readonly records: RoundRecords;
+  private readonly records: WorkingSet;
   private readonly changes = new Map<Slot, { readonly key: Uint8Array; change: SlotChange }>();
   /** The index of each lease record and bucket in its write set. */
   private readonly leaseIndexes = new Map<string, number>();
   private nextOrdinal = 0;
 
-  constructor(records: RoundRecords, namesLeases = false) {
+  constructor(records: WorkingSet, namesLeases = false) {
     this.namesLeases = namesLeases;
     this.records = records;
   }

@@ -46,7 +46,7 @@ import {
   readLeaseContents,
   type LeaseContents,
 } from './lease-records.js';
-import { RoundRecords } from './working-set.js';
+import { WorkingSet } from './working-set.js';
 import { RoundStore } from './round-store.js';
 
 /** Reports a job's result, once its round is validated. */
@@ -56,8 +56,8 @@ interface TxnJob extends RoundJob {
   /** The lease whose members the job reads, if it revokes or shows one. */
   readonly lease: LeaseId | undefined;
   /** Loads what the job needs besides its declared keys, unless that is loaded already. */
-  readonly load: (records: RoundRecords) => Promise<unknown>;
-  readonly execute: (records: RoundRecords) => Promise<Deliver>;
+  readonly load: (records: WorkingSet) => Promise<unknown>;
+  readonly execute: (records: WorkingSet) => Promise<Deliver>;
 }
 
 /** A round takes no further job once the leases that it revokes or shows have this many keys in total. */
@@ -65,7 +65,7 @@ const leaseMembersMax = 10_000;
 
 const txnExecutor: RoundExecutor<TxnJob> = {
   async execute(queued, reader) {
-    const records = new RoundRecords(reader);
+    const records = new WorkingSet(reader);
     const jobs: TxnJob[] = [];
     let members = 0;
     for (const job of queued) {
@@ -95,12 +95,12 @@ export function writeInRound(
   // A read needs no session, because it can safely be repeated.
   const session = isReadOnly ? undefined : given;
   return new Promise((resolve, reject) => {
-    const load = (records: RoundRecords): Promise<unknown> =>
+    const load = (records: WorkingSet): Promise<unknown> =>
       Promise.all([
         session && records.loadRecord(keys[0] ?? noKey, KeyKind.session, session.clientId),
         loadLeases(records, operation, job),
       ]);
-    const execute = async (records: RoundRecords): Promise<Deliver> => {
+    const execute = async (records: WorkingSet): Promise<Deliver> => {
       // An earlier job of the round may have filled a lease.
       await loadLeases(records, operation, job);
       // Only the last execution may use up the reply's budget.
@@ -140,9 +140,9 @@ export function readLeaseInRound(
   call: ShardCall,
 ): Promise<LeaseContents | undefined> {
   return new Promise((resolve, reject) => {
-    const load = (records: RoundRecords): Promise<LeaseContents | undefined> =>
+    const load = (records: WorkingSet): Promise<LeaseContents | undefined> =>
       readLeaseContents(records, lease, job);
-    const execute = async (records: RoundRecords): Promise<Deliver> => {
+    const execute = async (records: WorkingSet): Promise<Deliver> => {
       const contents = await load(records);
       return () => {
         resolve(contents);
@@ -155,7 +155,7 @@ export function readLeaseInRound(
 }
 
 interface WriteContext {
-  readonly records: RoundRecords;
+  readonly records: WorkingSet;
   readonly store: RoundStore;
   readonly reserveBytes: ReserveBytes;
 }

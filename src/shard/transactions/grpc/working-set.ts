@@ -28,7 +28,7 @@ interface SlotRecords {
   expiredAtMs: number;
 }
 
-export class RoundRecords {
+export class WorkingSet {
   private readonly reader: RoundReader;
   private readonly slots = new Map<Slot, SlotRecords>();
   /** The keys that were loaded without their content. */

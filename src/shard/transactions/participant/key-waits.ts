@@ -7,7 +7,7 @@ import type { ShardMachine } from '../../apply/shard-machine.js';
 import { isServing } from '../../migration/slot-state.js';
 import { readError } from '../../base/shard-errors.js';
 import type { AwaitRequest } from '../calls.js';
-import { findVisibleRevision, type SlotKey, type SlotReader } from './participant-reader.js';
+import { findVisibleRevision, type SlotKey, type ParticipantReader } from './participant-reader.js';
 
 const waitsMax = 10_000;
 
@@ -20,7 +20,7 @@ interface KeyWait {
 export interface KeyWaitsOptions {
   readonly machine: ShardMachine;
   readonly clock: Clock;
-  readonly reader: SlotReader;
+  readonly reader: ParticipantReader;
   readonly isLeading: () => boolean;
 }
 

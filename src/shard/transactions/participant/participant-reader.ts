@@ -33,18 +33,18 @@ export interface SlotKey {
   readonly key: Uint8Array;
 }
 
-export interface SlotReaderOptions {
+export interface ParticipantReaderOptions {
   readonly machine: ShardMachine;
   readonly clock: Clock;
   readonly gate: ReadGate;
 }
 
-export class SlotReader {
+export class ParticipantReader {
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
   private readonly gate: ReadGate;
 
-  constructor({ machine, clock, gate }: SlotReaderOptions) {
+  constructor({ machine, clock, gate }: ParticipantReaderOptions) {
     this.machine = machine;
     this.clock = clock;
     this.gate = gate;

@@ -44,7 +44,7 @@ import { KeyWaits } from './key-waits.js';
 import { LockResolver } from './lock-resolver.js';
 import type { Reservations } from './reservations.js';
 import { RoundLog } from './round-log.js';
-import { findVisibleRevision, SlotReader, type SlotKey } from './participant-reader.js';
+import { findVisibleRevision, ParticipantReader, type SlotKey } from './participant-reader.js';
 
 /** Limits the parts that a shard stores for prepared rounds, including those being proposed. */
 export const preparedBytesMax = 64 * MiB;
@@ -74,7 +74,7 @@ export interface ParticipantOptions {
 
 export class Participant implements Omit<TransactionCalls, 'status'> {
   private readonly options: ParticipantOptions;
-  private readonly reader: SlotReader;
+  private readonly reader: ParticipantReader;
   private readonly roundLog: RoundLog;
   private readonly resolver: LockResolver;
   private readonly keyWaits: KeyWaits;
@@ -86,7 +86,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
 
   constructor(options: ParticipantOptions) {
     this.options = options;
-    this.reader = new SlotReader(options);
+    this.reader = new ParticipantReader(options);
     this.roundLog = new RoundLog(options);
     this.resolver = new LockResolver({ ...options, finish: (finish) => this.finish(finish) });
     this.keyWaits = new KeyWaits({ ...options, reader: this.reader });
