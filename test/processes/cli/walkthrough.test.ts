@@ -59,7 +59,7 @@ describe('the steps of docs/operate/recovery.md', function () {
     for (const name of ['dist', 'test'])
       symlinkSync(join(projectRoot, name), join(directory, name));
     const script = linesToType().replaceAll('127.0.0.1:74', `127.0.0.1:${await freePortPrefix()}`);
-    expect(script).to.include('--shards 16').and.to.include('kill -9');
+    expect(script).to.include('--bootstrap-shards 16').and.to.include('kill -9');
     const env = { ...process.env, NO_COLOR: '1' };
     const child = spawn('sh', ['-e', '-c', script], { cwd: directory, env });
     let output = '';
