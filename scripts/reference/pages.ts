@@ -8,6 +8,7 @@ import { renderRedisCommandsPage } from './redis-commands-page.js';
 import { renderRpcsPage } from './rpcs-page.js';
 import { renderServerOptionsPage } from './server-options-page.js';
 import { renderUpgradePage, upgradePage } from './upgrade-page.js';
+import { renderTypeScriptApiPage } from './typescript-api-page.js';
 
 type RenderPage = () => string | Promise<string>;
 
@@ -22,4 +23,5 @@ export const referencePages: ReadonlyMap<string, RenderPage> = new Map<string, R
   ['docs/reference/redis-commands.md', renderRedisCommandsPage],
   ['docs/reference/rpcs.md', renderRpcsPage],
   [upgradePage, renderUpgradePage],
+  ['docs/reference/typescript-api.md', renderTypeScriptApiPage],
 ]);
