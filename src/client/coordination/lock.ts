@@ -98,7 +98,7 @@ export class Lock<V = string> {
     });
   }
 
-  /** Starts a transaction on any keys that succeeds only while the lock is held (D165). */
+  /** Starts a transaction on any keys that succeeds only while the lock is held. */
   txn(...extra: readonly never[]): KvTransaction<V> {
     checkNoArguments(extra, "lock.txn().put('key', value).commit()");
     return new KvTransaction(this.scope, [this.guard]);

@@ -27,14 +27,14 @@ export interface KeyRange {
  * A key without the store's prefix, and its value. The tuple is mutable because abstract-level
  * decodes it in place.
  */
-export type Entry = [key: Uint8Array, value: Uint8Array];
+export type LevelEntry = [key: Uint8Array, value: Uint8Array];
 
 export interface EntrySource {
   /**
    * Returns up to `lengthMax` entries, where `lengthMax` is at least 1. An empty array marks the
    * end of the range.
    */
-  next(lengthMax: number): Promise<Entry[]>;
+  next(lengthMax: number): Promise<LevelEntry[]>;
 }
 
 /**
@@ -78,7 +78,7 @@ export class AscendingEntries implements EntrySource {
     this.keysOnly = options.keysOnly;
   }
 
-  async next(lengthMax: number): Promise<Entry[]> {
+  async next(lengthMax: number): Promise<LevelEntry[]> {
     while (!this.ended) {
       const entries = this.filterToRange(await this.fetchPage(lengthMax));
       if (entries.length > 0) return entries;
@@ -119,8 +119,8 @@ export class AscendingEntries implements EntrySource {
     return { afterKey: concatBytes(this.location.prefix, keyJustBefore(lower.key)) };
   }
 
-  private filterToRange(kvs: readonly KeyValueMessage[]): Entry[] {
-    const entries: Entry[] = [];
+  private filterToRange(kvs: readonly KeyValueMessage[]): LevelEntry[] {
+    const entries: LevelEntry[] = [];
     for (const kv of kvs) {
       // Copy the key and value: decoded bytes alias the received frame, and abstract-level expects
       // plain Uint8Arrays.
@@ -150,7 +150,7 @@ export class DescendingEntries implements EntrySource {
    * The buffered entries in ascending order, which are returned from the end. Undefined before the
    * first read.
    */
-  private buffered: Entry[] | undefined;
+  private buffered: LevelEntry[] | undefined;
 
   constructor(
     ascending: AscendingEntries,
@@ -166,13 +166,13 @@ export class DescendingEntries implements EntrySource {
     this.createOverflowError = options.createOverflowError;
   }
 
-  async next(lengthMax: number): Promise<Entry[]> {
+  async next(lengthMax: number): Promise<LevelEntry[]> {
     this.buffered ??= await this.readRangeIntoBuffer();
     return this.buffered.splice(-lengthMax).reverse();
   }
 
-  private async readRangeIntoBuffer(): Promise<Entry[]> {
-    let buffered: Entry[] = [];
+  private async readRangeIntoBuffer(): Promise<LevelEntry[]> {
+    let buffered: LevelEntry[] = [];
     let bytes = 0;
     for (;;) {
       const page = await this.ascending.next(pageLengthMax);
@@ -192,7 +192,7 @@ export class DescendingEntries implements EntrySource {
 /** The maximum number of keys in a page. The server also ends a page at 256 KiB. */
 export const pageLengthMax = 1000;
 
-function countBytes(entries: readonly Entry[]): number {
+function countBytes(entries: readonly LevelEntry[]): number {
   return entries.reduce((sum, [key, value]) => sum + key.byteLength + value.byteLength, 0);
 }
 

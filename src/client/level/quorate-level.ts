@@ -20,7 +20,7 @@ import {
   concatBytes,
   pageLengthMax,
   type KeyBound,
-  type Entry,
+  type LevelEntry,
   type EntrySource,
   type StoreLocation,
   type KeyRange,
@@ -216,7 +216,7 @@ class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
   private readonly reverse: boolean;
   private readonly openEntrySource: (range: KeyRange, keep: number) => EntrySource;
   private source: EntrySource | undefined;
-  private page: Entry[] = [];
+  private page: LevelEntry[] = [];
   private pageOffset = 0;
 
   constructor(
@@ -230,11 +230,11 @@ class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
     this.openEntrySource = open;
   }
 
-  async _next(): Promise<Entry | undefined> {
+  async _next(): Promise<LevelEntry | undefined> {
     return (await this._nextv(1))[0];
   }
 
-  async _nextv(size: number): Promise<Entry[]> {
+  async _nextv(size: number): Promise<LevelEntry[]> {
     if (this.pageOffset === this.page.length) {
       // The remaining count is at least 1, because abstract-level never reads past the limit.
       const remaining = this.limit - this.count;
