@@ -86,7 +86,7 @@ describe('the operator commands', function () {
       const { cluster } = fixture;
       const stop = writing(fixture);
       const quorate = new ReusedQuorateCommand(cluster.endpoints);
-      const line = /^ok: 1 shard, 3 replicas, [\d,]+ keys, hash [0-9a-f]{16} at map version 1\n$/;
+      const line = /^ok: 1 shard, 3 replicas, [\d,]+ keys?, hash [0-9a-f]{16} at map version 1\n$/;
       const [one] = await Promise.all([
         quorate.expect('cluster check', 0, line),
         quorate.expect('cluster check', 0, line),
