@@ -3,15 +3,15 @@ import { readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import protobuf from 'protobufjs';
 import { protoDirectory } from '../../proto/files.js';
-import { rpcsByPath, type RpcPermission } from '../../src/wire/rpc.js';
+import { rpcsByPath, type RpcOptions, type RpcPermission } from '../../src/wire/rpc.js';
 import { apiFiles, getLocalName, isDeclaredOptional, loadSchema } from '../protos/schema.js';
 import { escapeText, formatCode, renderPage, renderTable } from './markdown.js';
 
 const permissionMeanings: Readonly<Record<RpcPermission, string>> = {
   keys: 'A user with the read or write permission for each key of the request',
   user: 'Any authenticated user',
-  backup: 'A user with the permission to make backups',
-  operate: 'A user with the permission to change the cluster',
+  backup: 'A user with a role that has `--backup`',
+  operate: 'A user with a role that has `--operate`',
   node: 'Only the nodes of the cluster. This page omits the messages of these RPCs',
 };
 
@@ -19,7 +19,8 @@ const introduction = `This page lists the services and messages of the package \
 The [gRPC guide](../develop/grpc.md) explains how to call them, and [errors](errors.md) lists the error codes.
 
 If [access control](../operate/security.md) is enabled, each RPC requires one of the following permissions, and the RPCs that are marked
-as audited are written to the log with their caller's name.`;
+as audited are written to the log with their caller's name. Each language names the fields in its own way: the TypeScript
+client writes \`ttl_ms\` as \`ttlMs\`.`;
 
 export function renderRpcsPage(): string {
   const { services, messages, enums } = loadSchema({ keepCase: true });
@@ -43,7 +44,7 @@ export function renderRpcsPage(): string {
   ]);
 }
 
-function getOptions(method: protobuf.Method): { permission: RpcPermission; audited?: boolean } {
+function getOptions(method: protobuf.Method): RpcOptions {
   const options = rpcsByPath.get(`/${method.parent?.fullName.slice(1)}/${method.name}`);
   if (options === undefined) throw new Error(`${method.fullName} has no row in src/wire/rpc.ts`);
   return options;
@@ -98,7 +99,8 @@ function renderMessage(message: protobuf.Type): readonly string[] {
     formatCode(field.name),
     String(field.id),
     formatFieldType(field),
-    formatCell(field.comment),
+    // A field such as `header` has no comment, because its type explains it.
+    formatCell(field.comment ?? field.resolvedType?.comment?.split(/(?<=\.)\s/)[0]),
   ]);
   return [
     `### ${getLocalName(message)}`,
