@@ -262,10 +262,12 @@ const configSchema = z
       ),
     http2: enumOption(['node', 'lean'])
       .default('lean')
-      .describe('HTTP/2 implementation of the client port: lean, or node for node:http2'),
+      .describe(
+        'server of the gRPC port: lean (built in), or node for the slower grpc-js on node:http2',
+      ),
     unaryDoor: enumOption(['http2', 'grpc'])
       .default('http2')
-      .describe('handler of unary KV requests: http2 (built in), or grpc for the slower grpc-js'),
+      .describe('grpc has the same effect as --http2 node, and http2 leaves the choice to --http2'),
     logLevel: enumOption(['debug', 'info', 'warn', 'error', 'silent'])
       .default('info')
       .describe('minimum log level: debug, info, warn, error or silent'),

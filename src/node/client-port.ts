@@ -7,24 +7,12 @@ import { buildOperatorReply } from '../api/services/admin-service.js';
 import { Caller } from '../auth/access.js';
 import { MiB } from '../bytes.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
-import {
-  ClientListener,
-  toMethodLabel,
-  type ListeningPort,
-} from '../api/grpc/grpc-js/grpc-js-listener.js';
-import { GrpcEndpoint } from '../api/grpc/lean/relay/relay.js';
-import {
-  createGrpcServer,
-  type AdminMethods,
-  type GrpcServer,
-} from '../api/grpc/grpc-js/grpc-js-server.js';
 import { watchersMax } from '../api/grpc/grpc-js/health.js';
+import { chooseServer, GrpcPort } from '../api/grpc/grpc-port.js';
+import { toMethodLabel } from '../api/grpc/method-labels.js';
+import { createMethodTable, type AdminMethods } from '../api/grpc/method-table.js';
 import { createMetricsHandler, type HttpEndpoint } from '../api/grpc/http-endpoint.js';
-import { LeanListener } from '../api/grpc/lean/lean-listener.js';
 import { StoppablePipelines } from '../api/grpc/stoppable-pipelines.js';
-import { createBackupReadHandler } from '../api/services/backup-call.js';
-import { createStepMigrationHandler } from '../api/services/migration-call.js';
-import { stepMigrationPath } from '../router/unary.js';
 import { keyWatchersMax } from '../watch/watch-service.js';
 import { rpc } from '../wire/rpc.js';
 import type { ClientServices } from './client-services.js';
@@ -62,8 +50,7 @@ const healthUpdateIntervalMs = 200;
 export class ClientPort {
   private readonly options: ClientPortOptions;
   private readonly eventLoopDelay: LoopDelayWindow;
-  private grpc: GrpcServer | undefined;
-  private listener: ListeningPort | undefined;
+  private grpc: GrpcPort | undefined;
   private readonly redis: RedisPorts;
   private readonly pipelines: StoppablePipelines;
   private readonly readiness: Readiness;
@@ -87,10 +74,8 @@ export class ClientPort {
     const { config, clock, infrastructure, accessControl } = components;
     const { limits, deadlines, unaryMethods } = services;
     const streamMethods = { ...services.streamMethods, pipeline: this.pipelines.serve };
-    this.grpc = createGrpcServer({
+    const methods = createMethodTable({
       limits,
-      clock,
-      deadlines,
       unaryMethods,
       streamMethods,
       adminMethods,
@@ -99,10 +84,8 @@ export class ClientPort {
         components.log('info', { user, call, request }, 'a change of the cluster');
       },
     });
-    const grpcEndpoint = new GrpcEndpoint({ ...this.grpc, dataDirectory: config.dataDirectory });
-    grpcEndpoint.open();
-    const { open } = config.http2 === 'lean' ? LeanListener : ClientListener;
-    this.listener = await open({
+    this.grpc = await GrpcPort.open({
+      server: chooseServer(config),
       ...resolveListenAddress(config, config.clientAddress),
       terms: {
         limits,
@@ -112,14 +95,8 @@ export class ClientPort {
         accessControl,
         cluster: () => formatClusterIdentity(components.view.topology),
       },
-      unaryMethods: new Map([
-        ...(config.unaryDoor === 'http2' ? unaryMethods : []),
-        [stepMigrationPath, createStepMigrationHandler(adminMethods)],
-        [rpc.readView.path, createBackupReadHandler(adminMethods)],
-      ]),
-      pipeline: config.unaryDoor === 'http2' ? streamMethods.pipeline : undefined,
-      watchKeys: config.unaryDoor === 'http2' ? streamMethods.watchKeys : undefined,
-      grpcEndpoint,
+      methods,
+      dataDirectory: config.dataDirectory,
       tls: infrastructure.tls.ports,
       budget: infrastructure.budget,
       onCall: (path, isForwarded) =>
@@ -167,7 +144,7 @@ export class ClientPort {
     this.redis.tracker.markDraining();
     this.options.services.watches.close();
     await Promise.all([
-      this.listener?.close(drainTimeoutMs),
+      this.grpc?.close(drainTimeoutMs),
       this.options.services.peerEndpoint.drain(drainTimeoutMs),
       this.redis.close(),
     ]);
@@ -201,7 +178,7 @@ export class ClientPort {
       problems: async () => (await problems.read()) ?? [],
       loopDelay: this.eventLoopDelay,
       queues: () => {
-        const { bytes = 0, bytesMax = 0 } = this.listener?.requestBudget ?? {};
+        const { bytes = 0, bytesMax = 0 } = this.grpc?.requestBudget ?? {};
         return [
           { queue: 'health_watchers', length: watching(), limit: watchersMax },
           { queue: 'key_watchers', length: services.watches.watcherCount, limit: keyWatchersMax },
@@ -218,7 +195,7 @@ export class ClientPort {
         watchers: () => services.watches.watcherCount,
         watchers_stalled: () => services.watches.stalledCount,
         clock_offset_seconds: () => status.clockOffsetMs / 1000,
-        client_connections: () => this.listener?.connections ?? 0,
+        client_connections: () => this.grpc?.connections ?? 0,
         redis_connections: () => this.redis.connections,
         redis_buffer_bytes: () => this.redis.buffers.bytes,
         redis_tracking_clients: () => this.redis.tracker.clientCount,

@@ -10,7 +10,7 @@ import { CallMemory } from '../router/call-memory.js';
 import { Deadlines } from '../router/deadlines.js';
 import { Dispatch, type OwnerHint, type Route } from '../router/dispatch.js';
 import type { StreamMethods } from '../api/grpc/stream-methods.js';
-import { toMethodLabel } from '../api/grpc/grpc-js/grpc-js-listener.js';
+import { toMethodLabel } from '../api/grpc/method-labels.js';
 import { PeerEndpoint } from '../api/grpc/peer-endpoint.js';
 import { KvService } from '../api/services/kv-service.js';
 import { LeaseService } from '../api/services/lease-service.js';

@@ -2,9 +2,9 @@
 import type { RpcMethod } from '../../proto/definitions.js';
 import type { ChangeClusterReply, PreviewChangeReply } from '../../proto/messages.js';
 import type { HttpEndpoint } from '../api/grpc/http-endpoint.js';
-import type { AdminMethods } from '../api/grpc/grpc-js/grpc-js-server.js';
+import type { AdminMethods } from '../api/grpc/method-table.js';
 import { deadlineError } from '../api/grpc/unary-call.js';
-import { toMethodLabel } from '../api/grpc/grpc-js/grpc-js-listener.js';
+import { toMethodLabel } from '../api/grpc/method-labels.js';
 import { previewChange } from '../api/services/change-preview.js';
 import type { UserPermissions } from '../auth/access.js';
 import { formatAddress, isWildcardHost } from '../config/address.js';

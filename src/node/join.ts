@@ -3,6 +3,7 @@
  * directory with a node id resumes as that node, and an empty one gets its id from the seeds or
  * from the `--join` addresses.
  */
+import { chooseServer } from '../api/grpc/grpc-port.js';
 import { parseAddress } from '../config/address.js';
 import type { ClusterMember, Config } from '../config/config.js';
 import { KvError } from '../errors.js';
@@ -108,7 +109,13 @@ async function obtainNodeId(
   };
   const discovery = new Discovery({ ...options, directoryId, record, store, onWaiting });
   onWaiting(discovery.reason);
-  const closePort = await openWaitingPort({ ...port, clock, dataDirectory, source: discovery });
+  const closePort = await openWaitingPort({
+    ...port,
+    server: chooseServer(config),
+    clock,
+    dataDirectory,
+    source: discovery,
+  });
   const found = await discovery.run().finally(closePort);
   return { ...found, seedRecord: discovery.record };
 }

@@ -15,7 +15,7 @@ import { BackupService } from '../api/services/backup-service.js';
 import { ClusterAdmission } from './cluster-admission.js';
 import { LeaderCalls } from '../router/leader-calls.js';
 import { createStepSender } from '../router/migration-steps.js';
-import type { AdminMethods } from '../api/grpc/grpc-js/grpc-js-server.js';
+import type { AdminMethods } from '../api/grpc/method-table.js';
 import { HttpEndpoint } from '../api/grpc/http-endpoint.js';
 import { defaultLimits } from '../config/limits.js';
 import { MetadataCalls } from '../router/metadata-calls.js';

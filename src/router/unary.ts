@@ -66,9 +66,3 @@ export type UnaryMethods = ReadonlyMap<string, UnaryMethod>;
  * user sends it.
  */
 export const forwardedHeader = 'x-quorate-forwarded';
-
-/**
- * The only RPC that may exceed the client request size limit; its limit is
- * `ApiLimits.stepBytesMax`.
- */
-export const stepMigrationPath = '/quorate.v1.Admin/StepMigration';

@@ -2,7 +2,6 @@
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import { noBytes } from '../bytes.js';
 import type { KeyChange } from '../shard/watch/shard-event.js';
-import { framePrefixBytes } from '../wire/grpc-frame.js';
 import { rpc } from '../wire/rpc.js';
 import type { WatchReply } from './watch-types.js';
 
@@ -56,17 +55,4 @@ function encodeEvents(events: readonly KeyEvent[]): Uint8Array {
 export function encodeWatchReply(reply: WatchReply): readonly [Uint8Array, Uint8Array] {
   const { events, ...progress } = reply;
   return [encodeEvents(events), rpc.watch.reply.encode(progress)];
-}
-
-/** Events from this size on are not copied, so that all watchers share their memory. */
-const sharedBytesMin = 1024;
-
-/** Encodes a reply as the chunks of one gRPC message, with its length prefix. */
-export function frameWatchReply(reply: WatchReply): readonly Uint8Array[] {
-  const [events, token] = encodeWatchReply(reply);
-  const prefix = Buffer.allocUnsafe(framePrefixBytes);
-  prefix[0] = 0;
-  prefix.writeUInt32BE(events.length + token.length, 1);
-  const chunks = token.length === 0 ? [prefix, events] : [prefix, events, token];
-  return events.length < sharedBytesMin ? [Buffer.concat(chunks)] : chunks;
 }

@@ -1,5 +1,5 @@
 /**
- * Test support: a client port (either endpoint) that serves test-defined methods, and a client that
+ * Test support: a client port (in either configuration) that serves test-defined methods, and a client that
  * sends arbitrary headers.
  */
 import {
@@ -9,23 +9,20 @@ import {
   type IncomingHttpHeaders,
 } from 'node:http2';
 import type { AccessControl } from '../../src/auth/access.js';
-import { ClientListener } from '../../src/api/grpc/grpc-js/grpc-js-listener.js';
+import { GrpcPort } from '../../src/api/grpc/grpc-port.js';
+import { createMethodTable, type AdminMethods } from '../../src/api/grpc/method-table.js';
 import type { CallMemory } from '../../src/router/call-memory.js';
 import { Deadlines } from '../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../src/api/grpc/lean/relay/relay.js';
-import { createGrpcServer, type AdminMethods } from '../../src/api/grpc/grpc-js/grpc-js-server.js';
 import type { StreamMethods } from '../../src/api/grpc/stream-methods.js';
 import type { RequestBudget } from '../../src/api/grpc/request-budget.js';
-import { LeanListener } from '../../src/api/grpc/lean/lean-listener.js';
 import { defaultLimits, type ApiLimits } from '../../src/config/limits.js';
 import type { UnaryMethods } from '../../src/router/unary.js';
 import { systemClock, type Clock } from '../../src/observe/clock.js';
 
-export const endpointKinds = ['http2', 'lean'] as const;
+export const endpointKinds = ['grpc-js', 'lean'] as const;
 
 export interface TestPort {
   readonly port: number;
-  readonly grpcEndpoint: GrpcEndpoint;
   readonly budget: RequestBudget;
   /** The status of each finished RPC, as reported to the metrics. */
   readonly counted: readonly string[];
@@ -36,6 +33,7 @@ export async function openPort(options: {
   readonly kind: (typeof endpointKinds)[number];
   readonly unaryMethods: UnaryMethods;
   readonly streamMethods?: Partial<StreamMethods>;
+  readonly port?: number;
   readonly limits?: Partial<ApiLimits>;
   readonly clock?: Clock;
   readonly memory?: CallMemory;
@@ -48,10 +46,8 @@ export async function openPort(options: {
   const limits = { ...defaultLimits, ...options.limits };
   const deadlines = new Deadlines(clock);
   const access = options.accessControl && { accessControl: options.accessControl };
-  const servers = createGrpcServer({
+  const methods = createMethodTable({
     limits,
-    clock,
-    deadlines,
     unaryMethods,
     streamMethods: {
       scan: () => Promise.resolve(),
@@ -64,22 +60,17 @@ export async function openPort(options: {
     adminMethods: { Status: () => Promise.resolve({ nodeId: 5 }), ...options.adminMethods },
     ...access,
   });
-  const { open } = kind === 'lean' ? LeanListener : ClientListener;
-  const grpcEndpoint = new GrpcEndpoint(servers);
   const counted: string[] = [];
-  const listener = await open({
+  const listener = await GrpcPort.open({
+    server: kind,
     host: '127.0.0.1',
-    port: 0,
+    port: options.port ?? 0,
     terms: { limits, clock, deadlines, memory, cluster: options.cluster ?? (() => ''), ...access },
-    unaryMethods,
-    pipeline: options.streamMethods?.pipeline,
-    watchKeys: options.streamMethods?.watchKeys,
-    grpcEndpoint,
+    methods,
     onCall: () => (code) => counted.push(code),
   });
   return {
     port: listener.port,
-    grpcEndpoint,
     budget: listener.requestBudget,
     counted,
     async close() {

@@ -38,7 +38,7 @@ function ask(port: TestPort, question: object, version = 'v1'): Promise<Answer> 
 describe('gRPC server reflection', () => {
   let port: TestPort;
   before(async () => {
-    port = await openPort({ kind: 'http2', unaryMethods: new Map() });
+    port = await openPort({ kind: 'lean', unaryMethods: new Map() });
   });
   after(() => port.close());
 

@@ -1,13 +1,8 @@
 import { once } from 'node:events';
-import { Socket } from 'node:net';
 import { expect } from 'chai';
 import type { Identity } from '../../src/auth/identity.js';
-import { forwardedHeader, type RpcEnvironment, type UnaryMethod } from '../../src/router/unary.js';
-import {
-  AuthInterceptor,
-  identityHeader,
-  decodeIdentity,
-} from '../../src/api/grpc/auth-interceptor.js';
+import { forwardedHeader, type UnaryMethod } from '../../src/router/unary.js';
+import { callHeader } from '../../src/api/grpc/grpc-js/grpc-js-server.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 import { connectTo, endpointKinds, framed, openPort, RawCall } from './client-port.js';
@@ -100,22 +95,34 @@ for (const kind of endpointKinds)
       }
     });
 
-    it("passes the certificate's expiry time to the services behind grpc-js (D78)", () => {
-      const identity = { kind: 'user', name: 'ann', expiresAtMs: 10 } as const;
-      const terms = {
-        accessControl: new TestControl({ rights, identity }),
-      } as unknown as RpcEnvironment;
-      const connection = {
-        sendGoaway: () => undefined,
-        destroy: () => undefined,
-        isCongested: () => false,
+    it('ends the open streams of a certificate that has expired (D78)', async () => {
+      const expiring = { rights, nowMs: 0, identity: { kind: 'node', expiresAtMs: 10 } as const };
+      const expire = async (_: object, sink: { access(): unknown }): Promise<void> => {
+        sink.access();
+        expiring.nowMs = 10;
+        sink.access();
       };
-      const entrance = new AuthInterceptor(terms, new Socket(), connection);
-      expect(decodeIdentity(entrance.identity)).to.deep.equal(identity);
+      const port = await openPort({
+        kind,
+        accessControl: new TestControl(expiring),
+        unaryMethods: new Map(),
+        streamMethods: { scan: expire, watch: expire },
+      });
+      const outcomes: unknown[] = [];
+      for (const path of ['/quorate.v1.KV/Scan', '/quorate.v1.Topology/Watch']) {
+        expiring.nowMs = 0;
+        const session = connectTo(port.port);
+        const call = new RawCall(session, path, framed(new Uint8Array()));
+        await call.closed;
+        outcomes.push(call.status, expiring.nowMs);
+        session.destroy();
+      }
+      await port.close();
+      expect(outcomes).to.deep.equal([unauthenticated, 10, unauthenticated, 10]);
     });
 
     it('trusts headers that say a request was forwarded for a user only if the caller is a cluster node', async () => {
-      const claims = { [forwardedHeader]: '1', [identityHeader]: 'node:Infinity:' };
+      const claims = { [forwardedHeader]: '1', [callHeader]: '1' };
       const calls = [rpc.get.path, rpc.transferLeader.path] as const;
       const asked = (headers: object) => ask(calls.map((path) => [path, headers] as const));
       expect(await asked(claims)).to.deep.equal([unauthenticated, unauthenticated]);

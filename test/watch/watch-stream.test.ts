@@ -78,7 +78,7 @@ for (const kind of endpointKinds)
     it('rejects a malformed request without opening a watch', async () => {
       const call = new RawCall(session, rpc.watch.path, framed(Buffer.of(0x12, 0x7f)));
       await call.closed;
-      expect(call.headers['grpc-status']).to.be.oneOf(['3', '13']);
+      expect(call.headers['grpc-status']).to.equal('3');
       expect(sinks).to.deep.equal([]);
     });
 
@@ -95,19 +95,19 @@ for (const kind of endpointKinds)
       await until(() => counts.resumed === 1 && call.bytes > kv.value.length);
     });
 
-    if (kind === 'lean')
-      it('frees the replies of an ended watch if the client does not read them', async () => {
-        const call = new RawCall(session, rpc.watch.path, request);
-        call.stream.pause();
-        await until(() => sinks.length === 1);
-        const kv = { key, value: Buffer.alloc(4096 * KiB), revision: 1, expiresAtMs: 0 };
-        sinks[0]?.send({ events: [{ kind: 0, kv }] });
-        sinks[0]?.end(new KvError('revoked', { code: 'KV_FORBIDDEN', outcome: 'notApplied' }));
-        await until(() => call.stream.readableLength > 0);
-        clock.jump(6000);
-        await until(() => call.stream.closed);
-        expect(call.stream.rstCode).to.equal(constants.NGHTTP2_ENHANCE_YOUR_CALM);
-      });
+    it('frees the replies of an ended watch if the client does not read them', async () => {
+      const call = new RawCall(session, rpc.watch.path, request);
+      call.stream.pause();
+      await until(() => sinks.length === 1);
+      const kv = { key, value: Buffer.alloc(4096 * KiB), revision: 1, expiresAtMs: 0 };
+      sinks[0]?.send({ events: [{ kind: 0, kv }] });
+      sinks[0]?.end(new KvError('revoked', { code: 'KV_FORBIDDEN', outcome: 'notApplied' }));
+      await until(() => call.stream.readableLength > 0);
+      clock.jump(6000);
+      await until(() => call.stream.closed);
+      const { NGHTTP2_ENHANCE_YOUR_CALM: calm, NGHTTP2_INTERNAL_ERROR: internal } = constants;
+      expect(call.stream.rstCode).to.equal(kind === 'lean' ? calm : internal);
+    });
 
     it("does not count against the connection's limit of calls, and ends with it", async () => {
       const calls = Array.from({ length: 20 }, () => new RawCall(session, rpc.watch.path, request));

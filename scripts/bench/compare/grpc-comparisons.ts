@@ -55,7 +55,7 @@ function compareVariants(
   return runComparison({ base, measured, tables }, options);
 }
 
-/** Compares `node:http2` with Quorate's own HTTP/2 implementation. */
+/** Compares grpc-js with Quorate's own HTTP/2 implementation. */
 export const compareHttp2Implementations = (options: ComparisonOptions): Promise<void> =>
   compareVariants(
     defineVariant('node', { flags: { http2: 'node' } }),

@@ -5,17 +5,10 @@
  */
 import type { Socket } from 'node:net';
 import { Caller, CertificateExpired, type UserPermissions } from '../../auth/access.js';
-import type { Identity } from '../../auth/identity.js';
 import type { Cancel } from '../../observe/clock.js';
 import { authorizeRpc, isPublicRpc } from '../../router/rpc-permissions.js';
 import { findClusterMismatch } from '../../router/cluster-guard.js';
 import type { RpcEnvironment } from '../../router/unary.js';
-
-/**
- * The internal header that passes the caller's TLS identity to the in-process grpc-js server. Any
- * value that a client sends is overwritten.
- */
-export const identityHeader = 'x-quorate-identity';
 
 export interface IncomingCall {
   readonly path: string;
@@ -152,22 +145,4 @@ export class AuthInterceptor {
       return false;
     return !caller.isAuthenticated(authorization);
   }
-
-  /** The caller's TLS identity, encoded for `identityHeader`. */
-  get identity(): string {
-    return encodeIdentity(this.caller?.getIdentity());
-  }
-}
-
-function encodeIdentity(identity: Identity | undefined): string {
-  if (identity === undefined || identity.kind === 'rejected') return '';
-  const name = identity.kind === 'user' ? identity.name : '';
-  return `${identity.kind}:${identity.expiresAtMs ?? Infinity}:${name}`;
-}
-
-export function decodeIdentity(text: string | undefined): Identity | undefined {
-  const [kind, expires, name = ''] = text?.split(':') ?? [];
-  const expiresAtMs = Number(expires);
-  if (kind === 'node') return { kind, expiresAtMs };
-  return kind === 'user' ? { kind, name, expiresAtMs } : undefined;
 }

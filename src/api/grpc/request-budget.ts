@@ -3,7 +3,7 @@
  * (D75).
  *
  * Unauthenticated callers can make only health and reflection calls, which are small
- * (relayed-request.ts). These calls have their own count limit and use none of the byte budget, so
+ * (`grpc-js/request-guard.ts`). These calls have their own count limit and use none of the byte budget, so
  * they cannot lock out authenticated callers.
  */
 import { KiB } from '../../bytes.js';
@@ -132,12 +132,4 @@ export class RequestBudget {
 
 function overloadedError(message: string): KvError {
   return new KvError(message, { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 100 });
-}
-
-/**
- * Converts an eviction error to outcome `unknown`, because earlier batches of the evicted Pipeline
- * stream may still be applied.
- */
-export function asPipelineError({ message }: KvError): KvError {
-  return new KvError(message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
 }

@@ -1,6 +1,5 @@
 /**
- * Defines the interfaces and limits of the streaming RPCs, independently of the HTTP/2
- * implementation that carries them.
+ * Defines the interfaces and limits of the streaming RPCs, whichever server carries them.
  */
 import type {
   BatchReply,
@@ -14,23 +13,14 @@ import type {
 } from '../../../proto/messages.js';
 import type { UserPermissions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { KvError } from '../../errors.js';
 import type { Watch, WatchSink } from '../../watch/watch-types.js';
 import { rpc } from '../../wire/rpc.js';
 
 /** The destination of a stream's replies. */
 export interface ReplySink<T> {
-  /**
-   * Queues a reply, and resolves when the stream can take more. Rejects if the client stops reading
-   * for too long.
-   */
+  /** Queues a reply, and resolves when the stream can take more or has ended. */
   send(reply: T): Promise<void>;
-  /**
-   * Queues a reply, and resolves when that reply has been written. Rejects if the client stops
-   * reading for too long.
-   */
-  flush(reply: T): Promise<void>;
-  /** True once the client has cancelled the call or disconnected. */
+  /** True once the call has ended: by its client, its deadline, or replies that were left unread. */
   readonly ended: boolean;
   /**
    * Returns the caller's current permissions, or undefined if the caller is unrestricted. Call it
@@ -40,22 +30,16 @@ export interface ReplySink<T> {
   access(): UserPermissions | undefined;
 }
 
-export interface PipelineSink extends Omit<ReplySink<BatchReply>, 'flush'> {
-  /**
-   * Calls `done` once the replies that are queued now are written, or the call has ended. It is absent
-   * if the sink itself counts its queue against the node's memory.
-   */
-  whenWritten?(done: () => void): void;
-}
+export type PipelineSink = ReplySink<BatchReply>;
 
 /** The handlers of the streaming RPCs. They reject with KvError. */
 export interface StreamMethods {
-  scan(request: ScanRequest, sink: ReplySink<ScanReply>): Promise<void>;
-  range(request: RangeRequest, sink: ReplySink<RangeReply>): Promise<void>;
+  readonly scan: (request: ScanRequest, sink: ReplySink<ScanReply>) => Promise<void>;
+  readonly range: (request: RangeRequest, sink: ReplySink<RangeReply>) => Promise<void>;
   /** Executes a stream of batches, and replies to each in any order. */
   readonly pipeline: (requests: AsyncIterable<BatchRequest>, sink: PipelineSink) => Promise<void>;
   /** Sends encoded topology events until the watcher disconnects. */
-  watch(request: WatchRequest, sink: ReplySink<Uint8Array>): Promise<void>;
+  readonly watch: (request: WatchRequest, sink: ReplySink<Uint8Array>) => Promise<void>;
   /** Opens a KV.Watch. Throws KvError if it is rejected. */
   readonly watchKeys: (request: KeyWatchRequest, sink: WatchSink) => Watch;
 }
@@ -68,13 +52,6 @@ export const unreadMsMax = 30_000;
  * after consuming much of that, so a client that processes each record can look idle for minutes.
  */
 export const scanUnreadMsMax = 300_000;
-
-export function slowClientError(ms: number): KvError {
-  return new KvError(
-    `the client did not read replies for ${ms} ms: read faster, or continue after the last reply`,
-    { code: 'KV_SLOW_CLIENT', outcome: 'unknown' },
-  );
-}
 
 /**
  * Returns true for bidirectional RPCs, whose client may wait for a reply before ending its request.

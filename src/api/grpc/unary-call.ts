@@ -1,5 +1,5 @@
 /**
- * The life cycle of one unary gRPC call, independent of the HTTP/2 implementation. It collects the
+ * The life cycle of one unary gRPC call, whichever server carries it. It collects the
  * request body, enforces the deadline, and produces exactly one reply or error. On the wire, the
  * request is a POST whose body is one length-prefixed message, and the response consists of
  * headers, one message, and trailers with the status.
@@ -8,21 +8,16 @@ import type { UserPermissions } from '../../auth/access.js';
 import { KvError } from '../../errors.js';
 import type { CallReservation } from '../../router/call-memory.js';
 import type { DeadlineWaiter } from '../../router/deadlines.js';
-import { acceptedEncodings, decompress } from './compression.js';
-import {
-  encodeGrpcMessage,
-  framePrefixBytes,
-  parseUnaryBody,
-  parseTimeoutMs,
-} from '../../wire/grpc-frame.js';
+import { tooLargeError } from './call-status.js';
+import { decompress } from './compression.js';
+import type { UnaryRow } from './method-table.js';
+import { framePrefixBytes, parseUnaryBody, parseTimeoutMs } from '../../wire/grpc-frame.js';
 import type { ApiLimits } from '../../config/limits.js';
 import type { ThrottledCall, ReplyFlowControl } from './reply-flow.js';
 import { uncountedBytesMax, type Evictable, type RequestBudget } from './request-budget.js';
 import { rpc } from '../../wire/rpc.js';
-import { toStatusTrailers, toKvError } from '../../wire/status.js';
-import { stepMigrationPath, type CallContext, type UnaryMethod } from '../../router/unary.js';
-
-export const replyContentType = 'application/grpc+proto';
+import { toKvError } from '../../wire/status.js';
+import type { CallContext } from '../../router/unary.js';
 
 /**
  * Creates the error for a call whose deadline has passed. The outcome is `unknown` if the write may
@@ -48,35 +43,6 @@ export function computeDeadline(
   return now + Math.min(timeoutMs ?? limits.timeoutMsDefault, limits.timeoutMsMax);
 }
 
-export function tooLargeError(what: string, size: number, limit: number, option?: string): KvError {
-  const source = option === undefined ? '' : ` (${option})`;
-  return new KvError(`${what} is ${size} bytes, the limit is ${limit}${source}`, {
-    code: 'KV_TOO_LARGE',
-    outcome: 'notApplied',
-    limit,
-    size,
-  });
-}
-
-/** Returns the headers of a trailers-only error response. */
-export function buildErrorResponseHeaders(error: KvError): Readonly<Record<string, string>> {
-  return {
-    'content-type': replyContentType,
-    ...buildStatusTrailers(error),
-    'grpc-accept-encoding': acceptedEncodings,
-  };
-}
-
-/** Returns the trailers that encode an error as a gRPC status. */
-export function buildStatusTrailers(error: KvError): Readonly<Record<string, string>> {
-  const { code, message, details } = toStatusTrailers(error);
-  return {
-    'grpc-status': String(code),
-    'grpc-message': encodeGrpcMessage(message),
-    'grpc-status-details-bin': Buffer.from(details).toString('base64'),
-  };
-}
-
 /**
  * Sends the response of a unary call. At most one of these methods is called, and only while the
  * call is still open.
@@ -91,34 +57,22 @@ export interface UnaryResponder {
   sendErrorAfterRequest(error: KvError): void;
 }
 
-/**
- * Returns the HTTP error status for a request that is not gRPC, or undefined for a gRPC request. A
- * gRPC error has HTTP status 200, which other HTTP/2 clients would take for success.
- */
-export function findNonGrpcHttpStatus(
-  method: string | undefined,
-  contentType: string | undefined,
-): 405 | 415 | undefined {
-  if (method !== 'POST') return 405;
-  // Check the most common value first, because string equality is faster than `startsWith`.
-  if (contentType === 'application/grpc') return undefined;
-  return contentType?.startsWith('application/grpc') === true ? undefined : 415;
-}
-
 /** The properties of a call that are derived from its request headers. */
 export interface UnaryCallHeaders {
   readonly path: string;
   /** The value of the `grpc-timeout` header. */
   readonly timeout: string | undefined;
   /** The value of the `grpc-encoding` header. */
-  readonly encoding: string | undefined;
+  readonly encoding?: string | undefined;
+  /** When the headers arrived, if that was before `begin`. */
+  readonly startedMs?: number;
   /** True if the request has the header that marks it as forwarded by another node. */
   readonly forwarded: boolean;
   /** The caller's permissions, or undefined if the caller is unrestricted. */
   readonly access: UserPermissions | undefined;
   /**
    * Authorizes the caller again, because the body may arrive long after the headers. Throws KvError
-   * if access is now denied. It is undefined for unrestricted callers.
+   * if access is now denied. It may be undefined for unrestricted callers.
    */
   readonly reauthorize: (() => UserPermissions | undefined) | undefined;
 }
@@ -148,18 +102,17 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   private firstChunk: Buffer | undefined;
   private laterChunks: Buffer[] | undefined;
   private receivedBytes = 0;
-  private requestBytesMax = 0;
   private encoding: string | undefined;
   private readonly replyFlow: ReplyFlowControl;
   private readonly requestBudget: RequestBudget;
-  private readonly method: UnaryMethod;
+  private readonly method: UnaryRow;
   private readonly responder: UnaryResponder;
 
   /** The `flow` parameter applies backpressure to the replies on the call's connection. */
   constructor(
     flow: ReplyFlowControl,
     budget: RequestBudget,
-    method: UnaryMethod,
+    method: UnaryRow,
     responder: UnaryResponder,
   ) {
     this.replyFlow = flow;
@@ -176,11 +129,10 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
     this.reauthorize = head.reauthorize;
     this.forwarded = head.forwarded && head.access === undefined;
     if (this.forwarded) this.replyFlow.isFromNode = true;
-    this.requestBytesMax =
-      head.path === stepMigrationPath ? limits.stepBytesMax : limits.requestBytesMax;
     this.encoding = head.encoding;
     try {
-      this.deadlineMs = computeDeadline(parseTimeoutMs(head.timeout), clock.monotonicMs(), limits);
+      const startedMs = head.startedMs ?? clock.monotonicMs();
+      this.deadlineMs = computeDeadline(parseTimeoutMs(head.timeout), startedMs, limits);
     } catch (error) {
       this.rejectEarly(toKvError(error));
       return;
@@ -194,14 +146,16 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
     this.receivedBytes += chunk.length;
     if (this.firstChunk === undefined) this.firstChunk = chunk;
     else (this.laterChunks ??= []).push(chunk);
-    if (this.receivedBytes > this.requestBytesMax + framePrefixBytes) {
+    if (this.receivedBytes > this.method.messageBytesMax + framePrefixBytes) {
       // Report the size from the length prefix, because the rest of the message has not arrived.
       const prefix = Buffer.concat(
         [this.firstChunk, ...(this.laterChunks ?? [])],
         framePrefixBytes,
       );
       const size = Math.max(prefix.readUInt32BE(1), this.receivedBytes - framePrefixBytes);
-      this.rejectEarly(tooLargeError('request', size, this.requestBytesMax, '--request-bytes-max'));
+      this.rejectEarly(
+        tooLargeError('request', size, this.method.messageBytesMax, '--request-bytes-max'),
+      );
     } else if (!isLast && this.receivedBytes > uncountedBytesMax)
       this.requestBudget.setHeldBytes(this, this.receivedBytes);
   }
@@ -222,8 +176,8 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
       const { bytes, isCompressed } = parseUnaryBody(body);
       if (!isCompressed) this.start(bytes);
       else {
-        const { encoding, requestBytesMax } = this;
-        decompress({ bytes, encoding, bytesMax: requestBytesMax }, (error, message) => {
+        const { encoding, method } = this;
+        decompress({ bytes, encoding, bytesMax: method.messageBytesMax }, (error, message) => {
           if (error !== undefined) this.fail(error);
           else if (!this.ended) this.start(message);
         });
@@ -233,7 +187,8 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
     }
   }
 
-  private start(request: Uint8Array): void {
+  /** Starts the call. grpc-js calls this instead of `onData` and `onEnd`, with the whole message. */
+  start(request: Uint8Array): void {
     if (this.deadlineMs <= this.replyFlow.terms.clock.monotonicMs()) {
       this.fail(deadlineError(false));
       return;
@@ -258,7 +213,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
    */
   run(): void {
     if (this.request === undefined || this.failIfRefused()) return;
-    this.method(this.request, this, (error, reply) => {
+    this.method.handle(this.request, this, (error, reply) => {
       if (error !== undefined) this.fail(error);
       else if (reply !== undefined) this.reply(reply);
     });

@@ -23,7 +23,7 @@ import { countSlots, type SlotSpan } from '../../slots/slot-spans.js';
 import type { MigrationRecord, PinRecord, Topology } from '../../meta/topology/topology.js';
 import { leaderRpcKeys, type LeaderCalls, type LeaderRpcKey } from '../../router/leader-calls.js';
 import { rpc, type RpcKey, type RpcReply, type RpcRequest } from '../../wire/rpc.js';
-import type { AdminMethods } from '../grpc/grpc-js/grpc-js-server.js';
+import type { AdminMethods } from '../grpc/method-table.js';
 
 /** Handles a decoded request, and fails with KvError. `forwarded` is true if a node relayed it. */
 type AdminHandler<Key extends RpcKey> = (

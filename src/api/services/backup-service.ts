@@ -19,7 +19,7 @@ import type { BackupSnapshot } from '../../shard/export/backup-snapshot.js';
 import { isServing, SlotOwnership, type SlotState } from '../../shard/migration/slot-state.js';
 import type { Shard } from '../../shard/shard.js';
 import { toSlotOrPin, type Slot } from '../../slots/slot.js';
-import type { AdminMethods } from '../grpc/grpc-js/grpc-js-server.js';
+import type { AdminMethods } from '../grpc/method-table.js';
 
 /**
  * A view is closed after being idle for this long, because its engine snapshot keeps obsolete files

@@ -56,8 +56,8 @@ export class BatchPipeline {
   }
 
   /**
-   * Serves the stream until the requests end. Rejects as soon as the client leaves a reply unread
-   * for too long, even while waiting for the next request.
+   * Serves the stream until the requests end. Rejects as soon as a reply cannot be sent, even
+   * while waiting for the next request.
    */
   async serve(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
     const streamFailed = new Promise<never>((_, reject) => {
@@ -81,8 +81,7 @@ export class BatchPipeline {
       const work = this.serveBatch(request, mayBeLarge, reservation)
         .catch(this.onStreamError)
         .finally(() => {
-          if (this.sink.whenWritten === undefined) reservation?.release();
-          else this.sink.whenWritten(() => reservation?.release());
+          reservation?.release();
           batchesInFlight.delete(work);
         });
       batchesInFlight.add(work);

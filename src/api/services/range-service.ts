@@ -29,7 +29,7 @@ export interface RangeServiceOptions {
 export async function streamRange(
   options: RangeServiceOptions,
   request: RangeRequest,
-  sink: Omit<ReplySink<RangeReply>, 'flush'>,
+  sink: ReplySink<RangeReply>,
 ): Promise<void> {
   checkRequest(options, request);
   const { reverse = false, keysOnly = false, collections = false } = request;

@@ -132,7 +132,7 @@ export class TopologyService {
       while (!sink.ended && !this.closed) {
         // Authenticate again before each event. This throws if the user has been removed.
         sink.access();
-        await sink.flush(this.buildEvent(watcher));
+        await sink.send(this.buildEvent(watcher));
         // If something changed while the event was being sent, send the next one without waiting.
         if (this.hasUpdates(watcher)) continue;
         await new Promise<void>((resolve) => {

@@ -3,10 +3,8 @@
  * RPC with a retryable error that says what the node is waiting for.
  */
 import { serviceDefinition } from '../../../proto/definitions.js';
-import { ClientListener, type ListeningPort } from '../../api/grpc/grpc-js/grpc-js-listener.js';
-import type { ClientListenerOptions } from '../../api/grpc/grpc-js/grpc-js-listener.js';
-import { GrpcEndpoint } from '../../api/grpc/lean/relay/relay.js';
-import { createGrpcServer } from '../../api/grpc/grpc-js/grpc-js-server.js';
+import { GrpcPort, type GrpcPortOptions } from '../../api/grpc/grpc-port.js';
+import { createMethodTable } from '../../api/grpc/method-table.js';
 import { defaultLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
@@ -17,8 +15,8 @@ import type { NodeReport } from './report.js';
 const closeGraceMs = 200;
 
 export interface WaitingPortOptions extends Pick<
-  ClientListenerOptions,
-  'host' | 'port' | 'tls' | 'budget'
+  GrpcPortOptions,
+  'server' | 'host' | 'port' | 'tls' | 'budget'
 > {
   readonly clock: Clock;
   readonly dataDirectory: string;
@@ -28,7 +26,7 @@ export interface WaitingPortOptions extends Pick<
 
 /** Opens the port, and returns the function that closes it. Rejects if the address is in use. */
 export async function openWaitingPort(options: WaitingPortOptions): Promise<() => Promise<void>> {
-  const { clock, dataDirectory, source } = options;
+  const { clock, source } = options;
   const createError = (): KvError =>
     new KvError(`this node is not in a cluster yet: ${source.reason}`, {
       code: 'KV_UNAVAILABLE',
@@ -49,8 +47,8 @@ export async function openWaitingPort(options: WaitingPortOptions): Promise<() =
   );
   const adminNames = Object.keys({ ...serviceDefinition('Admin'), ...serviceDefinition('Backup') });
   const terms = { limits: defaultLimits, clock, deadlines: new Deadlines(clock) };
-  const grpc = createGrpcServer({
-    ...terms,
+  const methods = createMethodTable({
+    limits: terms.limits,
     unaryMethods,
     streamMethods: { scan: refuse, range: refuse, pipeline: refuse, watch: refuse, watchKeys },
     adminMethods: {
@@ -58,16 +56,10 @@ export async function openWaitingPort(options: WaitingPortOptions): Promise<() =
       Discover: () => Promise.resolve(source.report),
     },
   });
-  const listener: ListeningPort = await ClientListener.open({
-    ...options,
-    terms,
-    unaryMethods,
-    grpcEndpoint: new GrpcEndpoint({ ...grpc, dataDirectory }),
-    onCall: () => () => undefined,
-  });
+  const grpc = await GrpcPort.open({ ...options, terms, methods, onCall: () => () => undefined });
   return async () => {
     grpc.health.close();
-    await listener.close(closeGraceMs);
+    await grpc.close(closeGraceMs);
     terms.deadlines.close();
   };
 }

@@ -110,12 +110,17 @@ for (const kind of endpointKinds) {
       const large = gzipSync(Buffer.alloc(200_000));
       const unknown = await post(framed(large, 1), { 'grpc-encoding': 'snappy' });
       expect(unknown.status).to.equal(String(status.UNIMPLEMENTED));
-      expect(unknown.headers['grpc-accept-encoding']).to.equal('identity,deflate,gzip');
       const tooLarge = await post(framed(large, 1), { 'grpc-encoding': 'gzip' });
-      expect(tooLarge.status).to.equal(String(status.INVALID_ARGUMENT));
-      expect(tooLarge.headers['grpc-message']).to.match(/more than 100000 bytes/);
       const damaged = await post(framed(Buffer.from('no gzip'), 1), { 'grpc-encoding': 'gzip' });
-      expect(damaged.status).to.equal(String(status.INVALID_ARGUMENT));
+      const statuses = [tooLarge, damaged].map((call) => Number(call.status));
+      // grpc-js decompresses messages itself, and has its own statuses for these errors.
+      if (kind === 'grpc-js') {
+        expect(statuses).to.deep.equal([status.RESOURCE_EXHAUSTED, status.INTERNAL]);
+        return;
+      }
+      expect(statuses).to.deep.equal([status.INVALID_ARGUMENT, status.INVALID_ARGUMENT]);
+      expect(unknown.headers['grpc-accept-encoding']).to.equal('identity,deflate,gzip');
+      expect(tooLarge.headers['grpc-message']).to.match(/more than 100000 bytes/);
     });
 
     it('echoes the batch id chosen by the client, up to 2^64 - 1', async () => {

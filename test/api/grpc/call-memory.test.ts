@@ -50,7 +50,7 @@ for (const kind of endpointKinds)
         streamMethods: {
           pipeline: (requests, sink) => new BatchPipeline(terms, readLarge, sink).serve(requests),
           range: async (_request, sink) => {
-            while (!sink.ended) await sink.send({ kvs: [kv] });
+            while (!sink.ended) await sink.send({ kvs: [kv, kv] });
           },
         },
       });
@@ -123,8 +123,10 @@ for (const kind of endpointKinds)
 
     it('resets a Range stream whose client never reads', async () => {
       const { closed } = call(rpc.range.path, [rpc.range.request.encode({})], 0);
+      const others = memory.reserve((0.7 * MiB) | 0);
       await awaitEviction();
       await closed;
+      others.release();
     });
   });
 

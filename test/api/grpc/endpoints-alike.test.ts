@@ -1,5 +1,5 @@
 /**
- * Checks that the lean endpoint and the `node:http2` endpoint look the same to clients and metrics.
+ * Checks that the two configurations of the gRPC port look the same to clients and metrics.
  */
 import { once } from 'node:events';
 import { constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
@@ -96,24 +96,20 @@ for (const kind of endpointKinds) {
       expect(await statusOf(put)).to.equal('0');
     });
 
-    it('releases a stream that the service ends before the client does', async () => {
-      const { grpcEndpoint } = port;
-      const request = grpcEndpoint.request.bind(grpcEndpoint);
-      let inner: ClientHttp2Stream | undefined;
-      grpcEndpoint.request = (headers, origin) => (inner = request(headers, origin));
+    it('sends the status of a stream that the service ends before the client does', async () => {
       for (const replies of [false, true]) {
         onPipeline = async (requests, sink) => {
           await requests[Symbol.asyncIterator]().next();
           if (replies) await sink.send({});
           throw new Error('enough');
         };
-        // With a deadline, both endpoints relay the stream to grpc-js.
-        const stream = begin(pipeline, { 'grpc-timeout': '1H' });
+        const stream = begin(pipeline);
         stream.write(empty);
-        await once(stream, replies ? 'trailers' : 'response');
+        const [headers] = await once(stream, replies ? 'trailers' : 'response');
+        expect(headers).to.include({ 'grpc-status': '13' });
         stream.destroy();
-        await waitUntil('the stream to grpc-js is gone', () => inner?.destroyed === true);
       }
+      await waitUntil('both are counted', () => port.counted.length === 2);
     });
 
     it('answers any number of keepalive pings on an idle connection', async () => {

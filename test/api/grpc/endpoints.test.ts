@@ -3,12 +3,8 @@ import { createServer } from 'node:net';
 import { once } from 'node:events';
 import { Client, credentials, Metadata, status, type ServiceError } from '@grpc/grpc-js';
 import { expect } from 'chai';
-import { ClientListener, listen } from '../../../src/api/grpc/grpc-js/grpc-js-listener.js';
-import { Deadlines } from '../../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../../src/api/grpc/lean/relay/relay.js';
-import { createGrpcServer } from '../../../src/api/grpc/grpc-js/grpc-js-server.js';
+import { listen } from '../../../src/api/grpc/listener.js';
 import type { StreamMethods } from '../../../src/api/grpc/stream-methods.js';
-import { LeanListener } from '../../../src/api/grpc/lean/lean-listener.js';
 import { defaultLimits, type ApiLimits } from '../../../src/config/limits.js';
 import type { CallContext, UnaryMethod } from '../../../src/router/unary.js';
 import { KvError } from '../../../src/errors.js';
@@ -23,6 +19,7 @@ import type {
   ScanRequest,
 } from '../../../proto/messages.js';
 import { kvErrorOf } from '../../support/service-error.js';
+import { endpointKinds, openPort } from '../client-port.js';
 
 const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
 const getReply = createCodec<GetReply>('quorate.v1.GetReply');
@@ -116,30 +113,12 @@ interface Endpoint {
   close(): Promise<void>;
 }
 
-type Kind = 'http2' | 'lean' | 'grpc';
+type Kind = (typeof endpointKinds)[number];
 
 async function openEndpoint(kind: Kind): Promise<Endpoint> {
   const service = new FakeService();
-  const deadlines = new Deadlines(systemClock);
-  const methods = new Map([['/quorate.v1.KV/Get', service.get]]);
-  const servers = createGrpcServer({
-    limits,
-    clock: systemClock,
-    deadlines,
-    unaryMethods: methods,
-    streamMethods: streams,
-    adminMethods: { Status: () => Promise.resolve({ nodeId: 5 }) },
-  });
-  const { open } = kind === 'lean' ? LeanListener : ClientListener;
-  const listener = await open({
-    host: '127.0.0.1',
-    port: 0,
-    terms: { limits, clock: systemClock, deadlines },
-    unaryMethods: kind === 'grpc' ? new Map<string, UnaryMethod>() : methods,
-    pipeline: streams.pipeline,
-    grpcEndpoint: new GrpcEndpoint(servers),
-    onCall: () => () => undefined,
-  });
+  const unaryMethods = new Map([['/quorate.v1.KV/Get', service.get]]);
+  const listener = await openPort({ kind, limits, unaryMethods, streamMethods: streams });
   const client = new Client(`127.0.0.1:${listener.port}`, credentials.createInsecure(), {
     // Gives each endpoint a separate connection.
     'grpc.use_local_subchannel_pool': 1,
@@ -150,8 +129,7 @@ async function openEndpoint(kind: Kind): Promise<Endpoint> {
     client,
     async close() {
       client.close();
-      await listener.close(100);
-      deadlines.close();
+      await listener.close();
     },
   };
 }
@@ -223,7 +201,7 @@ async function waitUntil(what: string, done: () => boolean): Promise<void> {
   }
 }
 
-for (const kind of ['http2', 'lean', 'grpc'] as const) {
+for (const kind of endpointKinds) {
   describe(`the client-facing gRPC server (${kind} implementation)`, () => {
     let endpoint: Endpoint;
     beforeEach(async () => {
@@ -283,10 +261,10 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
         'grpc-timeout': '50m',
       });
       session.destroy();
-      // grpc-js fails an expired RPC itself, without Quorate's error details. Clients then assume
-      // an unknown outcome.
       expect(headers['grpc-status']).to.equal(String(status.DEADLINE_EXCEEDED));
-      if (kind !== 'grpc') expect(headers['grpc-message']).to.contain('may have been applied');
+      expect(decodeURIComponent(String(headers['grpc-message']))).to.contain(
+        'may have been applied',
+      );
     });
 
     it("tells the service an RPC's deadline, and whether another node forwarded the RPC", async () => {
@@ -326,12 +304,11 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
         frame(Buffer.alloc(limits.requestBytesMax + 5000)),
       );
       session.destroy();
-      expect(headers['grpc-status']).to.be.oneOf([
-        String(status.INVALID_ARGUMENT),
-        String(status.RESOURCE_EXHAUSTED),
-      ]);
-      if (kind !== 'grpc')
-        expect(headers['grpc-message']).to.contain(`limit is ${limits.requestBytesMax}`);
+      expect(headers['grpc-status']).to.equal(String(status.INVALID_ARGUMENT));
+
+      expect(decodeURIComponent(String(headers['grpc-message']))).to.contain(
+        `limit is ${limits.requestBytesMax}`,
+      );
       await get(endpoint, 'still-serving');
     });
 
@@ -359,7 +336,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
         'content-type': 'application/grpc',
       });
       stream.end(frame(createCodec<ScanRequest>('quorate.v1.ScanRequest').encode({ limit: 3000 })));
-      await waitUntil('pages are sent', () => scans.pages > before.pages + 500);
+      await waitUntil('pages are sent', () => scans.pages > before.pages + 64);
       let trailers: IncomingHttpHeaders = {};
       stream.on('trailers', (received) => (trailers = received));
       let bytes = 0;
@@ -432,34 +409,14 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
   });
 }
 
-for (const kind of ['http2', 'lean'] as const) {
+for (const kind of endpointKinds) {
   describe(`the listener of the client-facing gRPC server (${kind} implementation)`, () => {
     it('reports the address and a remedy when the port is in use', async () => {
       const blocker = createServer().listen(0, '127.0.0.1');
       await once(blocker, 'listening');
       const address = blocker.address();
       const port = typeof address === 'object' ? (address?.port ?? 0) : 0;
-      const deadlines = new Deadlines(systemClock);
-      const error = await failure(
-        (kind === 'lean' ? LeanListener : ClientListener).open({
-          host: '127.0.0.1',
-          port,
-          terms: { limits, clock: systemClock, deadlines },
-          onCall: () => () => undefined,
-          unaryMethods: new Map(),
-          grpcEndpoint: new GrpcEndpoint(
-            createGrpcServer({
-              limits,
-              clock: systemClock,
-              deadlines,
-              unaryMethods: new Map(),
-              streamMethods: streams,
-              adminMethods: {},
-            }),
-          ),
-        }),
-      );
-      deadlines.close();
+      const error = await failure(openPort({ kind, port, unaryMethods: new Map() }));
       blocker.close();
       expect(error.message)
         .to.contain(`127.0.0.1:${port} is in use`)

@@ -1,12 +1,6 @@
 import { expect } from 'chai';
-import { ClientListener } from '../../../src/api/grpc/grpc-js/grpc-js-listener.js';
-import { Deadlines } from '../../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../../src/api/grpc/lean/relay/relay.js';
-import { createGrpcServer } from '../../../src/api/grpc/grpc-js/grpc-js-server.js';
 import { ErrorCode, FrameType } from '../../../src/api/http2/frames.js';
-import { LeanListener } from '../../../src/api/grpc/lean/lean-listener.js';
-import { defaultLimits } from '../../../src/config/limits.js';
-import { systemClock } from '../../../src/observe/clock.js';
+import { endpointKinds, openPort as openTestPort, type TestPort } from '../client-port.js';
 import { data, END, frame, hello, RawPeer, requestBlock, WHOLE } from '../http2/raw-peer.js';
 import { string } from '../http2/hpack-writer.js';
 
@@ -50,43 +44,15 @@ const odd: readonly (readonly [string, Buffer])[] = [
   ],
 ];
 
-type Kind = 'http2' | 'lean';
-
-async function openPort(kind: Kind): Promise<{ port: number; close(): Promise<void> }> {
-  const deadlines = new Deadlines(systemClock);
-  const terms = { limits: defaultLimits, clock: systemClock, deadlines };
-  const servers = createGrpcServer({
-    ...terms,
-    unaryMethods: new Map(),
-    streamMethods: {
-      scan: () => Promise.resolve(),
-      range: () => Promise.resolve(),
-      watchKeys: () => ({ resume: () => undefined, cancel: () => undefined }),
-      pipeline: () => new Promise<void>(() => undefined),
-      watch: () => Promise.resolve(),
-    },
-    adminMethods: { Status: () => Promise.resolve({ nodeId: 5 }) },
-  });
-  const listener = await (kind === 'lean' ? LeanListener : ClientListener).open({
-    host: '127.0.0.1',
-    port: 0,
-    terms,
+const openPort = (kind: (typeof endpointKinds)[number]): Promise<TestPort> =>
+  openTestPort({
+    kind,
     unaryMethods: new Map([['/echo', (request, _call, done) => done(undefined, request)]]),
-    grpcEndpoint: new GrpcEndpoint(servers),
-    onCall: () => () => undefined,
   });
-  return {
-    port: listener.port,
-    async close() {
-      await listener.close(100);
-      deadlines.close();
-    },
-  };
-}
 
-for (const kind of ['http2', 'lean'] as const) {
+for (const kind of endpointKinds) {
   describe(`the client-facing gRPC server (${kind} implementation) with unusual requests`, () => {
-    let port: Awaited<ReturnType<typeof openPort>>;
+    let port: TestPort;
     beforeEach(async () => {
       port = await openPort(kind);
     });
@@ -184,25 +150,30 @@ describe('the lean (hand-written) gRPC server with unusual requests', () => {
     await port.close();
   });
 
-  it('resets a stream of unconsumed tiny frames without affecting other RPCs', async () => {
+  it("resets a relayed stream whose tiny frames exceed the connection's limit, without affecting other RPCs", async () => {
     const port = await openPort('lean');
     const peer = await RawPeer.connect(port.port, hello);
+    const tinyFrames = (id: number, length: number): Buffer =>
+      Buffer.concat(Array.from({ length }, () => data(id, Buffer.of(0), 0)));
+    // An unfinished request leaves room for about 20 more frames.
+    const count = 261_100;
+    const prefix = Buffer.alloc(5);
+    prefix.writeUInt32BE(count, 1);
+    peer.send(frame(FrameType.HEADERS, WHOLE, 1, requestBlock('/echo', [host, grpc])));
     peer.send(
-      frame(FrameType.HEADERS, WHOLE, 1, requestBlock('/quorate.v1.KV/Pipeline', [host, grpc])),
+      data(1, prefix, 0),
+      tinyFrames(1, count),
+      frame(FrameType.PING, 0, 0, Buffer.alloc(8)),
     );
-    // Sends empty messages, each split into five frames.
-    const pieces = Buffer.concat(Array.from({ length: 10_000 }, () => data(1, Buffer.of(0), 0)));
-    for (let n = 0; n < 60 && peer.resetOf(1) === undefined; n++) {
-      peer.send(pieces, frame(FrameType.PING, 0, 0, Buffer.alloc(8)));
-      await peer.until('read', () => peer.of(FrameType.PING).length > n);
-    }
-    await peer.until('ended', () => peer.resetOf(1) !== undefined);
-    expect(peer.resetOf(1)).to.equal(ErrorCode.ENHANCE_YOUR_CALM);
-    const asked = requestBlock('/echo', [host, grpc]);
-    peer.send(frame(FrameType.HEADERS, WHOLE, 3, asked), data(3, message.subarray(0, 2), 0));
-    peer.send(data(3, message.subarray(2), END));
-    await peer.until('the next is served', () => peer.isAnswered(3));
-    expect(peer.bodyOf(3).equals(message)).to.equal(true);
+    await peer.until('read', () => peer.of(FrameType.PING).length > 0);
+    peer.send(
+      frame(FrameType.HEADERS, WHOLE, 3, requestBlock(path, [host, grpc])),
+      tinyFrames(3, 100),
+    );
+    await peer.until('ended', () => peer.resetOf(3) !== undefined);
+    expect(peer.resetOf(3)).to.equal(ErrorCode.ENHANCE_YOUR_CALM);
+    peer.send(data(1, Buffer.alloc(0), END));
+    await peer.until('the other is served', () => peer.bodyOf(1).length > 0);
     peer.close();
     await port.close();
   });

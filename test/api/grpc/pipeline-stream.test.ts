@@ -1,4 +1,4 @@
-/** Tests the lean endpoint's own Pipeline implementation. Most cases also run against grpc-js. */
+/** Tests how both configurations carry the Pipeline RPC. */
 import { once } from 'node:events';
 import type { ClientHttp2Session } from 'node:http2';
 import { gzipSync } from 'node:zlib';
@@ -6,6 +6,7 @@ import { expect } from 'chai';
 import { unreadMsMax, type StreamMethods } from '../../../src/api/grpc/stream-methods.js';
 import { MiB } from '../../../src/bytes.js';
 import { rpc } from '../../../src/wire/rpc.js';
+import { statusToError } from '../../../src/wire/status.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import {
   connectTo,
@@ -114,7 +115,12 @@ for (const kind of endpointKinds) {
     });
 
     it('ends the stream at its deadline', async () => {
-      expect(await statusOf(begin(undefined, { 'grpc-timeout': '1m' }))).to.equal('4');
+      const call = begin(undefined, { 'grpc-timeout': '1H' });
+      call.stream.write(batchOf(1));
+      await waitUntil('the batch arrives', () => ids.length > 0);
+      clock.jump(3_600_000);
+      expect(await statusOf(call)).to.equal('4');
+      expect(statusToError(call.headers, 'node').outcome).to.equal('unknown');
     });
 
     it('applies backpressure to the client while the service is not consuming batches', async () => {

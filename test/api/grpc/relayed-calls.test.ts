@@ -1,13 +1,15 @@
-/** Tests the RPCs that both endpoints relay to grpc-js over one in-process HTTP/2 session. */
+/** Tests the streams of pages: scans, and the topology watches that the lean listener relays. */
 import { mkdirSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { once } from 'node:events';
-import { constants, type ClientHttp2Session } from 'node:http2';
+import { gzipSync } from 'node:zlib';
+import type { ClientHttp2Session } from 'node:http2';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { createSocketPair } from '../../../src/api/grpc/lean/relay/socket-pair.js';
 import { scanUnreadMsMax, type StreamMethods } from '../../../src/api/grpc/stream-methods.js';
 import { KiB } from '../../../src/bytes.js';
+import { rpc } from '../../../src/wire/rpc.js';
 import { statusToError } from '../../../src/wire/status.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import {
@@ -21,6 +23,7 @@ import {
 } from '../client-port.js';
 
 const scanPath = '/quorate.v1.KV/Scan';
+const watchPath = '/quorate.v1.Topology/Watch';
 const empty = framed(Buffer.alloc(0));
 const page = {
   kvs: [{ key: Buffer.of(1), value: Buffer.alloc(256 * KiB), revision: 1, expiresAtMs: 0 }],
@@ -29,11 +32,13 @@ const page = {
 };
 
 for (const kind of endpointKinds)
-  describe(`RPCs that the ${kind} endpoint relays to the node's internal grpc-js server`, () => {
+  describe(`server streams on the ${kind} endpoint`, () => {
     let port: TestPort;
     let clock: ManualClock;
     let session: ClientHttp2Session;
     let scan: StreamMethods['scan'];
+    let watch: () => Promise<void>;
+    let status: () => Promise<object>;
     let sinks: { readonly ended: boolean }[];
 
     beforeEach(async () => {
@@ -46,8 +51,18 @@ for (const kind of endpointKinds)
           sinks.push(sink);
           return scan(request, sink);
         },
+        watch: (_request, sink) => {
+          sinks.push(sink);
+          return watch();
+        },
       };
-      port = await openPort({ kind, clock, unaryMethods: new Map(), streamMethods });
+      port = await openPort({
+        kind,
+        clock,
+        unaryMethods: new Map(),
+        streamMethods,
+        adminMethods: { Status: () => status() },
+      });
       session = connectTo(port.port);
       await once(session, 'remoteSettings');
     });
@@ -68,37 +83,43 @@ for (const kind of endpointKinds)
 
     it('D74: keeps an RPC alive however many RPCs other clients cancel', async () => {
       let finish = (): void => undefined;
-      scan = () => new Promise((resolve) => (finish = resolve));
-      const bystander = new RawCall(session, scanPath, empty);
-      await waitUntil('the scan runs', () => sinks.length === 1);
-      scan = () => new Promise(() => undefined);
+      watch = () => new Promise((resolve) => (finish = resolve));
+      const bystander = new RawCall(session, watchPath, empty);
+      await waitUntil('the watch runs', () => sinks.length === 1);
+      watch = () => new Promise(() => undefined);
       const leaving = [connectTo(port.port), connectTo(port.port)];
       const calls = leaving.flatMap((each) =>
-        Array.from({ length: 650 }, () => new RawCall(each, scanPath, empty)),
+        Array.from({ length: 650 }, () => new RawCall(each, watchPath, empty)),
       );
-      await waitUntil('all scans run', () => sinks.length === 1 + calls.length);
+      await waitUntil('all watches run', () => sinks.length === 1 + calls.length);
       for (const each of leaving) each.destroy();
       await waitUntil('all are told', () => sinks.slice(1).every(({ ended }) => ended));
       finish();
       expect(await statusOf(bystander)).to.equal('0');
     });
 
-    it('propagates a cancellation, even before the RPC has reached grpc-js', async () => {
-      const headers = { ':method': 'POST', ':path': scanPath, 'content-type': 'application/grpc' };
-      // The first RPC starts while the session is still connecting.
-      for (let n = 0; n < 2; n++) {
-        const inner = port.grpcEndpoint.request(headers, { identity: '', isUser: false });
-        if (inner === undefined) throw new Error('no stream');
-        port.grpcEndpoint.cancel(inner);
-        await once(inner, 'close');
-        expect(inner.rstCode).to.equal(constants.NGHTTP2_CANCEL);
-      }
+    it('serves a compressed request, and ends the stream at its deadline', async () => {
+      const limits: unknown[] = [];
+      scan = ({ limit }) => new Promise(() => limits.push(limit));
+      const body = framed(gzipSync(rpc.scanPage.request.encode({ limit: 7 })), 1);
+      const headers = { 'grpc-encoding': 'gzip', 'grpc-timeout': '1H' };
+      const call = new RawCall(session, scanPath, body, headers);
+      await waitUntil('the scan runs', () => sinks.length === 1);
+      clock.jump(3_600_000);
+      await statusOf(call);
+      expect(statusToError(call.headers, 'node')).to.include({
+        code: 'KV_DEADLINE',
+        outcome: 'notApplied',
+      });
+      expect([limits, sinks[0]?.ended]).to.deep.equal([[7], true]);
     });
 
     it('accepts a deadline of 30 days', async () => {
-      scan = roundTrips;
-      const call = new RawCall(session, scanPath, empty, { 'grpc-timeout': '720H' });
-      expect(await statusOf(call)).to.equal('0');
+      [scan, status] = [roundTrips, () => roundTrips().then(() => ({}))];
+      for (const path of [scanPath, rpc.status.path])
+        expect(
+          await statusOf(new RawCall(session, path, empty, { 'grpc-timeout': '720H' })),
+        ).to.equal('0');
     });
 
     it('keeps a scan running as long as its client reads', async () => {

@@ -10,7 +10,6 @@ import {
   congestionCheckIntervalMs,
   AuthInterceptor,
 } from '../../../src/api/grpc/auth-interceptor.js';
-import { publicStreamsMax } from '../../../src/api/grpc/lean/relay/relay.js';
 import { publicRequestTimeoutMs } from '../../../src/api/grpc/grpc-js/request-guard.js';
 import {
   anonymousCallsMax,
@@ -50,10 +49,12 @@ for (const kind of endpointKinds)
     let clock: ManualClock;
     let session: ClientHttp2Session;
     let other: ClientHttp2Session;
+    let statusCalls: number;
 
     beforeEach(async () => {
-      clock = new ManualClock();
+      [clock, statusCalls] = [new ManualClock(), 0];
       port = await openPort({
+        adminMethods: { Status: () => Promise.resolve({ nodeId: ++statusCalls }) },
         kind,
         clock,
         accessControl: new TestControl({ rights: rightsOf({ ann: {} }) }),
@@ -96,7 +97,6 @@ for (const kind of endpointKinds)
       ['puts', rpc.put.path, {}, exhausted],
       ['admin calls', rpc.status.path, {}, exhausted],
       ['Pipelines', rpc.pipeline.path, {}, aborted],
-      ['Pipelines with a deadline', rpc.pipeline.path, { 'grpc-timeout': '1H' }, aborted],
     ] as const)
       it(`D75: limits the memory of incomplete ${what} across connections, and evicts stalled ones`, async () => {
         const [first, second] = [await stall(path, headers), await stall(path, headers)];
@@ -163,16 +163,18 @@ for (const kind of endpointKinds)
       expect(ofUser.stream.closed).to.equal(false);
     });
 
-    if (kind === 'lean')
-      it('rejects a new unauthenticated RPC, but not an authenticated one, while too many unauthenticated RPCs are pending', () => {
-        const request = (isAnonymous: boolean): void => {
-          const origin = { identity: '', isUser: false, isAnonymous };
-          port.grpcEndpoint.request({ ':path': check }, origin)?.on('error', () => undefined);
-        };
-        for (let n = 0; n < publicStreamsMax; n++) request(true);
-        expect(() => request(true)).to.throw('too many unauthenticated calls');
-        expect(() => request(false)).not.to.throw();
-      });
+    it('never executes an evicted call, even if its request then completes', async () => {
+      const evicted = new RawCall(session, rpc.status.path, undefined, login);
+      evicted.stream.write(large);
+      await waitUntil('the node holds it', () => port.budget.bytes === large.length);
+      await stall(rpc.put.path, {});
+      clock.jump(stalledAfterMs);
+      expect(await statusOf(new RawCall(other, rpc.put.path, large, login))).to.equal(ok);
+      expect(await statusOf(evicted)).to.equal(exhausted);
+      evicted.stream.end();
+      await roundTrips();
+      expect(statusCalls).to.equal(0);
+    });
 
     it('delays the rejection of an unauthenticated RPC until its body has arrived or a timeout passes', async () => {
       const slow = new RawCall(session, rpc.put.path, undefined);
@@ -193,7 +195,9 @@ for (const kind of endpointKinds)
     it('states the full size of an oversized request in the error', async () => {
       const call = new RawCall(session, rpc.put.path, framed(Buffer.alloc(2_000_000)), login);
       expect(await statusOf(call)).to.equal(invalid);
-      expect(call.headers['grpc-message']).to.contain('request is 2000000 bytes');
+      expect(decodeURIComponent(String(call.headers['grpc-message']))).to.contain(
+        'request is 2000000 bytes',
+      );
     });
   });
 

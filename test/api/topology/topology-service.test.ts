@@ -28,10 +28,6 @@ class Sink implements ReplySink<Uint8Array> {
   private slow = false;
 
   send(bytes: Uint8Array): Promise<void> {
-    return this.flush(bytes);
-  }
-
-  flush(bytes: Uint8Array): Promise<void> {
     this.told.push(shown(bytes));
     if (!this.slow) return Promise.resolve();
     return new Promise((resolve) => {

@@ -68,7 +68,7 @@ describe('a node without the option --http2', () => {
     }));
 });
 
-describe('a cluster that uses the HTTP/2 server of Node.js (--http2 node)', function () {
+describe('a cluster that uses grpc-js for every RPC (--http2 node)', function () {
   this.timeout(120_000);
 
   it('serves the client, streams, admin calls, health and reflection, and survives the loss of a leader', () =>

@@ -11,7 +11,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { bytes } from '../support/fixture.js';
 import { GrpcWatch } from './grpc-watch.js';
 
-describe('KV.Watch with access control, on the listener of node:http2', function () {
+describe('KV.Watch with access control, on grpc-js', function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;

@@ -219,7 +219,7 @@ export class Calls {
     { place, life, watch }: { readonly place: number; readonly life: Life; readonly watch: Watch },
   ): ReplySink<Uint8Array> {
     const { links } = this.options;
-    const flush = (event: Uint8Array): Promise<void> =>
+    const send = (event: Uint8Array): Promise<void> =>
       new Promise((resolve) => {
         // A lost event is noticed only by the watcher, through its timeout.
         links.carry(endpoint.place, place, () => {
@@ -230,8 +230,7 @@ export class Calls {
         endpoint.life.after(1, resolve);
       });
     return {
-      send: flush,
-      flush,
+      send,
       access: () => undefined,
       get ended(): boolean {
         return watch.ended || life.isOver;

@@ -1,33 +1,43 @@
 /**
- * The gRPC listener built on `node:http2` (`--http2 node`), and the helpers that it shares with the
- * default listener in lean-listener.ts. Unary KV calls take a fast path, and all other calls are
- * relayed to grpc-js.
+ * The listener of the `grpc-js` configuration. It accepts connections with `node:http2`, and hands
+ * every stream to grpc-js after the checks that the library cannot make:
+ *
+ * - grpc-js shows neither handlers nor interceptors a message until it is complete, so it cannot
+ *   bound the memory of partially received requests (rule D75).
+ * - grpc-js gives no access to a call's connection, so it cannot close one whose certificate has
+ *   expired (rule D78), or whose client reads no replies.
  */
 import {
   constants,
   createServer,
-  type Http2Server,
   type Http2Session,
+  type IncomingHttpHeaders,
+  type OutgoingHttpHeaders,
   type ServerHttp2Stream,
 } from 'node:http2';
-import type { AddressInfo, Server, ServerOpts, Socket } from 'node:net';
+import type { Server, Socket } from 'node:net';
 import { status as statusCodes } from '@grpc/grpc-js';
-import { serviceDefinition } from '../../../../proto/definitions.js';
-import { tlsRequiredMessage, type TlsPorts } from '../../../auth/accept.js';
-import type { ConnectionBudget } from '../../../auth/connection-budget.js';
-import { transactionPaths } from '../../../router/peer-forwarder.js';
+import { copyBytes } from '../../../bytes.js';
+import type { KvError } from '../../../errors.js';
 import { clusterHeader } from '../../../router/cluster-guard.js';
-import { hasRedirectDetail, toKvError } from '../../../wire/status.js';
-import { AuthInterceptor, type ClosableConnection } from '../auth-interceptor.js';
-import type { GrpcEndpoint } from '../lean/relay/relay.js';
-import { ErrorCode, goawayFrame, settingsFrame } from '../../http2/frames.js';
-import { TokenBucket, describeResetLimit } from '../../http2/limits.js';
-import { RequestBudget } from '../request-budget.js';
-import { closeForOverload, firstHeaderValue, UnaryEndpoint } from '../unary-endpoint.js';
-import { forwardedHeader, type RpcEnvironment, type UnaryMethods } from '../../../router/unary.js';
-import type { StreamMethods } from '../stream-methods.js';
-import { WatchAllowance } from '../watch-allowance.js';
+import { forwardedHeader } from '../../../router/unary.js';
 import { rpc } from '../../../wire/rpc.js';
+import { hasRedirectDetail, toKvError, toStatusTrailers } from '../../../wire/status.js';
+import { TokenBucket, describeResetLimit } from '../../http2/limits.js';
+import { AuthInterceptor, type ClosableConnection } from '../auth-interceptor.js';
+import { buildTrailersOnlyResponse, findNonGrpcHttpStatus } from '../call-status.js';
+import {
+  createListeningServer,
+  socketOptions,
+  type Listener,
+  type ListenerOptions,
+} from '../listener.js';
+import { ReplyFlowControl } from '../reply-flow.js';
+import { isBidirectional } from '../stream-methods.js';
+import { WatchAllowance } from '../watch-allowance.js';
+import type { GrpcJsServer } from './grpc-js-server.js';
+import type { AdmittedCall } from './handlers.js';
+import { RequestGuard } from './request-guard.js';
 
 /**
  * The rate limit for streams that a client resets. It is just below nghttp2's own limit (a burst of
@@ -36,83 +46,25 @@ import { rpc } from '../../../wire/rpc.js';
  */
 const streamResetRateLimit = { burst: 900, perSecond: 30 } as const;
 
-/**
- * The options for client sockets. TCP keepalive detects dead clients, so that their connections are
- * released.
- */
-export const socketOptions = {
-  noDelay: true,
-  keepAlive: true,
-  keepAliveInitialDelay: 60_000,
-} as const;
-
-export interface ClientListenerOptions {
-  readonly host: string;
-  /** The port to listen on. 0 selects any free port. */
-  readonly port: number;
-  /** The limits and services that all RPCs share. */
-  readonly terms: RpcEnvironment;
-  /** The methods served on the unary fast path. With an empty map, all calls go through grpc-js. */
-  readonly unaryMethods: UnaryMethods;
-  /**
-   * The Pipeline handler, if `LeanListener` should serve that RPC itself instead of relaying it to
-   * grpc-js.
-   */
-  readonly pipeline?: StreamMethods['pipeline'] | undefined;
-  /** The KV.Watch handler, if `LeanListener` should also serve that RPC itself. */
-  readonly watchKeys?: StreamMethods['watchKeys'] | undefined;
-  /** The proxy to grpc-js, for the calls that the listener does not serve itself. */
-  readonly grpcEndpoint: GrpcEndpoint;
-  /**
-   * A metrics hook, called when a call starts. The returned function is called with the name of the
-   * call's final gRPC status, and with true if the client was redirected to another node.
-   */
-  readonly onCall: (
-    path: string,
-    isForwarded: boolean,
-  ) => (code: string, isRedirected?: boolean) => void;
-  /** The TLS settings. Without them the port accepts only plaintext. */
-  readonly tls?: TlsPorts | undefined;
-  /** The node's limit on open connections, shared by all its ports. */
-  readonly budget?: ConnectionBudget;
-}
-
-/** A listening gRPC client port. */
-export interface ListeningPort {
-  readonly port: number;
-  /** The number of open client connections. */
-  readonly connections: number;
-  readonly requestBudget: RequestBudget;
-  /**
-   * Stops listening, lets in-flight calls finish for up to `unreachableGraceMs`, and then closes the remaining
-   * connections.
-   */
-  close(graceMs: number): Promise<void>;
-}
-
 interface OpenSession {
   /** Limits the rate at which this client may reset streams. */
   readonly resets: TokenBucket;
   readonly interceptor: AuthInterceptor;
+  readonly flow: ReplyFlowControl;
   readonly watches: WatchAllowance;
 }
 
-export class ClientListener implements ListeningPort {
-  readonly requestBudget: RequestBudget;
-  private readonly server: Http2Server;
-  /**
-   * The server that owns the listening socket: `server` itself, or the TLS front end that passes
-   * connections to it.
-   */
-  private readonly listeningServer: Server;
+export class GrpcJsListener implements Listener {
+  readonly server: Server;
   private readonly sessions = new Map<Http2Session, OpenSession>();
   private readonly sockets = new Set<Socket>();
-  private readonly options: ClientListenerOptions;
+  private readonly options: ListenerOptions;
+  private readonly grpcJs: GrpcJsServer;
 
-  private constructor(options: ClientListenerOptions) {
+  constructor(options: ListenerOptions, grpcJs: GrpcJsServer) {
     this.options = options;
-    this.requestBudget = new RequestBudget(options.terms);
-    this.server = createServer({
+    this.grpcJs = grpcJs;
+    const server = createServer({
       ...socketOptions,
       settings: {
         initialWindowSize: 1024 * 1024,
@@ -121,115 +73,150 @@ export class ClientListener implements ListeningPort {
       // The memory in MiB that nghttp2 may use per connection. Above it, new streams are refused.
       maxSessionMemory: 128,
     });
-    this.listeningServer = createListeningServer(this.server, options, socketOptions);
-    this.registerServerHandlers();
-  }
-
-  /**
-   * Creates the listener and binds its port. If the port is in use, rejects with a message that
-   * names the address and the remedy.
-   */
-  static async open(options: ClientListenerOptions): Promise<ClientListener> {
-    const listener = new ClientListener(options);
-    await listen(listener.listeningServer, options);
-    return listener;
-  }
-
-  get port(): number {
-    // The cast is safe, because a listening TCP server always has an AddressInfo.
-    return (this.listeningServer.address() as AddressInfo).port;
+    server.on('connection', (socket: Socket) => {
+      this.sockets.add(socket);
+      socket.on('close', () => this.sockets.delete(socket));
+    });
+    server.on('session', (session) => {
+      session.setLocalWindowSize(8 * 1024 * 1024);
+      this.onSession(session);
+    });
+    server.on('stream', (stream, headers) => {
+      this.onStream(stream, headers);
+    });
+    this.server = createListeningServer(server, options, socketOptions);
   }
 
   get connections(): number {
     return this.sessions.size;
   }
 
-  async close(graceMs: number): Promise<void> {
-    await new Promise<void>((resolve) => {
-      const cancel = this.options.terms.clock.after(graceMs, () => {
-        // Destroy the sockets, not the sessions. Destroying a session ends its streams with
-        // NO_ERROR, which gRPC clients report as an internal error.
-        for (const socket of this.sockets) socket.destroy();
-      });
-      this.listeningServer.close(() => {
-        cancel();
-        resolve();
-      });
-      for (const session of this.sessions.keys()) session.close();
-    });
-    this.options.grpcEndpoint.close();
+  sendGoaway(): void {
+    for (const session of this.sessions.keys()) session.close();
   }
 
-  private registerServerHandlers(): void {
-    const { terms, unaryMethods, grpcEndpoint, onCall } = this.options;
-    const budget = this.requestBudget;
-    const unaryEndpoint = new UnaryEndpoint(terms, budget);
-    this.server.on('connection', (socket: Socket) => {
-      this.sockets.add(socket);
-      socket.on('close', () => this.sockets.delete(socket));
+  destroyConnections(): void {
+    // Destroying a session would end its streams with NO_ERROR, which gRPC clients report as an
+    // internal error.
+    for (const socket of this.sockets) socket.destroy();
+  }
+
+  private onSession(session: Http2Session): void {
+    const { terms } = this.options;
+    this.sessions.set(session, {
+      resets: new TokenBucket(streamResetRateLimit, terms.clock),
+      interceptor: new AuthInterceptor(terms, session.socket, toClosableConnection(session)),
+      flow: new ReplyFlowControl(terms, {
+        flushedBytes: () => (session.destroyed ? 0 : session.socket.bytesWritten),
+        disconnect: (reason) => {
+          closeForOverload(session, reason);
+        },
+      }),
+      watches: new WatchAllowance((extra) => {
+        session.settings({ maxConcurrentStreams: terms.limits.streamsMax + extra });
+      }),
     });
-    this.server.on('session', (session) => {
-      this.sessions.set(session, {
-        resets: new TokenBucket(streamResetRateLimit, terms.clock),
-        interceptor: new AuthInterceptor(terms, session.socket, toClosableConnection(session)),
-        watches: new WatchAllowance((extra) => {
-          session.settings({ maxConcurrentStreams: terms.limits.streamsMax + extra });
-        }),
-      });
-      session.setLocalWindowSize(8 * 1024 * 1024);
-      session.on('error', () => {
-        // Ignore connection errors here, because each call on the connection ends through its own
-        // stream.
-      });
-      session.on('close', () => {
-        this.sessions.delete(session);
-      });
+    session.on('error', () => {
+      // Each call on the connection ends through its own stream.
     });
-    this.server.on('stream', (stream, headers) => {
-      const path = headers[':path'] ?? '';
-      const recordStatus = onCall(path, headers[forwardedHeader] !== undefined);
-      const { session } = stream;
-      stream.once('close', () => {
-        recordStatus(
-          getSentStatus(stream),
-          hasRedirectDetail(stream.sentTrailers ?? stream.sentHeaders),
-        );
-        if (stream.rstCode !== constants.NGHTTP2_NO_ERROR) this.countReset(session);
+    session.on('close', () => this.sessions.delete(session));
+  }
+
+  private onStream(stream: ServerHttp2Stream, headers: IncomingHttpHeaders): void {
+    const { session } = stream;
+    const incoming = {
+      path: headers[':path'] ?? '',
+      cluster: headers[clusterHeader]?.toString(),
+      authorization: headers.authorization,
+      timeout: headers['grpc-timeout']?.toString(),
+      forwarded: headers[forwardedHeader] !== undefined,
+    };
+    const recordStatus = this.options.onCall(incoming.path, incoming.forwarded);
+    stream.on('error', () => {
+      // The stream was reset, and a 'close' event follows.
+    });
+    stream.once('close', () => {
+      const status = stream.sentTrailers ?? stream.sentHeaders;
+      recordStatus(toStatusName(status), hasRedirectDetail(status));
+      if (stream.rstCode !== constants.NGHTTP2_NO_ERROR) this.countReset(session);
+    });
+    const connection = session && this.sessions.get(session);
+    // The connection has already closed.
+    if (connection === undefined) return;
+    const { interceptor, flow, watches } = connection;
+    try {
+      const access = interceptor.authorize(incoming);
+      const httpStatus = findNonGrpcHttpStatus(headers[':method'], headers['content-type']);
+      if (httpStatus !== undefined) {
+        respondWithHeadersOnly(stream, { ':status': httpStatus });
+        return;
+      }
+      if (incoming.path === rpc.watch.path) {
+        watches.onWatchOpened();
+        stream.once('close', () => {
+          watches.onWatchClosed();
+        });
+      }
+      this.handOver(stream, headers, {
+        ...incoming,
+        access,
+        flow,
+        startedMs: this.options.terms.clock.monotonicMs(),
+        isAnonymous: interceptor.isAnonymous(incoming),
+        reauthorize: () => interceptor.authorize(incoming),
+        // Unlike `close`, this does not wait for the queued replies.
+        reset: () => stream.destroy(new Error('the call was reset')),
       });
-      const interceptor = session && this.sessions.get(session)?.interceptor;
-      // The connection has already closed.
-      if (interceptor === undefined) return;
-      const incoming = {
-        path,
-        cluster: firstHeaderValue(headers[clusterHeader]),
-        authorization: headers.authorization,
-      };
-      try {
-        const access = interceptor.authorize(incoming);
-        const method = unaryMethods.get(path);
-        const reauthorize = access && (() => interceptor.authorize(incoming));
-        if (method !== undefined) {
-          unaryEndpoint.accept(stream, headers, method, { access, reauthorize });
-          return;
-        }
-        if (path === rpc.watch.path) this.countWatch(stream);
-        const isAnonymous = interceptor.isAnonymous(incoming);
-        const origin = {
-          identity: interceptor.identity,
-          isUser: access !== undefined,
-          isAnonymous,
-        };
-        grpcEndpoint.accept(stream, headers, origin, { terms, budget, path, isAnonymous });
-      } catch (error) {
-        unaryEndpoint.rejectCall(stream, path, toKvError(error));
+    } catch (error) {
+      this.rejectCall(stream, incoming.path, toKvError(error));
+    }
+  }
+
+  /** Lets grpc-js serve a stream. Throws KvError if its timeout is malformed. */
+  private handOver(
+    stream: ServerHttp2Stream,
+    headers: IncomingHttpHeaders,
+    call: AdmittedCall,
+  ): void {
+    const release = this.grpcJs.admit(call, headers);
+    const guard = new RequestGuard(this.options, call, (status) => {
+      // A status would queue behind replies that the client may never read.
+      if (stream.headersSent) call.reset();
+      else {
+        call.sendStatus?.(status);
+        this.afterRequest(stream, () => {
+          stopRequest(stream);
+        });
       }
     });
+    stream.once('close', () => {
+      guard.close();
+      release();
+    });
+    // The guard must also see the chunks that arrive while grpc-js has paused the stream, so it
+    // wraps `push` instead of listening for 'data'.
+    const push = stream.push.bind(stream);
+    stream.push = (chunk: Buffer | null): boolean => {
+      if (chunk === null) guard.end();
+      else if (!guard.admitChunk(chunk)) return true;
+      // A chunk aliases the whole read buffer, which an unauthenticated caller must not keep alive.
+      return push(chunk !== null && guard.isPublic ? copyBytes(chunk) : chunk);
+    };
+    this.grpcJs.serveStream(stream, headers);
   }
 
-  private countWatch(stream: ServerHttp2Stream): void {
-    const watches = stream.session && this.sessions.get(stream.session)?.watches;
-    watches?.onWatchOpened();
-    stream.once('close', () => watches?.onWatchClosed());
+  private rejectCall(stream: ServerHttp2Stream, path: string, error: KvError): void {
+    const send = (): void => {
+      respondWithHeadersOnly(stream, buildTrailersOnlyResponse(toStatusTrailers(error)));
+    };
+    if (isBidirectional(path)) send();
+    else this.afterRequest(stream, send);
+  }
+
+  /** Discards the rest of a rejected request, and then calls `done`. */
+  private afterRequest(stream: ServerHttp2Stream, done: () => void): void {
+    const doneOnce = this.options.requestBudget.deferRejection(done);
+    stream.on('end', doneOnce).on('close', doneOnce).resume();
   }
 
   /**
@@ -264,80 +251,30 @@ function toClosableConnection(session: Http2Session): ClosableConnection {
   };
 }
 
-/** The HTTP/2 frames that tell a plaintext client that this port requires TLS. */
-const tlsRequiredFrames = Buffer.concat([
-  settingsFrame([]),
-  goawayFrame(0, ErrorCode.INADEQUATE_SECURITY, tlsRequiredMessage),
-]);
-
-/**
- * Returns the server that should listen on the port: a TLS front end for `server`, or `server`
- * itself without TLS.
- */
-export function createListeningServer(
-  server: Server,
-  { tls, budget }: ClientListenerOptions,
-  sockets: ServerOpts,
-): Server {
-  const terms = {
-    sockets,
-    callers: 'anyone',
-    protocols: ['h2'],
-    refusal: tlsRequiredFrames,
-  } as const;
-  const listeningServer = tls?.createListener(server, terms) ?? server;
-  budget?.watch(listeningServer);
-  return listeningServer;
+function respondWithHeadersOnly(stream: ServerHttp2Stream, headers: OutgoingHttpHeaders): void {
+  if (stream.destroyed || stream.closed) return;
+  stream.respond(headers, { endStream: true });
+  stopRequest(stream);
 }
 
-/**
- * Binds the server. If the port is in use, rejects with a message that names the address and the
- * remedy.
- */
-export function listen(
-  server: Server,
-  { host, port }: { readonly host: string; readonly port: number },
-): Promise<void> {
-  return new Promise((resolve, reject) => {
-    // Keep this listener attached, so that a later accept error, such as running out of file
-    // descriptors, does not crash the process.
-    server.on('error', (error: NodeJS.ErrnoException) => {
-      reject(error.code === 'EADDRINUSE' ? portInUseError(host, port, error) : error);
-    });
-    server.listen({ host, port, backlog: 1024 }, resolve);
+/** Tells the client of an answered call to stop sending its request. */
+function stopRequest(stream: ServerHttp2Stream): void {
+  // Wait until the headers are sent, because from Node 22 on a reset discards queued headers.
+  setImmediate(() => {
+    if (!stream.destroyed && !stream.readableEnded) stream.close(constants.NGHTTP2_NO_ERROR);
   });
 }
 
-/**
- * Maps RPC paths to metric labels. Only known methods get a label, so that clients cannot create
- * arbitrary label values.
- */
-const methodLabelsByPath: ReadonlyMap<string, string> = new Map([
-  ...[serviceDefinition('KV'), serviceDefinition('Admin'), serviceDefinition('Backup')]
-    .flatMap((service) => Object.values(service))
-    .map(({ path }) => [path, path.slice(path.lastIndexOf('/') + 1)] as const),
-  ...Object.values(transactionPaths).map(
-    (path) => [path, `Txn${path.slice(path.lastIndexOf('/') + 1)}`] as const,
-  ),
-]);
-
-export function toMethodLabel(path: string): string {
-  return methodLabelsByPath.get(path) ?? 'other';
+/** Closes a connection with ENHANCE_YOUR_CALM, and tells the client which limit it exceeded. */
+function closeForOverload(session: Http2Session, reason: string): void {
+  if (session.destroyed) return;
+  const code = constants.NGHTTP2_ENHANCE_YOUR_CALM;
+  session.goaway(code, 0, Buffer.from(reason));
+  session.destroy(new Error(reason), code);
 }
 
-/**
- * Returns the name of the gRPC status sent on a stream. A stream without a status was cancelled by
- * the client.
- */
-function getSentStatus({ sentHeaders, sentTrailers }: ServerHttp2Stream): string {
-  const code = sentTrailers?.['grpc-status'] ?? sentHeaders?.['grpc-status'];
+/** Names the gRPC status that was sent. A call without one was cancelled by its client. */
+function toStatusName(sent: OutgoingHttpHeaders | undefined): string {
+  const code = sent?.['grpc-status'];
   return code === undefined ? 'CANCELLED' : (statusCodes[Number(code)] ?? 'UNKNOWN');
-}
-
-function portInUseError(host: string, port: number, cause: Error): Error {
-  return new Error(
-    `client address ${host}:${port} is in use by another process: ` +
-      'stop it, or choose another port with --client-address',
-    { cause },
-  );
 }

@@ -6,6 +6,7 @@ import type { MethodDefinition, Server, ServerDuplexStream } from '@grpc/grpc-js
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { protoFiles, protoDirectory } from '../../../../proto/files.js';
+import { toGrpcJsError } from './handlers.js';
 import { healthProtoPath } from './health.js';
 import { readRequests } from './read-requests.js';
 
@@ -15,10 +16,7 @@ const reflectionVersions = ['v1', 'v1alpha'] as const;
 /** Maps an encoded reflection request to its encoded reply. */
 type ReflectionHandler = (request: Buffer) => Buffer;
 
-export function addReflection(
-  server: Server,
-  finish: (call: ServerDuplexStream<Buffer, Buffer>, work: Promise<void>) => Promise<void>,
-): void {
+export function addReflection(server: Server): void {
   let loaded: Promise<ReflectionHandler> | undefined;
   const serve = async (call: ServerDuplexStream<Buffer, Buffer>): Promise<void> => {
     const answer = await (loaded ??= loadReflectionHandler());
@@ -33,7 +31,10 @@ export function addReflection(
       { ServerReflectionInfo: { path, ...rawBidiMethod } },
       {
         ServerReflectionInfo: (call: ServerDuplexStream<Buffer, Buffer>) => {
-          void finish(call, serve(call));
+          serve(call).then(
+            () => call.end(),
+            (error: unknown) => call.emit('error', toGrpcJsError(error)),
+          );
         },
       },
     );

@@ -1,16 +1,17 @@
 /**
- * Enforces size and time limits on a request that is relayed to grpc-js, which by itself would
- * buffer messages without a deadline or memory budget. Both listeners pass each chunk through this
- * guard before relaying it.
+ * Enforces size and time limits on a request that grpc-js receives, which by itself would buffer
+ * messages without a deadline or memory budget. Both listeners pass each chunk through this guard
+ * first.
  */
 import { KiB } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import { isPublicRpc } from '../../../router/rpc-permissions.js';
-import type { RpcEnvironment } from '../../../router/unary.js';
 import { framePrefixBytes } from '../../../wire/grpc-frame.js';
-import { rpc } from '../../../wire/rpc.js';
-import { asPipelineError, type Evictable, type RequestBudget } from '../request-budget.js';
-import { tooLargeError } from '../unary-call.js';
+import { tooLargeError, toRejectionStatus, type CallStatus } from '../call-status.js';
+import type { ListenerOptions } from '../listener.js';
+import type { MethodRow } from '../method-table.js';
+import type { Evictable } from '../request-budget.js';
+import type { AdmittedCall } from './handlers.js';
 
 /**
  * The size limit of one message in a public call. Public calls are health and reflection, which
@@ -26,25 +27,17 @@ const overheadBytes = 128;
 /** An RPC that needs no login must send its next message, or end, within this time. */
 export const publicRequestTimeoutMs = 10_000;
 
-export interface RelayedRequestOptions {
-  /** The limits and services that all RPCs share. */
-  readonly terms: RpcEnvironment;
-  readonly budget: RequestBudget;
-  /** The gRPC method path. */
-  readonly path: string;
-  /** True if the cluster requires authentication and the caller has not authenticated. */
-  readonly isAnonymous: boolean;
-}
-
-export class RelayedRequest implements Evictable {
+export class RequestGuard implements Evictable {
   /**
-   * True for health and reflection calls, whose requests are small enough to relay without
+   * True for health and reflection calls, whose requests are small enough to accept without
    * backpressure.
    */
   readonly isPublic: boolean;
   deadlineMs = 0;
-  private readonly options: RelayedRequestOptions;
-  private readonly rejectCall: (error: KvError) => void;
+  private readonly options: ListenerOptions;
+  private readonly path: string;
+  private readonly method: MethodRow | undefined;
+  private readonly rejectCall: (status: CallStatus) => void;
   private isClosed = false;
   private requestBytes = 0;
   /** The bytes of the current message received so far, including its length prefix. */
@@ -56,12 +49,18 @@ export class RelayedRequest implements Evictable {
    * The `reject` callback must end the gRPC call. It is invoked at most once, and never from this
    * constructor.
    */
-  constructor(options: RelayedRequestOptions, reject: (error: KvError) => void) {
+  constructor(
+    options: ListenerOptions,
+    { path, isAnonymous }: AdmittedCall,
+    reject: (status: CallStatus) => void,
+  ) {
     this.options = options;
+    this.path = path;
+    this.method = options.methods.get(path);
     this.rejectCall = reject;
-    this.isPublic = isPublicRpc(options.path);
+    this.isPublic = isPublicRpc(path);
     if (this.isPublic) this.renewDeadline();
-    if (options.isAnonymous) options.budget.addAnonymous(this);
+    if (isAnonymous) options.requestBudget.addAnonymous(this);
   }
 
   /**
@@ -72,20 +71,31 @@ export class RelayedRequest implements Evictable {
     if (this.isClosed) return false;
     const messages = this.countMessages(chunk);
     this.requestBytes += chunk.length;
-    if (!this.isPublic) {
-      // A Pipeline stream counts against the memory budget only with its incomplete message. Other
-      // calls count in full, because grpc-js buffers the whole request until it ends.
-      this.options.budget.setHeldBytes(
-        this,
-        this.isPipeline ? this.messageBytes : this.requestBytes,
-      );
-      return !this.isClosed;
+    if (this.isPublic) this.chargePublicCall(messages);
+    else this.chargeBudget();
+    return !this.isClosed;
+  }
+
+  private chargeBudget(): void {
+    const { method, announcedLength } = this;
+    // grpc-js would reject a large message too, but without the error details that clients read.
+    const hasPrefix = this.messageBytes >= framePrefixBytes;
+    const size = Math.max(hasPrefix ? announcedLength : 0, this.requestBytes - framePrefixBytes);
+    if (method?.kind === 'unary' && size > method.messageBytesMax) {
+      this.evict(tooLargeError('request', size, method.messageBytesMax, '--request-bytes-max'));
+      return;
     }
+    // A bidirectional stream counts only with its incomplete message. Other calls count in full,
+    // because grpc-js buffers the whole request until it ends.
+    const heldBytes = method?.kind === 'bidi' ? this.messageBytes : this.requestBytes;
+    this.options.requestBudget.setHeldBytes(this, heldBytes);
+  }
+
+  private chargePublicCall(messages: number): void {
     this.requestBytes += (messages + 1) * overheadBytes;
     if (this.requestBytes > publicCallBytesMax)
       this.evict(tooLargeError('the request of this call', this.requestBytes, publicCallBytesMax));
     else if (messages > 0) this.renewDeadline();
-    return !this.isClosed;
   }
 
   /**
@@ -94,7 +104,7 @@ export class RelayedRequest implements Evictable {
    */
   end(): boolean {
     this.options.terms.deadlines.remove(this);
-    this.options.budget.release(this);
+    this.options.requestBudget.release(this);
     return !this.isClosed;
   }
 
@@ -102,21 +112,17 @@ export class RelayedRequest implements Evictable {
   close(): void {
     this.isClosed = true;
     this.end();
-    this.options.budget.removeAnonymous(this);
+    this.options.requestBudget.removeAnonymous(this);
   }
 
   evict(error: KvError): void {
     this.close();
-    this.rejectCall(this.isPipeline ? asPipelineError(error) : error);
+    this.rejectCall(toRejectionStatus(this.path, error));
   }
 
   expire(): void {
     const text = `the request brought no message and no end for ${publicRequestTimeoutMs} ms`;
     this.evict(new KvError(text, { code: 'KV_DEADLINE', outcome: 'notApplied' }));
-  }
-
-  private get isPipeline(): boolean {
-    return this.options.path === rpc.pipeline.path;
   }
 
   private renewDeadline(): void {

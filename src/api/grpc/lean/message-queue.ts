@@ -20,6 +20,10 @@ export class MessageQueue {
     return this.bytes < framePrefixBytes ? 0 : this.buffer.readUInt32BE(this.readOffset + 1);
   }
 
+  get isNextCompressed(): boolean {
+    return this.buffer[this.readOffset] === 1;
+  }
+
   push(chunk: Buffer): void {
     if (this.writeOffset + chunk.length > this.buffer.length)
       this.moveToBuffer(Buffer.allocUnsafe(2 * (this.bytes + chunk.length)));
@@ -39,6 +43,13 @@ export class MessageQueue {
     this.readOffset = to;
     if (this.bytes === 0) this.clear();
     return message;
+  }
+
+  /** Removes and returns everything, including the length prefixes. */
+  takeAll(): Buffer {
+    const body = this.buffer.subarray(this.readOffset, this.writeOffset);
+    this.clear();
+    return body;
   }
 
   clear(): void {

@@ -6,10 +6,10 @@
  * cannot raise that limit. A server may reset any number of streams, so a cancelled call is reset
  * from the server's end (D74).
  */
-import { EventEmitter } from 'node:events';
 import { connect, constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import type { OutgoingHttpHeaders, ServerHttp2Stream } from 'node:http2';
-import { ServerCredentials, type Server } from '@grpc/grpc-js';
+import type { Server } from '@grpc/grpc-js';
+import { createInjector } from '../../grpc-js/grpc-js-server.js';
 import { createSocketPair } from './socket-pair.js';
 
 export interface LoopbackSessionOptions {
@@ -38,8 +38,8 @@ export class LoopbackSession {
   /** Connects the session. Throws if no Unix socket can be created. */
   constructor({ server, windowBytes, directories, onClosed }: LoopbackSessionOptions) {
     const socket = createSocketPair(directories, (serverSocket) => {
-      const injector = server.createConnectionInjector(ServerCredentials.createInsecure());
-      findNewestHttp2Server(server).on('stream', (stream: ServerHttp2Stream) => {
+      const { injector, http2Server } = createInjector(server);
+      http2Server.on('stream', (stream: ServerHttp2Stream) => {
         this.onServerStream(stream);
       });
       serverSocket.once('close', () => {
@@ -99,15 +99,4 @@ export class LoopbackSession {
     stream.once('close', () => this.serverStreams.delete(id));
     if (this.cancelledStreamIds.has(id)) stream.close(constants.NGHTTP2_CANCEL);
   }
-}
-
-/**
- * Returns the HTTP/2 server that grpc-js created for the latest connection injector. This reads a
- * private field, so package.json pins the grpc-js version.
- */
-function findNewestHttp2Server(server: Server): EventEmitter {
-  const servers: unknown = Reflect.get(server, 'http2Servers');
-  const newest: unknown = servers instanceof Map ? [...servers.keys()].at(-1) : undefined;
-  if (newest instanceof EventEmitter) return newest;
-  throw new Error('this version of @grpc/grpc-js has no field http2Servers');
 }

@@ -7,12 +7,16 @@ import { encodeHeaderBlock } from '../../../http2/hpack-encoder.js';
 import { ErrorCode } from '../../../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../../../http2/server-stream.js';
 import { type FragmentBudget } from '../fragment-budget.js';
-import { copyBytes } from '../../../../bytes.js';
-import type { KvError } from '../../../../errors.js';
+import { copyBytes, MiB } from '../../../../bytes.js';
 import { UnreadReplies } from '../../../../router/call-memory.js';
-import { pausedRelayBytes, type GrpcEndpoint } from './relay.js';
-import { RelayedRequest, type RelayedRequestOptions } from '../../grpc-js/request-guard.js';
-import { buildErrorResponseHeaders } from '../../unary-call.js';
+import { buildTrailersOnlyResponse, type CallStatus } from '../../call-status.js';
+import type { AdmittedCall } from '../../grpc-js/handlers.js';
+import { RequestGuard } from '../../grpc-js/request-guard.js';
+import type { ListenerOptions } from '../../listener.js';
+import type { Relay } from './relay.js';
+
+/** A relay whose client does not read holds about this much: the upstream window, and the next reply. */
+const pausedRelayBytes = 2 * MiB;
 
 /**
  * The relay stops reading from grpc-js while more than this many response bytes wait for the
@@ -35,8 +39,8 @@ const shuttingDownHeaders = {
 export class StreamRelay implements StreamConsumer {
   private readonly stream: ServerStream;
   private readonly upstream: ClientHttp2Stream;
-  private readonly endpoint: GrpcEndpoint;
-  private readonly request: RelayedRequest;
+  private readonly relay: Relay;
+  private readonly request: RequestGuard;
   private readonly fragmentBudget: FragmentBudget;
   private readonly onStatus: (status: string | undefined) => void;
   /** The cost that this relay has charged to the connection's fragment budget. */
@@ -56,24 +60,24 @@ export class StreamRelay implements StreamConsumer {
   constructor(options: {
     readonly stream: ServerStream;
     readonly upstream: ClientHttp2Stream;
-    readonly endpoint: GrpcEndpoint;
-    readonly limits: RelayedRequestOptions;
+    readonly relay: Relay;
+    readonly listener: ListenerOptions;
+    readonly call: AdmittedCall;
     readonly fragments: FragmentBudget;
     readonly onStatus: (status: string | undefined) => void;
   }) {
     this.stream = options.stream;
     this.upstream = options.upstream;
-    this.endpoint = options.endpoint;
-    this.request = new RelayedRequest(options.limits, (error) => {
-      this.reject(error);
+    this.relay = options.relay;
+    this.request = new RequestGuard(options.listener, options.call, (status) => {
+      this.reject(status);
     });
     this.fragmentBudget = options.fragments;
     this.onStatus = options.onStatus;
-    this.unread = new UnreadReplies(options.limits.terms.memory, {
+    this.unread = new UnreadReplies(options.listener.terms.memory, {
       flushedBytes: () => this.relayedBytes - this.stream.bodyBytes,
       disconnect: () => {
-        this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
-        this.onAborted();
+        this.reset();
       },
     });
     this.registerStreamHandlers();
@@ -93,7 +97,11 @@ export class StreamRelay implements StreamConsumer {
       this.stream.markConsumed(length);
     });
     // Reset the stream if tiny fragments arrive faster than grpc-js consumes them.
-    if (!this.fragmentBudget.isExceeded) return;
+    if (this.fragmentBudget.isExceeded) this.reset();
+  }
+
+  /** Ends the call at once, and discards its unread replies. */
+  reset(): void {
     this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
     this.onAborted();
   }
@@ -105,7 +113,7 @@ export class StreamRelay implements StreamConsumer {
   onAborted(): void {
     this.unread.set(0);
     this.request.close();
-    this.endpoint.cancel(this.upstream);
+    this.relay.cancel(this.upstream);
     // Release the budget now. The upstream stream may take several ticks to close, and other calls
     // must not be rejected meanwhile.
     this.releaseFragments(this.chargedBytes);
@@ -125,9 +133,9 @@ export class StreamRelay implements StreamConsumer {
    * Fails the call with an error status. If the response has already begun, the stream is reset
    * instead, because the status would queue behind replies that the client may never read.
    */
-  private reject(error: KvError): void {
+  private reject(status: CallStatus): void {
     if (this.headersSent || this.isStatusReported) this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
-    else this.finishResponse({ ':status': '200', ...buildErrorResponseHeaders(error) });
+    else this.finishResponse(buildTrailersOnlyResponse(status));
     this.onAborted();
   }
 

@@ -1,0 +1,109 @@
+/**
+ * Connects the services of the streaming RPCs to a `StreamingCall`. These functions decode requests,
+ * encode replies, and choose how many replies may wait for the client.
+ */
+import type { Codec } from '../../../proto/definitions.js';
+import type { BatchRequest } from '../../../proto/messages.js';
+import { invalid, KvError, messageOf } from '../../errors.js';
+import { encodeWatchReply } from '../../watch/key-events.js';
+import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
+import { rpc } from '../../wire/rpc.js';
+import { unreadMsMax, type ReplySink, type StreamMethods } from './stream-methods.js';
+import type { StreamingCall } from './streaming-call.js';
+
+/** A Pipeline queues as many replies as grpc-js would, so that its batches can run concurrently. */
+const pipelineLimits = { repliesMax: 16, msMax: unreadMsMax };
+/** After its watch has ended, a client has this long to read the remaining replies and the status. */
+const unreadWatchGraceMs = 5000;
+
+export function decodeRequest<T>(codec: Pick<Codec<T>, 'decode'>, bytes: Uint8Array): T {
+  try {
+    return codec.decode(bytes);
+  } catch (error) {
+    throw invalid(`malformed protobuf: ${messageOf(error)}`);
+  }
+}
+
+/** Creates the handler of an RPC whose service produces one page after another. */
+export function createPageHandler<Request, Page>(
+  codecs: {
+    readonly request: Pick<Codec<Request>, 'decode'>;
+    readonly reply: Pick<Codec<Page>, 'encode'>;
+  },
+  service: (request: Request, sink: ReplySink<Page>) => Promise<void>,
+  msMax: number,
+): (request: Uint8Array, call: StreamingCall) => Promise<void> {
+  return (request, call) => {
+    const send = async (page: Page): Promise<void> => {
+      await call.send(codecs.reply.encode(page), { repliesMax: 1, msMax });
+      // Reading a page need not wait for I/O, so a long scan could otherwise starve other work.
+      await new Promise<void>((resolve) => {
+        call.terms.clock.atEndOfTick(resolve);
+      });
+    };
+    return service(decodeRequest(codecs.request, request), createSink(call, send));
+  };
+}
+
+export function createPipelineHandler(
+  pipeline: StreamMethods['pipeline'],
+): (requests: AsyncIterable<Uint8Array>, call: StreamingCall) => Promise<void> {
+  return (requests, call) =>
+    pipeline(
+      decodeBatches(requests),
+      createSink(call, (reply) => call.send(encodeBatchReply(reply), pipelineLimits)),
+    );
+}
+
+/** Creates the handler of KV.Watch, whose service has its own budget for unread events. */
+export function createWatchHandler(
+  open: StreamMethods['watchKeys'],
+): (request: Uint8Array, call: StreamingCall) => Promise<void> {
+  return (request, call) => {
+    const watch = open(decodeRequest(rpc.watch.request, request), {
+      access: call.access,
+      send: (reply) => call.write(encodeWatchReply(reply)),
+      end: (error) => {
+        call.fail(error);
+        if (error.code === 'KV_SLOW_CLIENT') call.discardUnreadAfter(0);
+      },
+    });
+    call.onWritable = () => {
+      watch.resume();
+    };
+    return new Promise((resolve) => {
+      call.onEnded = () => {
+        watch.cancel();
+        call.discardUnreadAfter(unreadWatchGraceMs);
+        resolve();
+      };
+      if (call.ended) call.onEnded();
+    });
+  };
+}
+
+function createSink<T>(call: StreamingCall, send: ReplySink<T>['send']): ReplySink<T> {
+  return {
+    send,
+    access: call.access,
+    get ended() {
+      return call.ended;
+    },
+  };
+}
+
+async function* decodeBatches(requests: AsyncIterable<Uint8Array>): AsyncGenerator<BatchRequest> {
+  for await (const bytes of requests) yield parseBatch(bytes);
+}
+
+function parseBatch(message: Uint8Array): BatchRequest {
+  try {
+    return decodeBatch(message);
+  } catch (cause) {
+    throw new KvError(`a batch is malformed protobuf: ${messageOf(cause)}`, {
+      code: 'KV_INTERNAL',
+      outcome: 'unknown',
+      cause,
+    });
+  }
+}
