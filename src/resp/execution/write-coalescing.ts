@@ -2,6 +2,9 @@
  * Coalesces the writes of a one-phase commit into one write per key, because watchers must see only
  * one value of a key per revision. For example, `INCR a`, `SET b 1`, `INCR a`, `SET b 2` becomes
  * `INCRBY a 2`, `SET b 2`.
+ *
+ * Without coalescing, such a pipeline would run as a job, whose slot reservations would force later
+ * pipelines into jobs too.
  */
 import type { OperationOutcome } from '../../router/outcomes.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
