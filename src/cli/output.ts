@@ -15,6 +15,10 @@ export type OutputFormat = 'table' | 'json';
 export { Unhealthy, UsageError };
 
 export function printTable(head: readonly string[], rows: readonly (readonly string[])[]): void {
+  console.log(formatTable(head, rows));
+}
+
+export function formatTable(head: readonly string[], rows: readonly (readonly string[])[]): string {
   // Loaded on first use, because most commands print no table and the import costs startup time.
   const Table = createRequire(import.meta.url)('cli-table3') as typeof CliTable;
   const table = new Table({
@@ -39,7 +43,7 @@ export function printTable(head: readonly string[], rows: readonly (readonly str
     },
   });
   for (const row of rows) table.push(row.map(escapeExceptColours));
-  console.log(table.toString());
+  return table.toString();
 }
 
 export function printJson(value: unknown): void {

@@ -376,12 +376,6 @@ async function releaseResources(options: LocalClusterOptions): Promise<void> {
   if (options.isTemporary) rmSync(options.directory, { recursive: true, force: true });
 }
 
-/** Returns a `redis-cli` command that connects to the cluster, or undefined if no node serves Redis. */
-export function redisCommand({ nodes }: LocalCluster): string | undefined {
-  const address = nodes.find(({ redisAddress }) => redisAddress !== undefined)?.redisAddress;
-  return address && `redis-cli -c -p ${parsePort(address)}`;
-}
-
 /** Returns the message of a JSON log line at level "error", and undefined for any other line. */
 function parseErrorMessage(line: string): string | undefined {
   try {
@@ -391,16 +385,4 @@ function parseErrorMessage(line: string): string | undefined {
   } catch {
     return undefined;
   }
-}
-
-/** Returns the URL of a numbered database on a plain port, or undefined if no node has that port. */
-export function formatRedisUrl(
-  { nodes }: LocalCluster,
-  {
-    hasTls = false,
-    plainDatabase,
-  }: { readonly hasTls?: boolean; readonly plainDatabase?: string | undefined } = {},
-): string | undefined {
-  const address = nodes.find((node) => node.redisPlainAddress !== undefined)?.redisPlainAddress;
-  return address && `${hasTls ? 'rediss' : 'redis'}://${address}/${Number(plainDatabase) || 1}`;
 }

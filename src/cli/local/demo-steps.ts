@@ -28,11 +28,11 @@ export function readSampleRecords(file: string): Map<string, Uint8Array> {
   return new Map(items.map(({ key, value }) => [Buffer.from(key).toString('utf8'), value]));
 }
 
+/** Starts a bar that appears only on a terminal, and is erased when its step ends. */
 export function createProgressBar(total: number, what: string): SingleBar {
   return startProgressBar(total, {
     format: `   {bar} {percentage}% {value}/{total} ${what}, {duration} s`,
-    noTTYOutput: true,
-    notTTYSchedule: 60_000,
+    clearOnComplete: true,
     stream: process.stdout,
   });
 }
@@ -79,6 +79,7 @@ export async function verifyStoredRecords(
     throw new Unhealthy(
       `${missing.length} records are lost or changed, the first is ${missing[0]}`,
     );
+  console.log(`   read back ${records.size} records, all unchanged`);
 }
 
 export async function restartAndCatchUp(

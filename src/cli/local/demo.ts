@@ -19,8 +19,8 @@ import {
   findSampleFile,
   printStep,
 } from './demo-steps.js';
-import { formatRedisUrl, LocalCluster, redisCommand } from '../../testing/local-cluster.js';
-import { fetchAllStatuses, printStatus } from '../cluster/status-command.js';
+import { formatRedisCli, formatRedisUrl, listEndpointSetup } from './hints.js';
+import { LocalCluster } from '../../testing/local-cluster.js';
 import { runReshardDemo } from './reshard-demo.js';
 import { paint } from '../terminal.js';
 
@@ -77,7 +77,6 @@ async function runFailoverDemo(cluster: LocalCluster, client: QuorateClient): Pr
   const records = readSampleRecords(file);
   printStep(`loading ${records.size} records (Debian package descriptions)`);
   await loadWithProgress(client, file, records.size);
-  printStep('reading all of them (linearizable)');
   await verifyStoredRecords(client, records);
 
   const shard = findShardForKey(await client.topology(), probeKey);
@@ -97,8 +96,6 @@ async function runFailoverDemo(cluster: LocalCluster, client: QuorateClient): Pr
   printStep(`starting node ${leader} again`);
   await restartAndCatchUp(cluster, leader, shard);
   await verifyStoredRecords(client, records);
-  console.log('');
-  printStatus(await fetchAllStatuses(client, cluster.endpoints, 2000));
   console.log(`\n${paint.green('nothing lost')}: ${records.size} records written and read back`);
 }
 
@@ -131,27 +128,20 @@ async function measureWriteGap(client: QuorateClient, kill: () => Promise<void>)
 }
 
 function printUsageHints(cluster: LocalCluster): void {
-  const list = cluster.endpoints.join(',');
-  const run = 'npx quorate';
+  const { nodes } = cluster;
   console.log(`\ndashboard: ${paint.bold(`http://${cluster.node(1).httpAddress}/ui/`)}`);
-  console.log(`clients: ${list}`);
-  console.log(
-    `metrics: ${cluster.nodes.map((node) => `http://${node.httpAddress}/metrics`).join(' ')}`,
-  );
+  const redisUrl = formatRedisUrl(nodes);
+  if (redisUrl !== undefined) console.log(`Redis applications: ${paint.bold(redisUrl)}`);
+  const redis = formatRedisCli(nodes);
+  const commands = [
+    ...listEndpointSetup(nodes, process.env),
+    'npx quorate put greeting hello --ttl 60s',
+    'npx quorate get greeting',
+    ...(redis === undefined ? [] : [`${redis} get greeting`]),
+    'npx quorate kv scan --prefix pkg:a --limit 5 --keys-only',
+    'npx quorate cluster status',
+  ];
   console.log('\nTry this in another terminal:');
-  for (const command of [
-    'status',
-    'kv get pkg:0ad',
-    'kv put greeting hello --ttl 60000',
-    'kv incr visits',
-    'kv scan --prefix pkg:a --limit 5',
-    'kv shell',
-  ]) {
-    console.log(`  ${paint.bold(`${run} ${command} -e ${list}`)}`);
-  }
-  const redis = redisCommand(cluster);
-  if (redis !== undefined) console.log(`  ${paint.bold(`${redis} get pkg:0ad`)}`);
-  const redisUrl = formatRedisUrl(cluster);
-  if (redisUrl !== undefined) console.log(`\nRedis applications: ${paint.bold(redisUrl)}`);
+  for (const command of commands) console.log(`  ${paint.bold(command)}`);
   console.log('\nserving until Ctrl-C');
 }

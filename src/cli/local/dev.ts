@@ -1,19 +1,18 @@
 /** Implements `quorate dev`, which runs a local cluster and keeps its data between runs. */
 import { mkdirSync, statfsSync } from 'node:fs';
 import { once } from 'node:events';
-import { resolve } from 'node:path';
+import { dirname, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import {
-  formatRedisUrl,
   LocalCluster,
   NodeStopped,
   type LocalClusterOptions,
-  type LocalNode,
 } from '../../testing/local-cluster.js';
 import { LoopbackNetwork } from '../../testing/network/loopback.js';
 import { TestCluster } from '../../testing/test-cluster.js';
 import { serveFaultRequests } from './fault-protocol.js';
+import { formatRedisUrl } from './hints.js';
 import {
   listExampleCommands,
   enableAccessControl,
@@ -22,7 +21,7 @@ import {
   type LocalCertificates,
 } from './secure.js';
 import { parseInteger } from '../options.js';
-import { formatBytes } from '../output.js';
+import { formatBytes, formatTable } from '../output.js';
 import { chooseCacheSizes } from '../../config/memory-budget.js';
 import { detectResources, resolveSizingOptions, sizeLocalNodes } from '../../config/resources.js';
 import { databaseCount } from '../../slots/databases.js';
@@ -151,9 +150,13 @@ async function finishSetup(
     print(`the cluster was not upgraded: ${messageOf(error)}`);
   });
   const token = certificates && (await enableAccessControl(cluster, certificates));
-  for (const node of cluster.nodes) print(describeNode(node));
+  print(formatNodeTable(cluster));
+  print(`\ndata and logs: ${dirname(cluster.node(1).logFile)}`);
   print(`dashboard: ${certificates ? 'https' : 'http'}://${cluster.node(1).httpAddress}/ui/`);
-  const redisUrl = formatRedisUrl(cluster, { hasTls: certificates !== undefined, plainDatabase });
+  const redisUrl = formatRedisUrl(cluster.nodes, {
+    hasTls: certificates !== undefined,
+    plainDatabase,
+  });
   if (redisUrl !== undefined) print(`Redis applications: ${redisUrl}`);
   if (token !== undefined)
     print(`the user admin may do everything; its token, shown only now: ${token}`);
@@ -178,15 +181,20 @@ function readRedisAddresses(
   };
 }
 
-function describeNode(node: LocalNode): string {
-  const facts = Object.entries({
-    clients: node.clientAddress,
-    http: node.httpAddress,
-    redis: node.redisAddress,
-    'redis without cluster mode': node.redisPlainAddress,
-    log: node.logFile,
-  }).flatMap(([name, value]) => (value === undefined ? [] : [`${name} ${value}`]));
-  return `node ${node.node}: ${facts.join(', ')}`;
+function formatNodeTable(cluster: LocalCluster): string {
+  return formatTable(
+    ['node', 'pid', 'gRPC', 'Redis plain port', 'Redis cluster port', 'HTTP'],
+    cluster.nodes.map((node) =>
+      [
+        node.node,
+        cluster.pid(node.node),
+        node.clientAddress,
+        node.redisPlainAddress,
+        node.redisAddress,
+        node.httpAddress,
+      ].map((cell) => String(cell ?? 'none')),
+    ),
+  );
 }
 
 /**

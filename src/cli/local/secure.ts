@@ -7,7 +7,8 @@ import { join } from 'node:path';
 import { QuorateClient } from '../../client/index.js';
 import { bootstrapPermissions } from '../security/auth-steps.js';
 import { host } from '../../testing/ports.js';
-import { redisCommand, type LocalCluster } from '../../testing/local-cluster.js';
+import { formatRedisCli, listEndpointSetup } from './hints.js';
+import type { LocalCluster } from '../../testing/local-cluster.js';
 import { shellQuote } from '../../config/shell-quote.js';
 
 const adminUserName = 'admin';
@@ -62,15 +63,17 @@ export function listExampleCommands(
   cluster: LocalCluster,
   certificates: LocalCertificates | undefined,
 ): readonly string[] {
-  const status = `npx quorate status -e ${cluster.endpoints.join(',')}`;
-  const redis = redisCommand(cluster);
+  const setup = listEndpointSetup(cluster.nodes, process.env);
+  const status = 'npx quorate cluster status';
+  const redis = formatRedisCli(cluster.nodes);
   const set = 'set greeting hello';
   if (certificates === undefined)
-    return redis === undefined ? [status] : [status, `${redis} ${set}`];
+    return [...setup, status, ...(redis === undefined ? [] : [`${redis} ${set}`])];
   const [ca, certificate, key] = ['ca.crt', 'tls.crt', 'tls.key'].map((name) =>
     shellQuote(join(certificates.user, name)),
   );
   return [
+    ...setup,
     `export QUORATE_TLS=${shellQuote(certificates.user)}`,
     status,
     ...(redis === undefined

@@ -21,14 +21,27 @@ async function expectDashboard(out: string, nodeCount: number): Promise<void> {
   expect((await page.overview()).nodes).to.have.length(nodeCount);
 }
 
+/** Runs the suggested commands in a shell, and returns their output. */
+async function runHints(commands: string): Promise<string> {
+  const env = { ...process.env, NODE: process.execPath, QUORATE: quorate };
+  const script = commands.replaceAll('npx quorate', '"$NODE" "$QUORATE"');
+  return (await promisify(execFile)('sh', ['-ec', script], { env })).stdout;
+}
+
 describe('npm start', function () {
   this.timeout(180_000);
 
-  it('prints the address of a dashboard that works after the demo has killed a node', async () => {
+  async function tryHints(out: string): Promise<void> {
+    await expectDashboard(out, 3);
+    const [, hints = ''] = /another terminal:([^]*)serving until/.exec(out) ?? [];
+    expect(await runHints(hints)).to.match(/^ok.*\nhello\nhello\n[^]*pkg:a[^]*; healthy\n$/);
+  }
+
+  it('prints a dashboard and commands that work after the demo has killed a node', async () => {
     let tried: Promise<void> | undefined;
     const { code, err } = await new QuorateCommand().run(['demo', '--keep'], '', (out, child) => {
-      if (out.includes('Try this'))
-        tried ??= expectDashboard(out, 3).finally(() => child.kill('SIGINT'));
+      if (out.includes('serving until Ctrl-C'))
+        tried ??= tryHints(out).finally(() => child.kill('SIGINT'));
     });
     await (tried ?? expect.fail(err));
     expect(code, err).to.equal(0);
@@ -96,18 +109,14 @@ describe('quorate dev (runs a local development cluster)', function () {
   it('starts a cluster with TLS and permissions, and prints example commands that work', async () => {
     const port = await findFreeBasePort(1);
     const dev = argv`dev --secure --nodes 1 --shards 1 --data ${directory} --port ${port}`;
-    const env = { ...process.env, NODE: process.execPath, QUORATE: quorate };
-    let tried: Promise<{ readonly stdout: string }> | undefined;
+    let tried: Promise<string> | undefined;
     const { code, err, out } = await command.run(dev, '', (text, child) => {
       const [, commands] = /try: ([^]*)serving until Ctrl-C/.exec(text) ?? [];
       if (tried !== undefined || commands === undefined) return;
-      const script = commands.replaceAll('npx quorate', '"$NODE" "$QUORATE"');
-      tried = promisify(execFile)('sh', ['-ec', script], { env }).finally(() =>
-        child.kill('SIGINT'),
-      );
+      tried = runHints(commands).finally(() => child.kill('SIGINT'));
     });
     expect(code, err).to.equal(0);
-    expect((await tried)?.stdout).to.match(/leader[^]*\nOK\n[^]*ready/);
+    expect(await tried).to.match(/leader[^]*\nOK\n[^]*ready/);
     expect(out).to.contain(`Redis applications: rediss://127.0.0.1:${port + 3}/1\n`);
     expect(out).to.match(/its token, shown only now: qt-\w+-\w+\n/);
     // The directory is marked as secure, so the next start does not need --secure.
@@ -133,9 +142,7 @@ describe('quorate dev (runs a local development cluster)', function () {
         if (out.includes('serving until Ctrl-C')) break;
       }
       await expectDashboard(out, 2);
-      const ports = Array.from(out.matchAll(/without cluster mode \S+:(\d+)/g), ([, at]) =>
-        Number(at),
-      );
+      const ports = Array.from(out.matchAll(/^ \d +\d+ +\S+ +\S+:(\d+)/gm), ([, at]) => Number(at));
       expect(ports).to.deep.equal([chosen, port + 13]);
       const [first, second] = ports.map((at) => new RedisClient(at));
       expect([await first?.ask('SET a 1'), await second?.ask('GET a')]).to.deep.equal(['OK', '1']);
