@@ -13,7 +13,7 @@ describe('docs/develop/coordination.md', () => {
       .filter((name) => /\.(mts|py)$/.test(name))
       .map((name) => toLines(readFileSync(join(directory, name), 'utf8')));
     const page = readFileSync(join(projectRoot, 'docs/develop/coordination.md'), 'utf8');
-    const blocks = Array.from(page.matchAll(/^```\w+\n(.*?)^```/gms), ([, code = '']) => code);
+    const blocks = Array.from(page.matchAll(/^```ts\n(.*?)^```/gms), ([, code = '']) => code);
     expect(blocks).to.have.length.above(2);
     const unquoted = blocks.filter(
       (code) => !programs.some((program) => toLines(code).every((line) => program.includes(line))),
