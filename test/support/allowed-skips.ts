@@ -9,7 +9,7 @@ const allowedSkips: readonly { readonly title: string; readonly reason: string }
       'The test sets --disk-reserve-mib above the free space, which is impossible from 1 TiB on.',
   },
   {
-    title: 'describes its services to grpcurl',
+    title: 'grpcurl',
     reason: 'grpcurl is not in Debian, and a machine may have no access to conda-forge.',
   },
   {
