@@ -102,42 +102,20 @@ export function createMethodTable(options: MethodTableOptions): MethodTable {
   return table;
 }
 
-function listStreamRows({ streamMethods, limits }: MethodTableOptions): [string, StreamRow][] {
-  const { pipeline, watchKeys, scan, range, watch } = streamMethods;
-  const messageBytesMax = getMessageBytesMax(limits);
-  const serverStream = { kind: 'serverStream', messageBytesMax } as const;
+function* listStreamRows(options: MethodTableOptions): Iterable<[string, StreamRow]> {
+  const { pipeline, watchKeys, scan, range, watch } = options.streamMethods;
+  const messageBytesMax = getMessageBytesMax(options.limits);
   const encodedEvents = { ...rpc.watchTopology, reply: { encode: (event: Uint8Array) => event } };
-  return [
-    [
-      rpc.pipeline.path,
-      { kind: 'bidi', messageBytesMax, servedBy: 'lean', handle: createPipelineHandler(pipeline) },
-    ],
-    [rpc.watch.path, { ...serverStream, servedBy: 'lean', handle: createWatchHandler(watchKeys) }],
-    [
-      rpc.scan.path,
-      {
-        ...serverStream,
-        servedBy: 'lean',
-        handle: createPageHandler(rpc.scan, scan, scanUnreadMsMax),
-      },
-    ],
-    [
-      rpc.range.path,
-      {
-        ...serverStream,
-        servedBy: 'lean',
-        handle: createPageHandler(rpc.range, range, scanUnreadMsMax),
-      },
-    ],
-    [
-      rpc.watchTopology.path,
-      {
-        ...serverStream,
-        servedBy: 'grpc-js',
-        handle: createPageHandler(encodedEvents, watch, unreadMsMax),
-      },
-    ],
-  ];
+  const serverStreams = [
+    [rpc.watch, 'lean', createWatchHandler(watchKeys)],
+    [rpc.scan, 'lean', createPageHandler(rpc.scan, scan, scanUnreadMsMax)],
+    [rpc.range, 'lean', createPageHandler(rpc.range, range, scanUnreadMsMax)],
+    [rpc.watchTopology, 'grpc-js', createPageHandler(encodedEvents, watch, unreadMsMax)],
+  ] as const;
+  for (const [{ path }, servedBy, handle] of serverStreams)
+    yield [path, { kind: 'serverStream', servedBy, messageBytesMax, handle }];
+  const handle = createPipelineHandler(pipeline);
+  yield [rpc.pipeline.path, { kind: 'bidi', servedBy: 'lean', messageBytesMax, handle }];
 }
 
 function* listAdminRows(options: MethodTableOptions): Iterable<[string, AdminRow]> {

@@ -6,8 +6,10 @@ import { constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node
 import { expect } from 'chai';
 import { createCodec } from '../../../proto/definitions.js';
 import type { BatchRequest } from '../../../proto/messages.js';
+import { chooseServer } from '../../../src/api/grpc/grpc-port.js';
 import type { StreamMethods } from '../../../src/api/grpc/stream-methods.js';
 import type { UnaryMethod } from '../../../src/router/unary.js';
+import { rpc } from '../../../src/wire/rpc.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import {
   connectTo,
@@ -112,6 +114,25 @@ for (const kind of endpointKinds) {
       await waitUntil('both are counted', () => port.counted.length === 2);
     });
 
+    it('accepts a migration step above the size limit of other admin requests', async () => {
+      // The padding is an unknown field of 100 KiB.
+      const padding = Buffer.concat([Buffer.of(0xfa, 0x7f, 0x80, 0xa0, 6), Buffer.alloc(102_400)]);
+      const small = await openPort({
+        kind,
+        unaryMethods: new Map(),
+        limits: { requestBytesMax: 50_000 },
+        adminMethods: { StepMigration: () => Promise.resolve({}) },
+      });
+      const own = connectTo(small.port);
+      const calls = [rpc.stepMigration.path, status].map(
+        (path) => new RawCall(own, path, framed(padding)),
+      );
+      await waitUntil('both are answered', () => calls.every((call) => call.status !== undefined));
+      own.destroy();
+      await small.close();
+      expect(calls.map((call) => call.status)).to.deep.equal(['0', '8']);
+    });
+
     it('answers any number of keepalive pings on an idle connection', async () => {
       for (let n = 0; n < 1200; n++) expect(await ping()).to.equal(null);
     });
@@ -151,3 +172,9 @@ for (const kind of endpointKinds) {
     });
   });
 }
+
+it('either --http2 node or --unary-door grpc selects grpc-js for the gRPC port', () => {
+  expect(chooseServer({ http2: 'lean', unaryDoor: 'http2' })).to.equal('lean');
+  expect(chooseServer({ http2: 'node', unaryDoor: 'http2' })).to.equal('grpc-js');
+  expect(chooseServer({ http2: 'lean', unaryDoor: 'grpc' })).to.equal('grpc-js');
+});

@@ -3,6 +3,7 @@
  * with backpressure, and passes on end of stream, trailers and cancellation.
  */
 import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
+import { status as statusCodes } from '@grpc/grpc-js';
 import { encodeHeaderBlock } from '../../../http2/hpack-encoder.js';
 import { ErrorCode } from '../../../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../../../http2/server-stream.js';
@@ -29,12 +30,7 @@ const queuedBytesMax = 64 * 1024;
  */
 const smallChunkBytesMax = 8 * 1024;
 
-const shuttingDownHeaders = {
-  ':status': '200',
-  'content-type': 'application/grpc+proto',
-  'grpc-status': '14',
-  'grpc-message': 'the node is shutting down',
-} as const;
+const shuttingDownStatus = { code: statusCodes.UNAVAILABLE, message: 'the node is shutting down' };
 
 export class StreamRelay implements StreamConsumer {
   private readonly stream: ServerStream;
@@ -195,7 +191,7 @@ export class StreamRelay implements StreamConsumer {
     if (this.isStatusReported) return;
     const { rstCode } = this.upstream;
     if (!this.headersSent && rstCode !== ErrorCode.ENHANCE_YOUR_CALM)
-      this.finishResponse(shuttingDownHeaders);
+      this.finishResponse(buildTrailersOnlyResponse(shuttingDownStatus));
     else {
       this.stream.reset(rstCode === 0 ? ErrorCode.INTERNAL_ERROR : rstCode);
       this.onAborted();
