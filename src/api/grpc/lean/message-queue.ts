@@ -2,12 +2,11 @@
  * Buffers the body of a streaming request and splits it into length-prefixed gRPC messages. Chunks
  * are copied, so tiny frames use no more memory than their content.
  */
+import { noBytes } from '../../../bytes.js';
 import { framePrefixBytes } from '../../../wire/grpc-frame.js';
 
-const emptyBuffer = Buffer.alloc(0);
-
 export class MessageQueue {
-  private buffer = emptyBuffer;
+  private buffer = noBytes;
   private readOffset = 0;
   private writeOffset = 0;
 
@@ -53,10 +52,10 @@ export class MessageQueue {
   }
 
   clear(): void {
-    this.moveToBuffer(emptyBuffer);
+    this.moveToBuffer(noBytes);
   }
 
-  private moveToBuffer(buffer: Buffer<ArrayBuffer>): void {
+  private moveToBuffer(buffer: Buffer): void {
     this.writeOffset = this.buffer.copy(buffer, 0, this.readOffset, this.writeOffset);
     this.readOffset = 0;
     this.buffer = buffer;
