@@ -8,7 +8,7 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/grpc/lean/relay/loopback-session.ts',
     find: 'serverEnd.close(constants.NGHTTP2_CANCEL);',
     replace: 'stream.close(constants.NGHTTP2_CANCEL);',
-    checks: [tests('api/grpc/relayed-calls')],
+    checks: [tests('api/grpc/server-streams')],
   },
   {
     name: 'lost-forward-called-not-applied',
