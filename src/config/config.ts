@@ -221,7 +221,7 @@ const configSchema = z
     diskReserveMib: integerOption(0, 1024 * 1024)
       .optional()
       .describe(
-        'free disk space below which the node transfers its leaderships and rejects writes, in MiB (default: --engine-memory-mib, from 256 to 768)',
+        'free disk space below which the node transfers its leaderships, and a shard without room on a majority rejects writes, in MiB (default: --engine-memory-mib, from 256 to 768)',
       ),
     logKeptMib: integerOption(1, 1024 * 1024)
       .default(32)
