@@ -15,8 +15,8 @@ import type { ShardTimeSample } from '../observe/metrics.js';
 import { isPin } from '../slots/pins.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { countSlots, iterateSlots, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
-import { encodeTimeCommand } from './apply/codecs/command-codec.js';
-import type { CommandResult, Write } from './apply/command.js';
+import { encodeCommitsCommand, encodeTimeCommand } from './apply/codecs/command-codec.js';
+import type { CommandResult, CommitResult, Write } from './apply/command.js';
 import { ExpirySweep } from './expiry/expiry-sweep.js';
 import { LeaseTimers } from './expiry/leases/lease-timers.js';
 import { beginKeyCheck, type KeyCheck } from './reads/key-check.js';
@@ -35,7 +35,8 @@ import { SlotLoad } from './base/slot-load.js';
 import type { SlotState } from './migration/slot-state.js';
 import { ReadOnlyExecutor } from './executor/read-only-executor.js';
 import { OptimisticExecutor, type Job, type JobCall } from './executor/optimistic-executor.js';
-import { CommitBatcher } from './executor/commit-batcher.js';
+import { encodeCommit } from './apply/commands/optimistic-commit.js';
+import { ProposalBatcher } from './base/proposal-batcher.js';
 import type { EventHistory } from './watch/event-history.js';
 import { ShardViews } from './reads/views/shard-view.js';
 import type { ShardTime } from './base/time-scale.js';
@@ -150,10 +151,15 @@ export class Shard {
     const proposeBootstrap = this.commands.proposeBootstrap.bind(this.commands);
     this.expirySweep = new ExpirySweep({ ...common, proposeBootstrap });
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
-    const commitBatcher = new CommitBatcher(group, nowMs);
+    const commits = new ProposalBatcher<Uint8Array, CommitResult>({
+      group,
+      encode: (encoded) => encodeCommitsCommand(encoded, nowMs()),
+      measureBytes: ({ length }) => length,
+      pickResult: ({ commitResults }, n) => commitResults?.[n] ?? 'changed',
+    });
     this.executor = new OptimisticExecutor({
       ...common,
-      commit: (run) => commitBatcher.submit(run),
+      commit: (run) => commits.add(encodeCommit(run)),
       drainWrites: () => this.drainWrites(),
     });
     this.writes = new ShardWrites({ ...common, writeBatcher, readGate: gate, slotLoad });

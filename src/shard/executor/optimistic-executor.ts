@@ -8,6 +8,7 @@
  * retried.
  */
 import { KvError } from '../../errors.js';
+import type { ProposeOutcome } from '../../group/group.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Lane } from '../../observe/run-queue.js';
 import { noKey, type Slot } from '../../slots/slot.js';
@@ -20,7 +21,6 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import { KeySnapshot } from './key-snapshot.js';
 import { crossSlotError, notServedError, writeError } from '../base/shard-errors.js';
 import type { ShardTime } from '../base/time-scale.js';
-import type { CommitOutcome } from './commit-batcher.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
 import { OutsideSlotError } from '../values/key-source.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
@@ -91,7 +91,8 @@ export interface OptimisticExecutorOptions {
   readonly clock: Clock;
   readonly machine: ShardMachine;
   readonly turns: SlotTurns;
-  readonly commit: (run: OptimisticCommit) => Promise<CommitOutcome>;
+  /** Proposes a commit with the others of this tick. Throws RangeError if it cannot be encoded. */
+  readonly commit: (run: OptimisticCommit) => Promise<ProposeOutcome<CommitResult>>;
   readonly now: () => ShardTime;
   readonly random: () => number;
   /**
@@ -297,7 +298,7 @@ export class OptimisticExecutor {
       return this.settleJobs(results, 'changed');
     }
     for (const { call } of results.keys()) call.mayHaveApplied = true;
-    let outcome: CommitOutcome;
+    let outcome: ProposeOutcome<CommitResult>;
     try {
       const run = { ...buildCommit(), receipts: this.receipts.build(results) };
       close();

@@ -11,16 +11,10 @@ import {
   encodePrepareCommand,
 } from '../../apply/transactions/commands.js';
 import type { Commit, Finish, Vote } from '../../apply/transactions/part.js';
+import { ProposalBatcher } from '../../base/proposal-batcher.js';
 
-/** The approximate size limit of a shared entry. A larger prepare is proposed alone. */
-const commandBytesMax = 64 * 1024;
 /** The delay before finishes are proposed again while the group's queue is full. */
 const finishRetryMs = 5;
-
-interface Pending<T> {
-  readonly item: T;
-  readonly done: (outcome: ProposeOutcome<Vote>) => void;
-}
 
 export interface RoundLogOptions {
   readonly group: Pick<Group<CommandResult>, 'propose' | 'atEndOfTick'>;
@@ -32,67 +26,54 @@ export interface RoundLogOptions {
 
 export class RoundLog {
   private readonly options: RoundLogOptions;
-  private readonly prepares: Pending<Uint8Array>[] = [];
-  private prepareBytes = 0;
-  private readonly finishes: Pending<Finish>[] = [];
+  private readonly prepares: ProposalBatcher<Uint8Array, Vote>;
+  private readonly finishes: ProposalBatcher<Finish, Vote>;
 
   constructor(options: RoundLogOptions) {
     this.options = options;
-  }
-
-  /** Proposes a prepare that `encodePrepare` has encoded. */
-  prepare(item: Uint8Array): Promise<ProposeOutcome<Vote>> {
-    return new Promise((done) => {
-      if (this.prepareBytes + item.length > commandBytesMax) this.proposePrepares();
-      this.prepareBytes += item.length;
-      if (this.prepares.push({ item, done }) > 1) return;
-      this.options.group.atEndOfTick(() => {
-        this.proposePrepares();
-      });
+    const { group, nowMs, isLeading } = options;
+    const common = { group, isLeading, pickResult: pickVote };
+    this.prepares = new ProposalBatcher({
+      ...common,
+      encode: (prepares) => encodePrepareCommand(prepares, nowMs()),
+      measureBytes: ({ length }) => length,
+    });
+    this.finishes = new ProposalBatcher({
+      ...common,
+      encode: (finishes) => encodeFinishCommand(finishes, nowMs()),
+      // A finish has only a few bytes, so those of one tick always fit in an entry.
+      measureBytes: () => 0,
     });
   }
 
-  /** Rejects with RangeError if the commit cannot be encoded. */
-  commit(item: Commit): Promise<ProposeOutcome<Vote>> {
+  /** Proposes a prepare that `encodePrepare` has encoded. */
+  prepare(encoded: Uint8Array): Promise<ProposeOutcome<Vote>> {
+    return this.prepares.add(encoded);
+  }
+
+  /** Proposes a commit at once, in an entry of its own. Rejects with RangeError if it cannot be encoded. */
+  commit(commit: Commit): Promise<ProposeOutcome<Vote>> {
+    const { group, nowMs, isLeading } = this.options;
     return new Promise((done) => {
-      this.propose([{ item, done }], (logTimeMs) => encodeCommitCommand(item, logTimeMs));
+      if (!isLeading()) done({ kind: 'notApplied', reason: 'notLeader' });
+      else
+        group.propose(encodeCommitCommand(commit, nowMs()), (outcome) => {
+          if (outcome.kind !== 'applied') done(outcome);
+          else done({ ...outcome, result: pickVote(outcome.result, 0) });
+        });
     });
   }
 
   /** A full queue delays a finish but never refuses it, because its locks hold up other work (T4). */
-  async finish(item: Finish): Promise<ProposeOutcome<unknown>> {
-    const { group, clock } = this.options;
+  async finish(finish: Finish): Promise<ProposeOutcome<unknown>> {
     for (;;) {
-      const outcome = await new Promise<ProposeOutcome<Vote>>((done) => {
-        if (this.finishes.push({ item, done }) > 1) return;
-        group.atEndOfTick(() => {
-          const pending = this.finishes.splice(0);
-          const items = pending.map((each) => each.item);
-          this.propose(pending, (logTimeMs) => encodeFinishCommand(items, logTimeMs));
-        });
-      });
+      const outcome = await this.finishes.add(finish);
       if (outcome.kind !== 'notApplied' || outcome.reason !== 'overloaded') return outcome;
-      await new Promise<void>((resolve) => clock.after(finishRetryMs, resolve));
+      await new Promise<void>((resolve) => this.options.clock.after(finishRetryMs, resolve));
     }
   }
+}
 
-  private proposePrepares(): void {
-    const pending = this.prepares.splice(0);
-    const items = pending.map(({ item }) => item);
-    this.prepareBytes = 0;
-    if (pending.length > 0)
-      this.propose(pending, (logTimeMs) => encodePrepareCommand(items, logTimeMs));
-  }
-
-  private propose<T>(pending: readonly Pending<T>[], encode: (ms: number) => Uint8Array): void {
-    const { group, nowMs, isLeading } = this.options;
-    const answer = (outcome: ProposeOutcome<CommandResult>): void => {
-      for (const [n, { done }] of pending.entries()) {
-        if (outcome.kind !== 'applied') done(outcome);
-        else done({ ...outcome, result: outcome.result.votes?.[n] ?? 'changed' });
-      }
-    };
-    if (isLeading()) group.propose(encode(nowMs()), answer);
-    else answer({ kind: 'notApplied', reason: 'notLeader' });
-  }
+function pickVote({ votes }: CommandResult, n: number): Vote {
+  return votes?.[n] ?? 'changed';
 }
