@@ -109,8 +109,6 @@ export class Store {
     this.readBatcher = new RequestBatcher({
       getBatchKey: findOwner,
       atEndOfTick,
-      clock,
-      usesNagle: () => false,
       measureBytes: () => 0,
       sendBatch: (keys) => this.readBatch(keys),
     });
@@ -121,9 +119,6 @@ export class Store {
       measureBytes: ({ operation }) => (operation.kind === 'put' ? operation.value.length : 0),
       sendBatch: (writes) => this.writeBatch(writes),
       atEndOfTick,
-      clock,
-      // Only forwarded writes wait, because a leader on this node batches its writes itself.
-      usesNagle: ({ operation }) => !this.leads(operation.key),
     });
     this.putSessions = new PutSessions(this.writeBatcher, clock);
   }

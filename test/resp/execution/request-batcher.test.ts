@@ -1,12 +1,7 @@
 import { expect } from 'chai';
 import { KiB } from '../../../src/bytes.js';
 import { KvError, type ErrorCode, type Outcome } from '../../../src/errors.js';
-import {
-  nagleCountMax,
-  nagleMsMax,
-  RequestBatcher,
-} from '../../../src/resp/execution/request-batcher.js';
-import { ManualClock } from '../../support/manual-clock.js';
+import { RequestBatcher } from '../../../src/resp/execution/request-batcher.js';
 
 const failure = (code: ErrorCode, outcome: Outcome = 'notApplied'): KvError =>
   new KvError(code, { code, outcome });
@@ -31,8 +26,6 @@ describe('single-key Redis requests that arrive in the same event-loop tick', ()
         return Promise.resolve(all.map((each) => answer(each, all.length)));
       },
       atEndOfTick: setImmediate,
-      usesNagle: () => false,
-      clock: new ManualClock(),
     });
   });
 
@@ -86,68 +79,5 @@ describe('single-key Redis requests that arrive in the same event-loop tick', ()
     asked = [];
     await results(...Array.from({ length: 600 }, (_, n) => `a${n}x`));
     expect(asked.map((each) => each.split(' ').length)).to.deep.equal([256, 256, 88]);
-  });
-});
-
-describe("forwarded Redis writes, which follow Nagle's algorithm", () => {
-  let clock: ManualClock;
-  /** The batches that were sent, each with the function that ends it. */
-  let sent: { readonly names: string; readonly end: (error?: KvError) => void }[];
-  let answered: string[];
-  let batcher: RequestBatcher<string, string>;
-
-  beforeEach(() => {
-    [clock, sent, answered] = [new ManualClock(), [], []];
-    batcher = new RequestBatcher({
-      // The first letter names the shard, and this node leads shard l.
-      getBatchKey: ([letter]) => letter,
-      usesNagle: ([letter]) => letter !== 'l',
-      measureBytes: (request) => (request.endsWith('large') ? 64 * KiB : 1),
-      sendBatch: (all) =>
-        new Promise((resolve, reject) => {
-          const end = (error?: KvError): void => (error ? reject(error) : resolve(all));
-          sent.push({ names: all.join(' '), end });
-        }),
-      atEndOfTick: setImmediate,
-      clock,
-    });
-  });
-
-  /** Adds the requests in one tick, and returns all batches so far. */
-  async function add(...names: readonly string[]): Promise<readonly string[]> {
-    for (const name of names) batcher.add(name, () => answered.push(name));
-    await clock.settle();
-    return sent.map((batch) => batch.names);
-  }
-
-  it('wait for the reply or failure of the batch in flight to their shard, unless this node leads it', async () => {
-    await add('a1', 'l1');
-    await add('a2', 'b1', 'l2');
-    expect(await add('a3')).to.deep.equal(['a1', 'l1', 'b1', 'l2']);
-    sent[0]?.end();
-    expect((await add()).slice(4)).to.deep.equal(['a2 a3']);
-    await add('a4');
-    sent[4]?.end(failure('KV_UNAVAILABLE', 'unknown'));
-    expect((await add()).slice(5)).to.deep.equal(['a4']);
-    expect(answered).to.deep.equal(['a1', 'a2', 'a3']);
-    expect(clock.timersSet).to.equal(0);
-  });
-
-  it('wait only briefly for a stalled batch, and are sent once', async () => {
-    await add('a1');
-    await add('a2large', 'a3large');
-    clock.jump(nagleMsMax);
-    expect(await add()).to.deep.equal(['a1', 'a2large', 'a3large']);
-    sent[0]?.end();
-    await add();
-    expect(await add('a4')).to.have.length(3);
-    sent[1]?.end();
-    expect((await add()).slice(3)).to.deep.equal(['a4']);
-  });
-
-  it('do not wait if they are many', async () => {
-    await add('a');
-    const many = Array.from({ length: nagleCountMax + 1 }, (_, n) => `a${n}`);
-    expect(await add(...many)).to.deep.equal(['a', many.join(' ')]);
   });
 });
