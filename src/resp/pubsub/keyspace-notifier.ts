@@ -90,10 +90,10 @@ export class KeyspaceNotifier {
       });
   }
 
-  /** Publishes the held events that precede a job's commit in its slot. */
-  publishUpTo({ slot, index }: CommitPosition): void {
+  /** Publishes the held events that precede a job's commit in its slots. */
+  publishUpTo({ hasSlot, index }: CommitPosition): void {
     for (const each of this.held.splice(0))
-      if (each.change.slot === slot && each.index <= index) this.publishChange(each.change);
+      if (hasSlot(each.change.slot) && each.index <= index) this.publishChange(each.change);
       else this.held.push(each);
   }
 

@@ -36,7 +36,8 @@ export interface Job<T> {
 
 /** The place of a job's writes in its shard's log. */
 export interface CommitPosition {
-  readonly slot: Slot;
+  /** Returns true for the job's slot, or for each slot of its round. */
+  readonly hasSlot: (slot: Slot) => boolean;
   readonly index: LogIndex;
 }
 

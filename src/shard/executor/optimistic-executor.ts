@@ -310,8 +310,10 @@ export class OptimisticExecutor {
       for (const { reject } of results.keys()) reject(asError(error));
       return [];
     }
-    if (outcome.kind === 'applied')
-      return this.settleJobs(results, outcome.result, { slot, index: outcome.index });
+    if (outcome.kind === 'applied') {
+      const position = { hasSlot: (other: Slot) => other === slot, index: outcome.index };
+      return this.settleJobs(results, outcome.result, position);
+    }
     if (outcome.kind === 'notApplied') {
       for (const { call } of results.keys()) call.mayHaveApplied = false;
       // A smaller batch may fit in a log entry.

@@ -1,12 +1,10 @@
 /** A Redis port on a single shard, whose Raft group and clock the test controls. */
 import { defaultLimits } from '../../../src/config/limits.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
-import {
-  RespListener,
-  type RespListenerOptions,
-} from '../../../src/resp/connection/resp-listener.js';
+import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
+import type { DispatchContext } from '../../../src/resp/execution/dispatch.js';
 import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { Store } from '../../../src/resp/execution/store.js';
 import { Deadlines } from '../../../src/router/deadlines.js';
@@ -49,7 +47,7 @@ export class ShardRedis {
 
   /** `routing` can make the port forward its requests, as if another node led the shard. */
   static async open(
-    context: Partial<RespListenerOptions['context']> = {},
+    context: Partial<Omit<DispatchContext, 'client'>> = {},
     routing: Partial<DispatchOptions> = {},
   ): Promise<ShardRedis> {
     const served = ServedShard.leading();

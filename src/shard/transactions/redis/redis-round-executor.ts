@@ -7,7 +7,8 @@
  * keys starts again too, once the round has prefetched them (see reconnaissance.ts).
  */
 import { KeyKind } from '../../../../storage/index.js';
-import { noKey } from '../../../slots/slot.js';
+import { noKey, type Slot } from '../../../slots/slot.js';
+import type { Part } from '../../apply/transactions/part.js';
 import { isExpired } from '../../apply/state/stored-values.js';
 import { diskFullError } from '../../base/shard-errors.js';
 import {
@@ -88,7 +89,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
       }
       try {
         const parts = await buildParts(keyspace, [...entries.values()], batch.buildReceipts());
-        return { parts, finished: batch.listDeliveries(failure) };
+        return { parts, finished: batch.listDeliveries(parts, failure) };
       } catch (cause) {
         const [job, second] = batch.results.keys();
         if (cause instanceof RoundInterrupted || job === undefined) throw cause;
@@ -165,14 +166,18 @@ class Batch {
       .map((receipt) => [keyBySession.get(receipt.sessionId) ?? noKey, receipt]);
   }
 
-  listDeliveries(failure: Failure | undefined): ReadonlyMap<RedisRoundJob, Delivery> {
+  listDeliveries(
+    parts: readonly Part[],
+    failure: Failure | undefined,
+  ): ReadonlyMap<RedisRoundJob, Delivery> {
     const deliveries = new Map<RedisRoundJob, Delivery>();
+    const slots = new Set(parts.map(({ slot }) => slot));
+    const hasSlot = (slot: Slot): boolean => slots.has(slot);
     for (const [roundJob, result] of this.results) {
-      const { job, keys, resolve } = roundJob;
-      const { slot } = this.keyspace.findSlot(keys[0] ?? noKey);
+      const { job, resolve } = roundJob;
       deliveries.set(roundJob, (position) => {
         if (!this.receipts.isSettled(job))
-          job.onCommitted?.(position && { slot, index: position.index });
+          job.onCommitted?.(position && { hasSlot, index: position.index });
         resolve(result);
       });
     }

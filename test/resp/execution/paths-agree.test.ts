@@ -1,0 +1,212 @@
+/** Runs the same random commands with each path forced, and compares all that clients can observe. */
+import { deepStrictEqual } from 'node:assert/strict';
+import { expect } from 'chai';
+import fc from 'fast-check';
+import { choosePath, jobPath, type Path } from '../../../src/resp/execution/choose-path.js';
+import { keepWrites } from '../../../src/resp/execution/write-coalescing.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import { KeyspaceNotifier } from '../../../src/resp/pubsub/keyspace-notifier.js';
+import { parseNotificationFlags } from '../../../src/resp/pubsub/notification-flags.js';
+import { isKeyChange } from '../../../src/shard/watch/shard-event.js';
+import { text } from '../../shard/support/command-texts.js';
+import { cases, isFullSize } from '../../support/cases.js';
+import type { RedisValue } from '../../support/redis-client.js';
+import { ShardRedis } from '../support/shard-redis.js';
+
+interface Forcing {
+  readonly choose: typeof choosePath;
+  /** True if every job runs in a round, even if it has only one slot. */
+  readonly usesRounds?: boolean;
+  /** True if a pipeline does not commit as a whole, so that watchers also see its intermediate values. */
+  readonly separatesCommands?: boolean;
+}
+
+const onlyJobs: Forcing = { choose: () => jobPath };
+
+const forcings: Readonly<Record<string, Forcing>> = {
+  unforced: { choose: choosePath },
+  rounds: { ...onlyJobs, usesRounds: true },
+  'point reads, log writes and splits': {
+    choose: (commands, context) =>
+      commands.length > 1
+        ? { kind: 'oneByOne' }
+        : choosePath(commands, { ...context, plainOrder: 'slot' }),
+    separatesCommands: true,
+  },
+  'snapshot reads and one-phase commits': {
+    choose: (commands, context) => {
+      const path = choosePath(commands, context);
+      if (path.kind === 'pointRead') return { kind: 'snapshotRead', keys: [path.key], ends: [1] };
+      if (path.kind !== 'logWrite') return path;
+      return { kind: 'onePhase', writes: keepWrites([path.operation]), starts: [0] };
+    },
+  },
+};
+
+/** The first two keys share a slot. */
+const keys = ['{t}a', '{t}b', 'c'];
+const key = fc.constantFrom(...keys);
+const number = fc.constantFrom('0', '1', '-2', '7', String(Number.MAX_SAFE_INTEGER));
+/** `-0` is left out because it is a known difference, which the last test describes. */
+const value = fc.oneof(number, fc.constantFrom('x', '01', '+1', '9223372036854775807'));
+const ttlMs = fc.constantFrom('10', '25', '100000');
+
+const line = (...words: readonly (string | fc.Arbitrary<string>)[]): fc.Arbitrary<string> =>
+  fc
+    .tuple(...words.map((word) => (typeof word === 'string' ? fc.constant(word) : word)))
+    .map((drawn) => drawn.join(' '));
+
+const read = fc.oneof(line('GET', key), line('MGET', key, key));
+const write = fc.oneof(
+  line('SET', key, value),
+  line('SET', key, value, 'PX', ttlMs),
+  line('PSETEX', key, ttlMs, value),
+  line('MSET', key, value, key, value),
+  line(fc.constantFrom('INCR', 'DECR'), key),
+  line(fc.constantFrom('INCRBY', 'DECRBY'), key, number),
+);
+const other = fc.oneof(
+  line('DEL', key, key),
+  line('EXISTS', key, key),
+  line('RPUSH', key, value),
+  line('PEXPIRE', key, ttlMs),
+);
+/** Most pipelines only read or only write, because the others always run as a job. */
+const pipeline = fc.oneof(
+  ...[read, write, write, fc.oneof(read, write, other), other].map((command) =>
+    fc.array(command, { minLength: 1, maxLength: 3 }),
+  ),
+);
+const scenarios = fc.record({
+  database: fc.constantFrom(0, 0, 1),
+  // Without notifications, a one-phase commit also coalesces the writes of a repeated key.
+  notifies: fc.boolean(),
+  steps: fc.array(fc.record({ afterMs: fc.constantFrom<number[]>(0, 0, 0, 15), pipeline }), {
+    maxLength: 25,
+    size: 'max',
+  }),
+});
+type Scenario = typeof scenarios extends fc.Arbitrary<infer T> ? T : never;
+
+/** Events by key. Only the events of one key have a defined order. */
+type Events = Record<string, string[]>;
+
+interface Observation {
+  readonly replies: readonly RedisValue[];
+  readonly notifications: Events;
+  readonly watched: Events;
+  /** What a watcher knows about each key after the step. */
+  readonly watchedState: Readonly<Record<string, string>>;
+}
+
+/** Returns one observation per step, and a last one whose replies hold the final state. */
+async function observe(
+  { database, notifies, steps }: Scenario,
+  { choose, usesRounds = false }: Forcing,
+  taken: Set<Path['kind']>,
+): Promise<readonly Observation[]> {
+  let [notifications, watched]: [Events, Events] = [{}, {}];
+  const state = new Map<string, string>();
+  const broker = new PubSubBroker(({ channel, payload }) => {
+    // A read does not remove an expired key, so a miss has no defined order relative to `expired`.
+    const subject = `${String(payload)}${String(channel).endsWith('keymiss') ? ' missed' : ''}`;
+    (notifications[subject] ??= []).push(String(channel));
+  });
+  const storeFlags = (): Promise<void> => Promise.resolve();
+  const notifier = new KeyspaceNotifier({ broker, storeFlags, atEndOfTick: setImmediate });
+  notifier.configure(notifies ? (parseNotificationFlags('EAmn') ?? 0) : 0);
+  const redis = await ShardRedis.open({
+    plainOrder: 'connection',
+    defaultDatabase: database,
+    broker,
+    notifier,
+    choosePath: (commands, context) => {
+      const path = choose(commands, context);
+      taken.add(path.kind);
+      return path;
+    },
+  });
+  const { served, jobs } = redis;
+  const execute = jobs.execute.bind(jobs);
+  if (usesRounds) jobs.execute = (job, done) => execute({ ...job, reach: 'leaves' }, done);
+  served.shard.history.observe((entries) => {
+    const { group } = served;
+    notifier.onApplied(
+      entries.map((entry) => ({ ...entry, term: group.term })),
+      group,
+    );
+    for (const change of entries.flatMap(({ events }) => events).filter(isKeyChange)) {
+      const { kind, isNew, type = 'string', expiresAtMs } = change;
+      const content = `${type} '${text(change.value)}' until ${expiresAtMs}`;
+      (watched[text(change.key)] ??= []).push(`${kind}${isNew ? ' new' : ''} ${content}`);
+      if (kind === 'put') state.set(text(change.key), content);
+      else state.delete(text(change.key));
+    }
+  });
+  const finalReads = keys.map((each) => ({
+    afterMs: 0,
+    pipeline: [`DUMP ${each}`, `PTTL ${each}`],
+  }));
+  const observations: Observation[] = [];
+  try {
+    const client = redis.client();
+    for (const step of [...steps, ...finalReads]) {
+      // No timer fires, so the commands themselves find the keys that have expired.
+      served.clock.stall(step.afterMs);
+      const replies = await client.askAll(step.pipeline);
+      await served.settle();
+      observations.push({
+        replies,
+        notifications,
+        watched,
+        watchedState: Object.fromEntries(state),
+      });
+      [notifications, watched] = [{}, {}];
+    }
+    return observations;
+  } finally {
+    await redis.close();
+  }
+}
+
+/** A round once published `expired` after `set`, if the key was not in the slot of its first key. */
+const overwriteOfExpiredKey: Scenario = {
+  database: 0,
+  notifies: true,
+  steps: [
+    { afterMs: 0, pipeline: ['SET c 1 PX 10'] },
+    { afterMs: 15, pipeline: ['SET {t}a 1'] },
+    { afterMs: 0, pipeline: ['MSET {t}a 2 c 2'] },
+  ],
+};
+
+describe('the paths of Redis commands', function () {
+  this.timeout(120_000);
+
+  it('all give the replies, state, watch events and notifications of a job', async () => {
+    const taken = new Set<Path['kind']>();
+    const property = fc.asyncProperty(scenarios, async (scenario) => {
+      const expected = await observe(scenario, onlyJobs, taken);
+      for (const [name, forcing] of Object.entries(forcings))
+        for (const [n, actual] of (await observe(scenario, forcing, taken)).entries()) {
+          const isWhole = !forcing.separatesCommands || scenario.steps[n]?.pipeline.length === 1;
+          const ignored = isWhole ? {} : { watched: {} };
+          const wanted = { ...expected[n], ...ignored };
+          deepStrictEqual({ name, step: n, ...actual, ...ignored }, { name, step: n, ...wanted });
+        }
+    });
+    await fc.assert(property, { numRuns: cases(50), examples: [[overwriteOfExpiredKey]] });
+    if (isFullSize)
+      expect([...taken]).to.have.members(
+        'job oneByOne split pointRead logWrite snapshotRead onePhase'.split(' '),
+      );
+  });
+
+  it('differ for a counter that holds -0, because the increment of the log is a released format', async () => {
+    const steps = ['SET c -0', 'INCR c'].map((each) => ({ afterMs: 0, pipeline: [each] }));
+    const increment = async (forcing: Forcing): Promise<unknown> =>
+      (await observe({ database: 0, notifies: false, steps }, forcing, new Set()))[1]?.replies[0];
+    expect(await increment(onlyJobs)).to.equal('-ERR value is not an integer or out of range');
+    expect(await increment({ choose: choosePath })).to.equal(1);
+  });
+});
