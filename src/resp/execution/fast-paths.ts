@@ -26,10 +26,14 @@ export interface Attempt {
  */
 const counterErrorCodes: ReadonlySet<string> = new Set(['KV_NOT_INTEGER', 'KV_OUT_OF_RANGE']);
 
-/** Declines if the key seems to have expired, which only a job can confirm. */
+/**
+ * Declines if the key seems to have expired, which only a job can confirm. It also declines for a key
+ * of another type, because that error does not tell whether the key has expired.
+ */
 export function runPointRead(key: Uint8Array, attempt: Attempt): void {
   attempt.context.store.read(key, (entry) => {
-    if (entry instanceof KvError) attempt.settle(entry);
+    if (entry instanceof KvError)
+      attempt.settle(entry.code === 'KV_WRONG_TYPE' ? undefined : entry);
     else attempt.settle(entry === 'due' ? undefined : toStringReply(key, entry, attempt.context));
   });
 }

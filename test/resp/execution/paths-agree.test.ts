@@ -180,6 +180,16 @@ const overwriteOfExpiredKey: Scenario = {
   ],
 };
 
+/** A point read once replied WRONGTYPE for a collection that had expired. */
+const readOfExpiredList: Scenario = {
+  database: 0,
+  notifies: false,
+  steps: [
+    { afterMs: 0, pipeline: ['RPUSH c x', 'PEXPIRE c 10'] },
+    { afterMs: 15, pipeline: ['GET c'] },
+  ],
+};
+
 describe('the paths of Redis commands', function () {
   this.timeout(120_000);
 
@@ -195,7 +205,8 @@ describe('the paths of Redis commands', function () {
           deepStrictEqual({ name, step: n, ...actual, ...ignored }, { name, step: n, ...wanted });
         }
     });
-    await fc.assert(property, { numRuns: cases(50), examples: [[overwriteOfExpiredKey]] });
+    const examples: [Scenario][] = [[overwriteOfExpiredKey], [readOfExpiredList]];
+    await fc.assert(property, { numRuns: examples.length + cases(50), examples });
     if (isFullSize)
       expect([...taken]).to.have.members(
         'job oneByOne split pointRead logWrite snapshotRead onePhase'.split(' '),
