@@ -147,6 +147,25 @@ for (const kind of endpointKinds)
       expect(watcher?.stream.closed).to.equal(false);
     });
 
+    for (const [what, path, headers, ms] of [
+      ['a put at its deadline', rpc.put.path, { 'grpc-timeout': '200m' }, 200],
+      ['a put at the default deadline', rpc.put.path, {}, defaultLimits.timeoutMsDefault],
+      ['a scan at its deadline', rpc.scan.path, { 'grpc-timeout': '200m' }, 200],
+      ['a topology watch at its deadline', rpc.watchTopology.path, { 'grpc-timeout': '1S' }, 1000],
+    ] as const)
+      it(`ends the incomplete request of ${what}, and frees its memory`, async () => {
+        const call = await stall(path, headers);
+        clock.jump(ms);
+        expect(await statusOf(call)).to.equal(deadline);
+        expect(port.budget.bytes).to.equal(0);
+      });
+
+    it('rejects a compressed request that is one byte too large', async () => {
+      const body = framed(gzipSync(Buffer.alloc(200 * KiB + 1)), 1);
+      const call = new RawCall(session, rpc.put.path, body, { ...login, 'grpc-encoding': 'gzip' });
+      expect(await statusOf(call)).to.equal(invalid);
+    });
+
     it('D75: evicts the oldest unauthenticated RPCs, and keeps serving health checks and users', async () => {
       const ofUser = new RawCall(other, watch, empty, login);
       const watcher = new RawCall(other, watch, empty, { authorization: 'Bearer wrong' });

@@ -164,8 +164,11 @@ export class GrpcJsListener implements Listener {
         startedMs: this.options.terms.clock.monotonicMs(),
         isAnonymous: interceptor.isAnonymous(incoming),
         reauthorize: () => interceptor.authorize(incoming),
-        // Unlike `close`, this does not wait for the queued replies.
-        reset: () => stream.destroy(new Error('the call was reset')),
+        reset: () => {
+          // Clients retry after this code. Only `destroy` discards the queued replies.
+          stream.close(constants.NGHTTP2_ENHANCE_YOUR_CALM);
+          stream.destroy();
+        },
       });
     } catch (error) {
       this.rejectCall(stream, incoming.path, toKvError(error));

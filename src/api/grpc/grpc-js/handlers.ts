@@ -13,7 +13,7 @@ import { asBuffer, KiB } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import { UnreadReplies } from '../../../router/call-memory.js';
 import { toKvError, toStatusTrailers } from '../../../wire/status.js';
-import type { CallStatus } from '../call-status.js';
+import { tooLargeError, type CallStatus } from '../call-status.js';
 import type { ListenerOptions } from '../listener.js';
 import type { AdminRow, MethodRow, UnaryRow } from '../method-table.js';
 import type { ReplyFlowControl } from '../reply-flow.js';
@@ -94,6 +94,12 @@ function serveUnary(
   const sendError = (error: KvError): void => {
     respond(toGrpcJsError(error));
   };
+  // The guard has seen only the compressed size, and the limit of grpc-js is higher than this one.
+  const size = request.request.length;
+  if (size > row.messageBytesMax) {
+    sendError(tooLargeError('request', size, row.messageBytesMax, '--request-bytes-max'));
+    return;
+  }
   const unary = new UnaryCall(call.flow, host.requestBudget, row, {
     reply: (message) => {
       respond(null, message);

@@ -6,11 +6,12 @@
 import { KiB } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import { isPublicRpc } from '../../../router/rpc-permissions.js';
-import { framePrefixBytes } from '../../../wire/grpc-frame.js';
+import { framePrefixBytes, parseTimeoutMs } from '../../../wire/grpc-frame.js';
 import { tooLargeError, toRejectionStatus, type CallStatus } from '../call-status.js';
 import type { ListenerOptions } from '../listener.js';
 import type { MethodRow } from '../method-table.js';
 import type { Evictable } from '../request-budget.js';
+import { computeDeadline, deadlineError } from '../unary-call.js';
 import type { AdmittedCall } from './handlers.js';
 
 /**
@@ -51,7 +52,7 @@ export class RequestGuard implements Evictable {
    */
   constructor(
     options: ListenerOptions,
-    { path, isAnonymous }: AdmittedCall,
+    { path, isAnonymous, timeout, startedMs }: AdmittedCall,
     reject: (status: CallStatus) => void,
   ) {
     this.options = options;
@@ -59,7 +60,13 @@ export class RequestGuard implements Evictable {
     this.method = options.methods.get(path);
     this.rejectCall = reject;
     this.isPublic = isPublicRpc(path);
+    // A call enforces its deadline only once its handler runs, which needs the complete request.
+    const timeoutMs = parseTimeoutMs(timeout);
     if (this.isPublic) this.renewDeadline();
+    else if (this.method?.kind === 'unary')
+      this.setDeadline(computeDeadline(timeoutMs, startedMs, options.terms.limits));
+    else if (this.method?.kind === 'serverStream' && timeoutMs !== undefined)
+      this.setDeadline(startedMs + timeoutMs);
     if (isAnonymous) options.requestBudget.addAnonymous(this);
   }
 
@@ -122,13 +129,20 @@ export class RequestGuard implements Evictable {
 
   expire(): void {
     const text = `the request brought no message and no end for ${publicRequestTimeoutMs} ms`;
-    this.evict(new KvError(text, { code: 'KV_DEADLINE', outcome: 'notApplied' }));
+    this.evict(
+      this.isPublic
+        ? new KvError(text, { code: 'KV_DEADLINE', outcome: 'notApplied' })
+        : deadlineError(false),
+    );
   }
 
   private renewDeadline(): void {
-    const { clock, deadlines } = this.options.terms;
-    this.deadlineMs = clock.monotonicMs() + publicRequestTimeoutMs;
-    deadlines.add(this);
+    this.setDeadline(this.options.terms.clock.monotonicMs() + publicRequestTimeoutMs);
+  }
+
+  private setDeadline(deadlineMs: number): void {
+    this.deadlineMs = deadlineMs;
+    this.options.terms.deadlines.add(this);
   }
 
   /**
