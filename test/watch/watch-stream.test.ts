@@ -105,8 +105,7 @@ for (const kind of endpointKinds)
       await until(() => call.stream.readableLength > 0);
       clock.jump(6000);
       await until(() => call.stream.closed);
-      const { NGHTTP2_ENHANCE_YOUR_CALM: calm, NGHTTP2_INTERNAL_ERROR: internal } = constants;
-      expect(call.stream.rstCode).to.equal(kind === 'lean' ? calm : internal);
+      expect(call.stream.rstCode).to.equal(constants.NGHTTP2_ENHANCE_YOUR_CALM);
     });
 
     it("does not count against the connection's limit of calls, and ends with it", async () => {

@@ -2,14 +2,13 @@
 import { mkdirSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { once } from 'node:events';
 import { gzipSync } from 'node:zlib';
-import { constants, type ClientHttp2Session } from 'node:http2';
+import type { ClientHttp2Session } from 'node:http2';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { createSocketPair } from '../../../src/api/grpc/lean/relay/socket-pair.js';
 import { scanUnreadMsMax, type StreamMethods } from '../../../src/api/grpc/stream-methods.js';
 import { KiB } from '../../../src/bytes.js';
-import { KvError } from '../../../src/errors.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { statusToError } from '../../../src/wire/status.js';
 import { ManualClock } from '../../support/manual-clock.js';
@@ -55,15 +54,6 @@ for (const kind of endpointKinds)
         watch: (_request, sink) => {
           sinks.push(sink);
           return watch();
-        },
-        // This watcher falls behind at once.
-        watchKeys: (_request, sink) => {
-          setImmediate(() => {
-            for (let n = 0; n < 100; n++)
-              sink.send({ events: [], resumeToken: Buffer.alloc(60 * KiB) });
-            sink.end(new KvError('too slow', { code: 'KV_SLOW_CLIENT', outcome: 'notApplied' }));
-          });
-          return { resume: () => undefined, cancel: () => undefined };
         },
       };
       port = await openPort({
@@ -155,13 +145,6 @@ for (const kind of endpointKinds)
       });
       await statusOf(call);
       expect(statusToError(call.headers, 'node').code).to.equal('KV_SLOW_CLIENT');
-    });
-
-    it('resets the watch of a slow client with a code after which gRPC clients retry', async () => {
-      const call = new RawCall(session, rpc.watch.path, empty);
-      call.stream.pause();
-      await waitUntil('the stream is reset', () => call.stream.closed);
-      expect(call.stream.rstCode).to.equal(constants.NGHTTP2_ENHANCE_YOUR_CALM);
     });
   });
 
