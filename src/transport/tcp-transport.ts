@@ -27,6 +27,7 @@ import type {
   Transport,
   TransportReceiver,
 } from './transport.js';
+import { enableSharedReads } from '../wire/shared-reads.js';
 
 export const defaultConnectionLimits: ConnectionLimits = {
   queueBytesMax: 64 * 1024 * 1024,
@@ -354,6 +355,7 @@ export class TcpTransport implements Transport {
   private listen(receiver: TransportReceiver): Promise<void> {
     const options = this.buildIncomingOptions(receiver);
     this.server.on('connection', (socket) => {
+      enableSharedReads(socket);
       this.accept(socket, options);
     });
     return new Promise((resolve, reject) => {

@@ -15,6 +15,7 @@ import type { ConnectionLimits } from './limits.js';
 import { systemClock } from '../../observe/clock.js';
 import { silentLog } from '../../observe/log.js';
 import { AcceptBatch } from '../../wire/accept-batch.js';
+import { enableSharedReads } from '../../wire/shared-reads.js';
 
 export interface RespListenerOptions {
   readonly address: Address;
@@ -72,6 +73,7 @@ export class RespListener {
     const options = { context: { ...context, clients, slowLog }, limits, buffers };
     const batch = new AcceptBatch(systemClock);
     const server = createServer(socketOptions, (socket) => {
+      enableSharedReads(socket);
       batch.add(socket);
       // A socket error affects only this connection, and the 'close' event that follows cleans up.
       socket.on('error', () => undefined);

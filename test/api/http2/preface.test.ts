@@ -9,6 +9,7 @@ import { frameHeaderBytes, FrameType } from '../../../src/api/http2/frames.js';
 import { defaultHttp2Limits } from '../../../src/api/http2/limits.js';
 import { ServerConnection } from '../../../src/api/http2/server-connection.js';
 import { systemClock } from '../../../src/observe/clock.js';
+import { enableSharedReads } from '../../../src/wire/shared-reads.js';
 import { EchoService, hello, MemorySocket } from './raw-peer.js';
 
 const { SETTINGS, WINDOW_UPDATE, GOAWAY, PING } = FrameType;
@@ -79,6 +80,7 @@ describe('an HTTP/2 client that half-closes while its socket is paused', () => {
     const client = connect((server.address() as AddressInfo).port, '127.0.0.1').end(hello);
     const [socket] = (await once(server, 'connection')) as [Socket];
     server.close();
+    enableSharedReads(socket);
     serve(socket.pause());
     // Wait for the data, and one more tick for the FIN behind them.
     while (socket.bytesRead < hello.length) await nextTick();

@@ -40,6 +40,7 @@ import { MessageStream } from './message-stream.js';
 import { Relay } from './relay/relay.js';
 import { StreamRelay } from './relay/stream-relay.js';
 import { UnaryStream } from './unary-stream.js';
+import { enableSharedReads } from '../../../wire/shared-reads.js';
 
 /**
  * The socket buffer size in each direction, large enough for what a busy connection reads or writes
@@ -85,6 +86,7 @@ export class LeanListener implements Listener {
     const sockets = { ...socketOptions, highWaterMark: socketBufferBytes };
     const batch = new AcceptBatch(systemClock);
     const server = createServer(sockets, (socket) => {
+      enableSharedReads(socket);
       batch.add(socket);
       this.acceptConnection(socket);
     });

@@ -24,7 +24,7 @@ export class CommandInput {
   private commandBytes = 0;
   /** The rest of the current chunk. It is empty whenever `commands` is. */
   private unparsed = noBytes;
-  /** Chunks are copied into blocks, because a small chunk takes far more memory than its length. */
+  /** Chunks are copied into blocks, because each small chunk retains a slab of Node's buffer pool. */
   private backlog: { readonly bytes: Buffer; length: number }[] = [];
 
   constructor(limits: ReaderLimits) {
