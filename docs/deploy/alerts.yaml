@@ -227,7 +227,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space'
-          description: At --disk-reserve-mib the node rejects writes. Grow the disk, or add nodes.
+          description: At --disk-reserve-mib the node gives up its leaderships, and a shard without room on a majority rejects writes. Grow the disk, or add nodes.
 
       - alert: QuorateFileDescriptorsLow
         expr: process_open_fds / process_max_fds > 0.7 and on (job, instance) quorate_disk_free_bytes
