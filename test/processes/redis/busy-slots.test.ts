@@ -5,6 +5,11 @@ import { withCluster } from '../support/fixture.js';
 
 const keys = ['a', 'b', 'c', 'd', 'e'];
 const incrementBoth = "redis.call('incr',KEYS[1]);return(redis.call('incr',KEYS[2]))";
+/**
+ * Loading Lua for the first scripts stalls all three nodes at once. With the fixture's election timeout
+ * of 240 ms a leader can then step down, and its writes rightly get the reply UNKNOWN.
+ */
+const flags = { 'election-ticks': '100' };
 
 function connect(cluster: LocalCluster, client: number): RedisClient {
   const { redisPlainAddress } = cluster.node(1 + (client % 3));
@@ -15,7 +20,7 @@ describe('slots that transactions keep busy', function () {
   this.timeout(120_000);
 
   it('D171: serve single writes and jobs through every node, and lose no update', () =>
-    withCluster({ shards: 4, redis: true }, async ({ cluster }) => {
+    withCluster({ shards: 4, redis: true, flags }, async ({ cluster }) => {
       const clients = Array.from({ length: 30 }, (_, n) => connect(cluster, n));
       const counts = new Map(keys.map((key) => [key, 0]));
       const increment = async (
@@ -23,7 +28,8 @@ describe('slots that transactions keep busy', function () {
         line: string,
         ...changed: string[]
       ): Promise<void> => {
-        expect(await client.ask(line)).to.be.a('number');
+        const reply = await client.ask(line);
+        expect(reply, `${line}: ${JSON.stringify(reply)}`).to.be.a('number');
         for (const key of changed) counts.set(key, (counts.get(key) ?? 0) + 1);
       };
       const stop = new AbortController();
