@@ -96,6 +96,10 @@ export const features = {
     summary: 'A node forwards the hash of a script, and its source only if the leader lacks it',
   },
   numberedPublishes: { level: 6, summary: 'A node detects that it has missed pub/sub messages' },
+  largeCommits: {
+    level: 6,
+    summary: 'Large transactions run apart from small ones, and commit in several log entries',
+  },
 } as const;
 
 export type Feature = keyof typeof features;

@@ -25,6 +25,8 @@ export interface RoundJob {
   readonly loadsKeys?: boolean;
   /** True for a blocking command, which must not commit once its request has ended (D66). */
   readonly isBlocking?: boolean;
+  /** True if the job is already known to be large or slow, so that it runs alone from the start. */
+  readonly isHeavy?: boolean;
   /** How long the job has waited before it was submitted, which raises its priority. */
   readonly waitedMs?: number;
   /** Fails the job with an error of the commit protocol, such as a shard without a leader. */
@@ -69,6 +71,12 @@ export interface RoundReader {
   readonly time: ShardTime;
   /** True once the round has run so long or read so much that it should take no further job. */
   readonly isFull: boolean;
+  /** Aborted once the round is interrupted, after which its execution is discarded. */
+  readonly signal: AbortSignal;
+  /** Called before each job runs, so that a slow one is known. Throws `RoundInterrupted` like `pause`. */
+  beginJob(job: RoundJob): void;
+  /** Yields to the event loop if that is due. Rejects with `RoundInterrupted` once `signal` is aborted. */
+  pause(): Promise<void>;
   /** Returns a key that is declared or loaded, and otherwise undefined. */
   find(key: Uint8Array): LoadedKey | undefined;
   /**

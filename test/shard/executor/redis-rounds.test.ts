@@ -55,6 +55,9 @@ function createReader(setups: Readonly<Record<string, KeySetup>>): RoundReader {
     load,
     loadHeads: load,
     prefetch: load,
+    signal: new AbortController().signal,
+    beginJob: () => undefined,
+    pause: () => Promise.resolve(),
     discardQueries: load,
   };
   return reader;

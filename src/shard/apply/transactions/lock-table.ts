@@ -1,7 +1,8 @@
 /** The rounds that a shard has prepared, and the slots that they have locked (rule T2). */
 import type { Slot } from '../../../slots/slot.js';
 import { TransientMap } from '../../../transient-map.js';
-import { formatRoundId, type Prepare, type RoundId } from './part.js';
+import { toMapKey } from '../../values/packed.js';
+import { formatRoundId, listWrittenKeys, type Prepare, type RoundId } from './part.js';
 
 export interface PreparedRound extends Prepare {
   /** The log time at which the parts were validated. */
@@ -28,6 +29,14 @@ export class LockTable {
   /** Returns the round that has locked a slot. */
   get(slot: Slot): PreparedRound | undefined {
     return this.size > 0 ? this.bySlot.get(slot) : undefined;
+  }
+
+  /** Returns whether a key is in the footprint of its slot's lock, so that a read of it must wait. */
+  coversKey(slot: Slot, key: Uint8Array): boolean {
+    const part = this.get(slot)?.parts.find((each) => each.slot === slot);
+    if (part === undefined) return false;
+    const keys = [...part.readSet.map((read) => read.key), ...listWrittenKeys([part])];
+    return keys.map(toMapKey).includes(toMapKey(key));
   }
 
   find(round: RoundId): PreparedRound | undefined {

@@ -8,6 +8,7 @@ import type { GroupId } from '../../../../raft/index.js';
 import { MiB } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
+import { timeSlice, type Pause } from '../../../observe/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Part, RoundId } from '../../apply/transactions/part.js';
 import { isLeaseRecord } from '../../apply/codecs/value-codec.js';
@@ -82,6 +83,7 @@ export class CoordinatorReader implements RoundReader {
   private readonly keys = new Map<string, LoadedKey>();
   private readonly undeclaredKeys = new Map<RoundJob, Uint8Array[]>();
   private readonly queries = new Map<GroupId, PendingQuery[]>();
+  private readonly yieldIfDue: Pause;
   private bytes = 0;
   private queriedBytes = 0;
   private prefetchedBytes = 0;
@@ -91,6 +93,20 @@ export class CoordinatorReader implements RoundReader {
   constructor(options: CoordinatorReaderOptions) {
     this.options = options;
     this.time = options.now();
+    this.yieldIfDue = timeSlice(options.clock);
+  }
+
+  get signal(): AbortSignal {
+    return this.options.calls.signal;
+  }
+
+  beginJob(): void {
+    this.options.calls.throwIfInterrupted();
+  }
+
+  async pause(): Promise<void> {
+    await this.yieldIfDue();
+    this.options.calls.throwIfInterrupted();
   }
 
   get isFull(): boolean {

@@ -58,6 +58,7 @@ export class RoundCalls {
   /** Holds the keys of the first call to each shard. */
   private readonly keysByShard = new Map<GroupId, readonly Uint8Array[]>();
   private readonly pending = new Set<PendingCall>();
+  private controller: AbortController | undefined;
   private readonly release: (shard: GroupId) => void;
 
   /** After an interruption, `release` is called for every shard that may hold something. */
@@ -68,6 +69,13 @@ export class RoundCalls {
   /** The first setback, or undefined if the round has not been interrupted. */
   get setback(): Setback | undefined {
     return this.reason;
+  }
+
+  /** Aborted at the interruption. It is created on first use, because most rounds need none. */
+  get signal(): AbortSignal {
+    this.controller ??= new AbortController();
+    if (this.reason !== undefined) this.controller.abort();
+    return this.controller.signal;
   }
 
   /** The shards that the round has called. */
@@ -111,6 +119,7 @@ export class RoundCalls {
     this.reason = setback;
     for (const { reject } of this.pending) reject(new RoundInterrupted(setback.kind));
     this.pending.clear();
+    this.controller?.abort();
     for (const shard of this.keysByShard.keys()) this.release(shard);
     return setback;
   }

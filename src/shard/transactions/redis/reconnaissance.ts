@@ -36,6 +36,9 @@ export async function predictKeys(
   await run({
     time: reader.time,
     isFull: false,
+    signal: reader.signal,
+    beginJob: () => undefined,
+    pause: () => reader.pause(),
     find,
     discardQueries: () => undefined,
     ...loads,

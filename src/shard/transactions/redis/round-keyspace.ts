@@ -21,6 +21,7 @@ export class RoundKeyspace extends TransactionKeyspace {
 
   /** Starts the next job, and makes its declared keys accessible. */
   beginRoundJob(job: RoundJob): void {
+    this.round.reader.beginJob(job);
     this.beginJob();
     this.round.job = job;
     for (const key of job.keys) if (!this.hasAll([key])) this.addKey(this.round.decode(key));

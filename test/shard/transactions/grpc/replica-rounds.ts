@@ -67,6 +67,9 @@ export class ReplicaRounds implements RoundRunner {
       find: (key) => declared.get(text(key)),
       load: () => Promise.reject(new Error('gRPC writes declare the keys whose values they read')),
       prefetch: () => Promise.resolve(),
+      signal: new AbortController().signal,
+      beginJob: () => undefined,
+      pause: () => Promise.resolve(),
       discardQueries: () => undefined,
       loadHeads: (keys) => Promise.all(keys.map((key) => this.load(key, time))),
     };

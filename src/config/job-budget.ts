@@ -1,0 +1,33 @@
+/**
+ * The budget of one job: a Redis command, MULTI block or script, or a gRPC transaction. Within it, a
+ * job commits atomically, in several log entries if necessary. Beyond it, the job is refused and
+ * changes nothing.
+ */
+import { MiB } from '../bytes.js';
+import { KvError } from '../errors.js';
+
+export const jobBudget = {
+  /** The keys that a job declares or loads, and the commands of a MULTI block. */
+  keys: 65_536,
+  /** The keys and collection elements that a job changes, and the arguments of a command. */
+  records: 250_000,
+  /** The data that a job writes. */
+  bytes: 64 * MiB,
+  /** The time from the start of a job's execution to the decision to commit it. */
+  milliseconds: 30_000,
+} as const;
+
+export type BudgetUnit = keyof typeof jobBudget;
+
+export function overBudgetError(unit: BudgetUnit, size: number): KvError {
+  const limit = jobBudget[unit];
+  return new KvError(
+    `a command, transaction or script may use ${limit} ${unit}, and has changed nothing: do less at once`,
+    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
+  );
+}
+
+/** Throws KvError if `size` exceeds the budget. */
+export function requireWithinBudget(unit: BudgetUnit, size: number): void {
+  if (size > jobBudget[unit]) throw overBudgetError(unit, size);
+}
