@@ -29,6 +29,7 @@ import {
   type Values,
   type ValueType,
 } from './value.js';
+import { createIdleMeter, type WorkMeter } from './work-meter.js';
 
 export type { KeyEntry } from './key-source.js';
 
@@ -106,6 +107,8 @@ export interface KeyspaceOptions {
   readonly random: () => number;
   /** Limits reads of large collections. Undefined if no elements are read on demand. */
   readonly readBudget?: ReadBudget | undefined;
+  /** Makes the jobs' loops yield. Without it, they run to their end in one turn. */
+  readonly work?: WorkMeter | undefined;
   /** The slot's removal history, for WATCH. Undefined if the keys belong to no slot. */
   readonly history?: SlotHistory | undefined;
 }
@@ -161,6 +164,8 @@ export class TransactionKeyspace {
   private touchedByJob: FirstAccess[] = [];
   protected wallClockMs: number;
   readonly random: () => number;
+  /** Every loop over a job's arguments, keys or elements charges its work here. */
+  readonly work: WorkMeter;
   private readonly readBudget: ReadBudget | undefined;
   private readonly history: SlotHistory | undefined;
   private readonly keyStates = new Map<string, KeyState>();
@@ -170,7 +175,8 @@ export class TransactionKeyspace {
   private copiedBytes = 0;
   private bytesStoredByAllJobs = 0;
 
-  constructor({ nowMs, found, source, random, readBudget, history }: KeyspaceOptions) {
+  constructor({ nowMs, found, source, random, readBudget, history, work }: KeyspaceOptions) {
+    this.work = work ?? createIdleMeter();
     this.history = history;
     this.wallClockMs = nowMs;
     this.source = source;

@@ -17,13 +17,12 @@ import {
 import { asBuffer, MiB, noBytes } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { collectionIdBytes, decodeElementContent } from './element-codec.js';
+import { WorkMeter } from './work-meter.js';
 
 /** The bytes that one job may read from expanded collections, which bounds its memory use. */
 export const readBytesPerJobMax = 40 * MiB;
 /** The estimated memory of one engine entry in addition to its bytes. */
 export const entryOverheadBytes = 100;
-/** The number of entries read before yielding to the event loop. */
-const entriesPerTick = 2000;
 
 /** The element records that one commit may change only to free disk space. */
 const cleanupRecordsMax = 4000;
@@ -46,17 +45,11 @@ export interface ElementSource {
 }
 
 /** Accounts for a job's element reads: enforces the byte limit and yields to the event loop. */
-export class ElementBudget {
+export class ElementBudget extends WorkMeter {
   /** Shared by all collections of the keyspace, because their changes go into one commit. */
   readonly cleanup: CleanupBudget = { records: cleanupRecordsMax };
   private currentJobBytes = 0;
-  private entriesSinceYield = 0;
   private earlierJobsBytes = 0;
-  private readonly yieldToLoop: ElementSource['yieldToLoop'];
-
-  constructor(yieldToLoop: ElementSource['yieldToLoop']) {
-    this.yieldToLoop = yieldToLoop;
-  }
 
   /** Starts the accounting for the next job. */
   beginJob(): void {
@@ -74,7 +67,7 @@ export class ElementBudget {
 
   /** Counts entries that are read but not retained. They cost time but no memory. */
   countSkipped(entries: number): void {
-    this.entriesSinceYield += entries;
+    this.charge(entries);
   }
 
   /** Charges a read to the job's budget. Throws KvError if the budget is exceeded. */
@@ -91,12 +84,6 @@ export class ElementBudget {
         `the elements that are read together have more than ${readBytesPerJobMax} bytes: read fewer at once, for example with SCAN`,
         { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: readBytesPerJobMax },
       );
-  }
-
-  yieldIfDue(): Promise<void> | undefined {
-    if (this.entriesSinceYield < entriesPerTick) return undefined;
-    this.entriesSinceYield = 0;
-    return this.yieldToLoop();
   }
 }
 
@@ -118,7 +105,7 @@ export class ElementReader extends ElementBudget implements ElementOpener {
     return new EngineElements(this, collectionId);
   }
 
-  /** Yields to the event loop every `entriesPerTick` entries, and prefetches the page on a slow disk. */
+  /** Yields to the event loop if that is due, and prefetches the page on a slow disk. */
   preparePage(locatePage: () => SnapshotPageOptions): Promise<void> | undefined {
     const { prefetchPage } = this.source;
     return this.yieldIfDue()?.then(() => prefetchPage?.(locatePage)) ?? prefetchPage?.(locatePage);
