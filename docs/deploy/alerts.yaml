@@ -107,7 +107,7 @@ groups:
           description: Run `quorate cluster status`, and read the logs of the clients.
 
       - alert: QuorateRedisErrors
-        expr: rate(quorate_redis_commands_total{error=~"CLUSTERDOWN|TRYAGAIN|UNKNOWN|OOM"}[5m]) > 1
+        expr: rate(quorate_redis_commands_total{error=~"CLUSTERDOWN|TRYAGAIN|TIMEOUT|UNKNOWN|OOM"}[5m]) > 1
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -59,7 +59,7 @@ export class RedisConnection {
 
 /** Converts the text of an error reply to an error that says whether the command may have applied. */
 export function parseErrorReply(text: string): KvError {
-  if (!/^(CLUSTERDOWN|TRYAGAIN|OOM)/.test(text)) return createUnknownOutcomeError(text);
+  if (!/^(CLUSTERDOWN|TRYAGAIN|TIMEOUT|OOM)/.test(text)) return createUnknownOutcomeError(text);
   return new KvError(text, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
 }
 

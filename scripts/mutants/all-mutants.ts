@@ -14,6 +14,7 @@ import { lockGateMutants } from './lock-gate-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
 import type { Mutant } from './mutant.js';
 import { notificationMutants } from './notification-mutants.js';
+import { overloadMutants } from './overload-mutants.js';
 import { participantMutants } from './participant-mutants.js';
 import { plainPortMutants } from './plain-port-mutants.js';
 import { redisFlowMutants } from './redis-flow-mutants.js';
@@ -66,6 +67,7 @@ export const allMutants: readonly Mutant[] = [
   ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...sessionBufferMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
+  ...overloadMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...participantMutants,
   ...largeShardMutants,
 ];

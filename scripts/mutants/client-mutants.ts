@@ -70,9 +70,9 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'slow-attempt-gets-no-retry',
     breaks: 'A slow command fails after a leadership transfer, although the next leader is ready',
-    file: 'src/router/dispatch.ts',
-    find: 'attempts.leaderLostMs ??= nowMs;',
-    replace: 'attempts.leaderLostMs ??= attempts.startMs;',
+    file: 'src/router/retry-window.ts',
+    find: 'const graceMsMax = 1500;',
+    replace: 'const graceMsMax = 0;',
     checks: [tests('router/forwarding')],
   },
 ];

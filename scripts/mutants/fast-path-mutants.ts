@@ -6,8 +6,8 @@ export const fastPathMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'put-resent-without-session',
     breaks: 'A forwarded SET with a TTL overwrites a later value after its reply was lost (D270)',
     file: 'src/resp/execution/put-sessions.ts',
-    find: 'this.batcher.add(write, onResult);\n          return;',
-    replace: 'this.batcher.add({ operation, session: undefined }, onResult);\n          return;',
+    find: '...write }, onResult);',
+    replace: 'operation, session: undefined }, onResult);',
     checks: [tests('resp/execution/forwarded-commands', 'D270')],
   },
   {

@@ -24,7 +24,7 @@ interface CommandCounter {
 
 /** These Redis error codes mean that the command was not executed. */
 const rejectionCodes: ReadonlySet<string> = new Set(
-  'MOVED,ASK,CROSSSLOT,CLUSTERDOWN,TRYAGAIN,OOM'.split(','),
+  'MOVED,ASK,CROSSSLOT,CLUSTERDOWN,TRYAGAIN,TIMEOUT,OOM'.split(','),
 );
 
 export class CommandCounts {

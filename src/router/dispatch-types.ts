@@ -116,7 +116,7 @@ export interface RequestContext {
   readonly mapVersion: number;
   /** True if the reply must include slot positions for the client's session token. */
   readonly wantPositions: boolean;
-  /** The time for which the request is retried; see `findRetryEndMs` in dispatch.ts. */
+  /** The time for which the request is retried; see retry-window.ts. */
   readonly retryTimeoutMs?: number;
 }
 

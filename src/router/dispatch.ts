@@ -36,7 +36,7 @@ import type {
   WriteRequest,
 } from './dispatch-types.js';
 import { readWithLogTime } from './log-time-read.js';
-import { findGiveUpMs } from '../wire/give-up-time.js';
+import { retryDelayMs, RetryWindow } from './retry-window.js';
 import { toKvError } from '../wire/status.js';
 import { toWriteResults, type WriteResults, type WriteOutcome } from './outcomes.js';
 import type { ForwardedRequest } from './forwarded-request.js';
@@ -46,13 +46,6 @@ import {
   buildForwardedScan,
   type ForwardingContext,
 } from './forwarded-request.js';
-
-/** The delay between two attempts of a request. */
-const retryDelayMs = 15;
-/** The default time after which retries stop and the client receives the error. */
-const retryTimeoutMsDefault = 5000;
-/** A request that loses its leader late is retried for this long, which covers a default election. */
-const electionMsMax = 1500;
 
 export type * from './dispatch-types.js';
 
@@ -76,8 +69,8 @@ interface RetryState<Q, T> {
   readonly attemptOnce: AttemptFunction<Q, T>;
   /** The monotonic time of the first attempt. */
   readonly startMs: number;
-  /** The monotonic time at which an attempt first failed for lack of a leader. */
-  leaderLostMs: number | undefined;
+  /** Created at the first failure, because most requests have none. */
+  window: RetryWindow | undefined;
 }
 
 /** Routes each request to the shard that owns its slot, and retries transient errors. */
@@ -96,6 +89,13 @@ export class Dispatch {
   getOwnerIdentity(slot: Slot): unknown {
     const route = this.options.findRoute(slot);
     return route.kind === 'none' ? undefined : route.shard;
+  }
+
+  /** Returns false if the slot's replica on this node knows no leader. A remote replica reports that itself. */
+  mayHaveLeader(slot: Slot): boolean {
+    const route = this.options.findRoute(slot);
+    if (route.kind !== 'local') return route.kind === 'remote';
+    return route.shard.isLeader || route.shard.leaderNode !== undefined;
   }
 
   /** Reports a slot map version seen in a request or reply, if it is newer than ours. */
@@ -379,7 +379,7 @@ export class Dispatch {
   ): void {
     this.onMapVersion(request.mapVersion);
     const startMs = this.options.clock.monotonicMs();
-    const attempts = { request, done, attemptOnce, startMs, leaderLostMs: undefined };
+    const attempts = { request, done, attemptOnce, startMs, window: undefined };
     this.attempt(attempts, request.destination.slot());
   }
 
@@ -405,10 +405,13 @@ export class Dispatch {
       this.attempt(atLeader, request.destination.slot());
       return;
     }
-    const nowMs = clock.monotonicMs();
-    if (error.code === 'KV_UNAVAILABLE' || error.code === 'KV_NOT_LEADER')
-      attempts.leaderLostMs ??= nowMs;
-    if (!shouldRetry(error, request) || nowMs + retryDelayMs >= findRetryEndMs(attempts)) {
+    const { call, retryTimeoutMs } = request;
+    const window = (attempts.window ??= new RetryWindow(
+      attempts.startMs,
+      call.deadlineMs,
+      retryTimeoutMs,
+    ));
+    if (!shouldRetry(error, request) || !window.recordFailure(error, clock.monotonicMs())) {
       done(isVisibleToCaller(error, request) ? error : noLeaderError(error), undefined);
       return;
     }
@@ -484,18 +487,6 @@ function changesData(routed: object): boolean {
 /** Returns the hash slot of a write's key, or of a transaction's first key. */
 function findHashSlot(write: Write | undefined): Slot {
   return slotOf((write && listWriteKeys(write.operation)[0]) ?? noKey);
-}
-
-/**
- * Returns the time after which no further attempt starts. A slow attempt, such as a long script, may
- * use up the retry timeout before it loses its leader. The request still waits for one election then.
- */
-function findRetryEndMs<Q extends RoutedRequest, T>(attempts: RetryState<Q, T>): number {
-  const { request, startMs, leaderLostMs = startMs } = attempts;
-  const { retryTimeoutMs = retryTimeoutMsDefault, call } = request;
-  const electionEndMs = leaderLostMs + Math.min(retryTimeoutMs, electionMsMax);
-  const endMs = Math.max(startMs + retryTimeoutMs, electionEndMs);
-  return Math.min(endMs, findGiveUpMs(startMs, call.deadlineMs));
 }
 
 /** Returns true if a failed attempt should be retried on this node. */

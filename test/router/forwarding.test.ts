@@ -85,8 +85,8 @@ describe('the retries of a request whose first attempt is slow', () => {
       expect(measureGiveUpMs(code)).to.be.within(4480, 4500);
     });
 
-  it('do not wait for a migrating slot a second time', () => {
-    expect(measureGiveUpMs('KV_MOVING')).to.equal(3000);
+  it('D300: wait for the handover of a slot', () => {
+    expect(measureGiveUpMs('KV_MOVING')).to.be.within(4480, 4500);
   });
 
   it('extend a long retry timeout by an election at most', () => {

@@ -49,7 +49,7 @@ const keyErrorPattern = /^(ERR|EXECABORT|NOGROUP|WRONGTYPE) /;
  * Matches transient errors: Quorate had no leader for the key in time, or does not know whether it
  * applied the write.
  */
-const transientErrorPattern = /^(UNKNOWN|TRYAGAIN|CLUSTERDOWN) /;
+const transientErrorPattern = /^(UNKNOWN|TRYAGAIN|CLUSTERDOWN|TIMEOUT) /;
 const attemptsMax = 10;
 
 export class RedisConnection {

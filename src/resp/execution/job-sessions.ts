@@ -11,6 +11,7 @@ import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import { invalid, KvError } from '../../errors.js';
+import { commandTimeoutError, commandTimeoutMs } from '../../router/command-deadline.js';
 import { isReplyLost } from '../../router/dispatch-errors.js';
 import { receiptLifetimeMs } from '../../shard/apply/sessions/receipts.js';
 import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
@@ -116,6 +117,8 @@ export async function executeExactlyOnce(
         if (store.monotonicMs() - startedMs > inquiryMsMax) throw cause;
       }
       if (request.job.blocking !== undefined) return [];
+      // The job has had no effect, and would only time out again.
+      if (isTimeout(cause)) throw commandTimeoutError('notApplied');
       if (attempt === attemptsMax) throw cause;
     }
   }
@@ -127,13 +130,18 @@ async function inquire(
   inquiry: RedisJobRequest,
   failure: unknown,
 ): Promise<Replies> {
+  const timeoutMs = isTimeout(failure) ? inquiryMsMax - commandTimeoutMs : undefined;
   for (let attempt = 1; ; attempt++) {
     try {
-      return await store.executeJob(inquiry);
+      return await store.executeJob({ ...inquiry, timeoutMs });
     } catch (cause) {
-      if (!isReplyLost(cause) || attempt === attemptsMax) throw failure;
+      if (!isReplyLost(cause) || isTimeout(cause) || attempt === attemptsMax) throw failure;
     }
   }
+}
+
+function isTimeout(cause: unknown): boolean {
+  return cause instanceof KvError && cause.code === 'KV_DEADLINE';
 }
 
 /**

@@ -8,21 +8,23 @@
 import { randomBytes } from 'node:crypto';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
+import { commandTimeoutMs } from '../../router/command-deadline.js';
 import { isReplyLost } from '../../router/dispatch-errors.js';
 import type { Session, Write, WriteOperation } from '../../shard/apply/command.js';
 import { bufferedResultsMax } from '../../shard/apply/sessions/session-buffer.js';
-import { sessionDeadlineMsMax } from '../../shard/base/shard-errors.js';
 import type { RequestBatcher } from './request-batcher.js';
 
 export interface KeyWrite extends Write {
   readonly operation: WriteOperation;
+  /** A resent put keeps its first deadline, so it ends while the shard still has the first result. */
+  readonly deadlineMs?: number;
 }
 
 const clientIdBytes = 16;
 /** The number of lost replies after which a put fails with an unknown outcome. */
 const attemptsMax = 4;
-/** No attempt starts later, so that each ends while the shard still has the result of the first. */
-const resendMsMax = sessionDeadlineMsMax / 2;
+/** No attempt starts later, so that each has time to find a leader before the deadline. */
+const resendMsMax = commandTimeoutMs - 15_000;
 
 /** A sliding window of sequence numbers, which is no longer than what a shard remembers of a client. */
 class SequenceWindow {
@@ -63,14 +65,15 @@ export class PutSessions<Result> {
   write(operation: WriteOperation, shard: object, done: (result: Result | KvError) => void): void {
     const window = this.findOpenWindow(shard);
     const write = { operation, session: window.begin() };
-    const resendUntilMs = this.clock.monotonicMs() + resendMsMax;
+    const startMs = this.clock.monotonicMs();
+    const resendUntilMs = startMs + resendMsMax;
     let attempts = 0;
     let lostReply: KvError | undefined;
     const onResult = (result: Result | KvError): void => {
       if (result instanceof KvError && isReplyLost(result)) {
         lostReply = result;
         if (++attempts < attemptsMax && this.clock.monotonicMs() < resendUntilMs) {
-          this.batcher.add(write, onResult);
+          this.batcher.add({ deadlineMs: startMs + commandTimeoutMs, ...write }, onResult);
           return;
         }
       }

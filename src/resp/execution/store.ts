@@ -8,7 +8,8 @@ import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import { RunQueue } from '../../observe/run-queue.js';
 import { checkKey } from '../../router/convert.js';
-import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
+import { CommandDeadline, type CommandWait } from '../../router/command-deadline.js';
+import type { Deadlines } from '../../router/deadlines.js';
 import type {
   RequestContext,
   Dispatch,
@@ -33,7 +34,7 @@ import type {
   WriteOperation,
 } from '../../shard/apply/command.js';
 import { mayHaveExpired } from '../../shard/reads/key-check.js';
-import type { ReadResult, ScanPage, ReplyBudget } from '../../shard/shard.js';
+import type { ReadResult, ScanPage } from '../../shard/shard.js';
 import type { Awaitable } from '../../shard/values/awaitable.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { hasWallClockTtl } from '../../shard/writes/wall-clock-ttl.js';
@@ -85,7 +86,7 @@ export const leaderWaitMs = 1500;
  * Replaces `leaderWaitMs` on the plain port. Its clients do not retry CLUSTERDOWN or TRYAGAIN as
  * cluster clients do, and an RQ worker even quits, so a slow reply serves them better.
  */
-const plainLeaderWaitMs = 10_000;
+const plainLeaderWaitMs = 9000;
 
 /** A snapshot read with larger values is left to a job, which enforces the size limits of replies. */
 const snapshotBytesMax = 4 * MiB;
@@ -163,10 +164,13 @@ export class Store {
     const { dispatch } = this.options;
     const budget = { bytes: 0, bytesMax: snapshotBytesMax };
     try {
-      const values = await this.callWithDeadline<SnapshotValues | undefined>((call, done) => {
-        call.replyBudget = budget;
-        readSnapshot(keys, dispatch.findKeyRoute, call, done);
-      }, leaderWaitMs);
+      const values = await this.callWithDeadline<SnapshotValues | undefined>(
+        this.describeWait(keys[0], leaderWaitMs),
+        (call, done) => {
+          call.replyBudget = budget;
+          readSnapshot(keys, dispatch.findKeyRoute, call, done);
+        },
+      );
       return budget.bytes > budget.bytesMax ? undefined : values;
     } catch (cause) {
       if (cause instanceof KvError) return undefined;
@@ -217,7 +221,7 @@ export class Store {
     };
     const writes = [{ operation, session: undefined }];
     try {
-      return await this.callWithDeadline((call, done, fail) => {
+      return await this.callWithDeadline(this.describeWait(key), (call, done, fail) => {
         // The request is neither forwarded nor retried. If another node applied it and its reply was
         // lost, no stored result (a receipt, D140) would let this node recover the outcome.
         const once = { writes, redirect: true, retryTimeoutMs: 0 };
@@ -235,7 +239,7 @@ export class Store {
 
   private readBatch(keys: readonly Uint8Array[]): Promise<readonly (ReadValue | KvError)[]> {
     const { dispatch, clock } = this.options;
-    return this.callWithDeadline((call, done, fail) => {
+    return this.callWithDeadline(this.describeWait(keys[0]), (call, done, fail) => {
       call.isMerged = keys.length > 1;
       const level = { kind: 'linearizable' } as const;
       dispatch.read(
@@ -251,8 +255,11 @@ export class Store {
   private writeBatch(
     writes: readonly KeyWrite[],
   ): Promise<readonly (AppliedOutcome<WriteOutcome> | KvError)[]> {
-    const { dispatch } = this.options;
-    return this.callWithDeadline((call, done, fail) => {
+    const { dispatch, clock } = this.options;
+    const endMs = writes.reduce((ms, { deadlineMs = ms }) => Math.min(ms, deadlineMs), Infinity);
+    const timeoutMs = endMs === Infinity ? undefined : endMs - clock.monotonicMs();
+    const wait = this.describeWait(writes[0]?.operation.key, timeoutMs);
+    return this.callWithDeadline(wait, (call, done, fail) => {
       call.isMerged = writes.length > 1;
       const keys = writes.map(({ operation }) => operation.key);
       const request = Object.assign(this.buildKeyRouting(call, keys), { writes });
@@ -287,7 +294,8 @@ export class Store {
   scan(request: KeyPageRequest): Promise<ScanPage> {
     const { dispatch } = this.options;
     const page = buildKeyScan(request);
-    return this.callWithDeadline((call, done, fail) => {
+    const hasLeader = (): boolean => dispatch.mayHaveLeader(dispatch.findScanSlot(page));
+    return this.callWithDeadline({ hasLeader }, (call, done, fail) => {
       dispatch.scan({ ...buildRoutingOptions(call, dispatch), page }, (error, result) => {
         if (result === undefined) fail(error ?? missingResultError());
         else done(result);
@@ -301,7 +309,7 @@ export class Store {
    * not applied or its outcome is unknown.
    */
   executeJob(request: RedisJobRequest): Promise<readonly Reply[]> {
-    const { dispatch, jobs, limits, clock } = this.options;
+    const { dispatch, jobs, clock } = this.options;
     const { keys, execute, onCommitted, blocking } = request.job;
     const [first] = keys;
     const afterRelay = (replies: readonly Reply[]): Awaitable<readonly Reply[]> =>
@@ -315,6 +323,7 @@ export class Store {
       });
     const destination = dispatch.findDestination(first);
     return this.callWithDeadline<readonly Reply[]>(
+      this.describeWait(first, request.timeoutMs, blocking?.timeoutMs),
       (call, done, fail) => {
         // A blocking command waits for a leader as long as it would wait for an element, so it
         // survives a slow election.
@@ -328,7 +337,6 @@ export class Store {
           else done(result);
         });
       },
-      request.timeoutMs ?? limits.timeoutMsDefault + (blocking?.timeoutMs ?? 0),
     ).then(afterRelay);
   }
 
@@ -338,28 +346,29 @@ export class Store {
     return isPlain ? plainLeaderWaitMs + (blockingMs ?? 0) : (blockingMs ?? leaderWaitMs);
   }
 
+  private describeWait(
+    key: Uint8Array = noKey,
+    timeoutMs?: number,
+    blockingMs?: number,
+  ): CommandWait {
+    const hasLeader = (): boolean => this.options.dispatch.mayHaveLeader(this.slotOf(key));
+    return { hasLeader, timeoutMs, blockingMs };
+  }
+
   private callWithDeadline<T>(
+    wait: CommandWait,
     begin: (call: CallContext, done: (result: T) => void, fail: (error: KvError) => void) => void,
-    timeoutMs = this.options.limits.timeoutMsDefault,
   ): Promise<T> {
-    const { clock, deadlines } = this.options;
     return new Promise((resolve, reject) => {
-      const deadlineMs = clock.monotonicMs() + timeoutMs;
-      const call = new PendingCall(deadlineMs, reject);
-      deadlines.add(call);
-      const end = (): void => {
-        call.ended = true;
-        deadlines.remove(call);
-      };
+      const deadline = new CommandDeadline(this.options, wait, reject);
       begin(
-        call,
+        deadline.call,
         (result) => {
-          end();
+          deadline.end();
           resolve(result);
         },
         (error) => {
-          end();
-          reject(error);
+          deadline.fail(error);
         },
       );
     });
@@ -391,29 +400,6 @@ function buildRoutingOptions(
 ): RequestContext {
   const mapVersion = dispatch.mapVersion();
   return { call, redirect: false, mapVersion, wantPositions: false, retryTimeoutMs: waitMs };
-}
-
-class PendingCall implements CallContext, DeadlineWaiter {
-  /** Always false, because the request comes from a Redis client and not from another node. */
-  readonly forwarded = false;
-  mayHaveApplied = false;
-  /** True once the request has finished or its deadline has passed. */
-  ended = false;
-  isMerged = false;
-  replyBudget?: ReplyBudget;
-  readonly deadlineMs: number;
-  private readonly reject: (error: KvError) => void;
-
-  constructor(deadlineMs: number, reject: (error: KvError) => void) {
-    this.deadlineMs = deadlineMs;
-    this.reject = reject;
-  }
-
-  expire(): void {
-    this.ended = true;
-    const outcome = this.mayHaveApplied ? 'unknown' : 'notApplied';
-    this.reject(new KvError('no answer in time', { code: 'KV_DEADLINE', outcome }));
-  }
 }
 
 function missingResultError(): KvError {

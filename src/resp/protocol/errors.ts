@@ -8,7 +8,7 @@ export const connectionClosedReply = error('ERR the connection is closed');
 
 /**
  * Converts a KvError to an error reply. TRYAGAIN and CLUSTERDOWN mean that nothing was applied, so
- * clients may retry the command.
+ * clients may retry the command. So does TIMEOUT, but no library retries it, which would add to the load.
  */
 export function kvErrorToReply(failure: KvError, isRead: boolean): Reply {
   const { code, message, outcome } = failure;
@@ -33,10 +33,11 @@ export function kvErrorToReply(failure: KvError, isRead: boolean): Reply {
     case 'KV_MOVING':
     case 'KV_OVERLOADED':
       return error(`TRYAGAIN ${message}`);
+    case 'KV_DEADLINE':
+      return error(`TIMEOUT nothing was applied: ${message}`);
     case 'KV_UNAVAILABLE':
     case 'KV_NOT_LEADER':
     case 'KV_WRONG_SHARD':
-    case 'KV_DEADLINE':
     case 'KV_UNKNOWN_OUTCOME':
       return error(`CLUSTERDOWN ${message}`);
     default:

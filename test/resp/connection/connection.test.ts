@@ -332,7 +332,7 @@ describe('a Redis connection', () => {
   for (const [code, outcome, first] of [
     ['KV_MOVING', 'notApplied', '-TRYAGAIN'],
     ['KV_UNAVAILABLE', 'notApplied', '-CLUSTERDOWN'],
-    ['KV_DEADLINE', 'notApplied', '-CLUSTERDOWN'],
+    ['KV_DEADLINE', 'notApplied', '-TIMEOUT'],
     ['KV_DEADLINE', 'unknown', '-UNKNOWN'],
     ['KV_UNKNOWN_OUTCOME', 'unknown', '-UNKNOWN'],
     ['KV_DISK_FULL', 'notApplied', '-OOM'],

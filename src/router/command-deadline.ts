@@ -1,0 +1,101 @@
+/**
+ * The deadline of a Redis command, whose client sends none.
+ *
+ * Invariant (D301): a command is reported as a failure of the cluster only if its shard has no leader.
+ * For example, a SET that waits 20 s behind a large commit succeeds, whereas a GET on a node that is cut
+ * off fails within 10 s.
+ */
+import { jobBudget } from '../config/job-budget.js';
+import { KvError, type Outcome } from '../errors.js';
+import type { Clock } from '../observe/clock.js';
+import { findGiveUpMs } from '../wire/give-up-time.js';
+import type { Deadlines, DeadlineWaiter } from './deadlines.js';
+import { retryDelayMs } from './retry-window.js';
+import type { CallContext } from './unary.js';
+
+/** Covers the longest job and its finish, and leaves time to ask for the job's receipt (D140). */
+export const commandTimeoutMs = jobBudget.milliseconds + 15_000;
+/** A command fails when two consecutive checks find no leader. One might merely meet an election. */
+const leaderCheckMs = 5000;
+
+export interface CommandWait {
+  /** Returns false if this node knows that the command's shard has no leader. */
+  readonly hasLeader: () => boolean;
+  readonly timeoutMs?: number | undefined;
+  /** The time for which a blocking command waits anyway, with or without a leader. */
+  readonly blockingMs?: number | undefined;
+}
+
+interface Timers {
+  readonly clock: Clock;
+  readonly deadlines: Deadlines;
+}
+
+export class CommandDeadline implements DeadlineWaiter {
+  readonly call: CallContext & { ended: boolean };
+  /** The time of the next check. The command's own deadline is that of `call`. */
+  deadlineMs: number;
+  waiterIndex = 0;
+  private hadLeader = true;
+  private readonly startMs: number;
+  private readonly timers: Timers;
+  private readonly wait: CommandWait;
+  private readonly reject: (error: KvError) => void;
+
+  constructor(timers: Timers, wait: CommandWait, reject: (error: KvError) => void) {
+    const { timeoutMs = commandTimeoutMs, blockingMs = 0 } = wait;
+    this.timers = timers;
+    this.wait = wait;
+    this.reject = reject;
+    this.startMs = timers.clock.monotonicMs();
+    this.call = {
+      deadlineMs: this.startMs + timeoutMs,
+      forwarded: false,
+      ended: false,
+      mayHaveApplied: false,
+      isMerged: false,
+    };
+    this.deadlineMs = this.startMs + Math.min(timeoutMs, blockingMs + leaderCheckMs);
+    timers.deadlines.add(this);
+  }
+
+  end(): void {
+    this.call.ended = true;
+    this.timers.deadlines.remove(this);
+  }
+
+  /** Ends the command. If it has waited for its slot all the time, its error must not invite a retry. */
+  fail(error: KvError): void {
+    this.end();
+    const giveUpMs = findGiveUpMs(this.startMs, this.startMs + commandTimeoutMs);
+    const isLate = this.timers.clock.monotonicMs() + retryDelayMs >= giveUpMs;
+    this.reject(isLate && error.code === 'KV_MOVING' ? commandTimeoutError(error.outcome) : error);
+  }
+
+  expire(): void {
+    const { call, timers } = this;
+    const nowMs = timers.clock.monotonicMs();
+    const hasLeader = this.wait.hasLeader();
+    const isOver = nowMs >= call.deadlineMs;
+    const outcome = call.mayHaveApplied ? 'unknown' : 'notApplied';
+    if (!hasLeader && (isOver || !this.hadLeader)) this.fail(leaderlessError(outcome));
+    else if (isOver) this.fail(commandTimeoutError(outcome));
+    else {
+      this.hadLeader = hasLeader;
+      this.deadlineMs = Math.min(call.deadlineMs, nowMs + leaderCheckMs);
+      timers.deadlines.add(this);
+    }
+  }
+}
+
+export function commandTimeoutError(outcome: Outcome): KvError {
+  return new KvError(
+    'the command has run or waited for too long: do less at once, or reduce the load',
+    { code: 'KV_DEADLINE', outcome },
+  );
+}
+
+function leaderlessError(outcome: Outcome): KvError {
+  const code = outcome === 'unknown' ? 'KV_UNKNOWN_OUTCOME' : 'KV_UNAVAILABLE';
+  return new KvError('no answer in time, and the shard has no leader', { code, outcome });
+}

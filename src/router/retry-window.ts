@@ -1,0 +1,57 @@
+/**
+ * Decides for how long `Dispatch` retries a request that has had no effect.
+ *
+ * Invariant (D300): the window limits the wait for a shard that is stuck, and time that a request spends
+ * at a working leader does not use it up. For example, a write that waits 20 s behind a large commit and
+ * then loses its leader gets a whole window to find the next one. The request's deadline ends all retries.
+ */
+import type { KvError } from '../errors.js';
+import { slotWaitMsMax } from '../shard/locks/slot-turns.js';
+import { findGiveUpMs } from '../wire/give-up-time.js';
+
+/** The delay between two attempts of a request. */
+export const retryDelayMs = 15;
+const windowMsDefault = 5000;
+/** A request that meets an election or a slot's handover late is still retried for this long. */
+const graceMsMax = 1500;
+/** A leader refuses a stuck request sooner than this, so a longer attempt has made progress. */
+const stuckAttemptMsMax = slotWaitMsMax + 2000;
+
+/** A slot is `inUse` by work that is alive, whereas a `locked` one may wait for a dead coordinator. */
+type Cause = 'noLeader' | 'moving' | 'inUse' | 'locked';
+
+export class RetryWindow {
+  private readonly windowMs: number;
+  private readonly giveUpMs: number;
+  private endMs: number;
+  private attemptStartMs: number;
+  /** The causes that have had their grace period in this window. */
+  private readonly causes = new Set<Cause>();
+
+  constructor(startMs: number, deadlineMs: number, windowMs = windowMsDefault) {
+    this.windowMs = windowMs;
+    this.giveUpMs = findGiveUpMs(startMs, deadlineMs);
+    this.endMs = startMs + windowMs;
+    this.attemptStartMs = startMs;
+  }
+
+  /** Records a transient error, and returns whether there is time for another attempt. */
+  recordFailure(error: KvError, nowMs: number): boolean {
+    const cause = findCause(error);
+    if (cause === 'inUse' || nowMs - this.attemptStartMs > stuckAttemptMsMax) {
+      this.endMs = nowMs + this.windowMs;
+      this.causes.clear();
+    } else if (cause !== 'locked' && !this.causes.has(cause))
+      this.endMs = Math.max(this.endMs, nowMs + Math.min(this.windowMs, graceMsMax));
+    this.causes.add(cause);
+    this.attemptStartMs = nowMs + retryDelayMs;
+    return this.attemptStartMs < Math.min(this.endMs, this.giveUpMs);
+  }
+}
+
+/** Only the message tells held slots apart, because released clients retry them by the code KV_MOVING. */
+function findCause({ code, message }: KvError): Cause {
+  if (code === 'KV_UNAVAILABLE' || code === 'KV_NOT_LEADER') return 'noLeader';
+  if (message.includes('is in use by')) return 'inUse';
+  return message.includes('is locked by') ? 'locked' : 'moving';
+}
