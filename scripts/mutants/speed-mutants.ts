@@ -56,8 +56,8 @@ export const speedMutants: readonly Mutant[] = [
     section: 'storage',
     breaks: 'A command that waits for the disk sees an old collection with new elements (D81)',
     file: 'src/shard/executor/key-snapshot.ts',
-    find: 'new KeySnapshot(now(), current, history, source)',
-    replace: 'new KeySnapshot(now(), current.length > 0 ? values : current, history, source)',
+    find: 'new KeySnapshot(now(), current, support, source)',
+    replace: 'new KeySnapshot(now(), current.length > 0 ? values : current, support, source)',
     checks: [tests('shard/executor/slow-disk', 'D81')],
   },
   {

@@ -39,12 +39,12 @@ import {
   preAuthCommandBytesMax,
   preAuthCommandsMax,
 } from '../../src/resp/connection/admission.js';
-import { queuedCommandsMax, watchedKeysMax } from '../../src/resp/connection/transaction.js';
 import { outboxBytesMax } from '../../src/resp/pubsub/outbox.js';
 import {
   resultDepthMax,
   scriptTimeoutMs,
   stepsMax,
+  stepsPerCall,
 } from '../../src/resp/scripts/lua-interpreter.js';
 import { memoryBytesMax } from '../../src/resp/scripts/lua-values.js';
 import { prefixesMax } from '../../src/resp/tracking/tracking-commands.js';
@@ -54,21 +54,17 @@ import { leaseKeyBytesMax, leaseKeysMax } from '../../src/shard/apply/leases/lea
 import { largeResultsBytesMax, resultBytesMax } from '../../src/shard/apply/sessions/sessions.js';
 import { sessionDeadlineMsMax } from '../../src/shard/base/shard-errors.js';
 import { receiptBytesMax } from '../../src/shard/executor/job-receipts.js';
-import { loadedBytesMax, loadedKeysMax } from '../../src/shard/executor/snapshot-loader.js';
-import { writeSetBytesMax } from '../../src/shard/executor/write-set.js';
+import { loadedBytesMax } from '../../src/shard/executor/snapshot-loader.js';
 import { waitingJobsMax } from '../../src/shard/transactions/coordinator/coordinator.js';
-import {
-  jobKeysMax,
-  readBytesMax,
-} from '../../src/shard/transactions/coordinator/coordinator-reader.js';
+import { readBytesMax } from '../../src/shard/transactions/coordinator/coordinator-reader.js';
 import { preparedBytesMax } from '../../src/shard/transactions/participant/participant.js';
-import { changedElementsMax } from '../../src/shard/values/collection-value.js';
 import { copiedBytesMax, storedBytesMax } from '../../src/shard/values/keyspace.js';
 import { readBytesPerJobMax } from '../../src/shard/values/stored-elements.js';
 import { databaseCount } from '../../src/slots/databases.js';
 import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
 import { keyWatchersMax } from '../../src/watch/watch-service.js';
 import { formatCode, renderPage, renderTable } from './markdown.js';
+import { jobBudget, oneEntryLimits } from '../../src/config/job-budget.js';
 
 type Row = readonly [limit: string, value: string, beyond: string, option?: string];
 
@@ -162,18 +158,28 @@ const requests: readonly Row[] = [
 ];
 
 const transactions: readonly Row[] = [
-  ['keys of a transaction', count(jobKeysMax), tooLargeOrErr],
-  ['data that a transaction or Redis command writes', size(writeSetBytesMax), tooLargeOrErr],
+  ['keys of a transaction', count(jobBudget.keys), tooLargeOrErr],
+  ['data that a transaction or Redis command writes', size(jobBudget.bytes), tooLargeOrErr],
   ['data that a transaction reads', size(readBytesMax), tooLargeOrErr],
   [
-    'changed elements of large collections, per transaction or command',
-    count(changedElementsMax),
-    `${tooLargeOrErr}. LTRIM and LPOP remove any number if at most that many remain`,
+    'keys and collection elements that a transaction or Redis command changes',
+    count(jobBudget.records),
+    `${tooLargeOrErr}. LTRIM and LPOP remove any number if few remain`,
+  ],
+  [
+    'execution of a transaction or Redis command',
+    duration(jobBudget.milliseconds),
+    'It is aborted without effect',
+  ],
+  [
+    'transaction or Redis command below cluster level 6',
+    `${count(oneEntryLimits.keys)} keys or commands, ${count(oneEntryLimits.elements)} changed elements, ${size(oneEntryLimits.bytes)}`,
+    `${tooLargeOrErr}: run \`quorate cluster upgrade\``,
   ],
   ['transactions that wait at one shard', count(waitingJobsMax), overloadedOrTryAgain],
   ['prepared transactions of one shard', size(preparedBytesMax), overloadedOrTryAgain],
-  ['commands in MULTI', count(queuedCommandsMax), '`ERR`, and EXEC fails'],
-  ['keys in WATCH, per connection', count(watchedKeysMax), '`ERR`'],
+  ['commands in MULTI', count(jobBudget.keys), '`ERR`, and EXEC fails'],
+  ['keys in WATCH, per connection', count(jobBudget.keys), '`ERR`'],
 ];
 
 const coordination: readonly Row[] = [
@@ -232,13 +238,18 @@ const redis: readonly Row[] = [
     'The reply ends early: call again',
   ],
   [
-    'run time of a script',
-    `${duration(scriptTimeoutMs)}, ${count(stepsMax)} Lua steps`,
+    'run time of a script, without its commands',
+    `${duration(scriptTimeoutMs)}, ${count(stepsMax)} Lua steps and ${count(stepsPerCall)} more per command`,
     'The script is aborted without effect',
   ],
+  ['commands that a script calls', count(jobBudget.calls), 'The script is aborted without effect'],
   ['memory of a script', size(memoryBytesMax), 'The script is aborted without effect'],
   ["nested tables in a script's result", count(resultDepthMax), '`ERR`'],
-  ['undeclared keys of a script', `${count(loadedKeysMax)}, ${size(loadedBytesMax)}`, '`ERR`'],
+  [
+    'undeclared keys of a script',
+    `${count(jobBudget.keys)} that exist, ${count(jobBudget.lookups)} in all, ${size(loadedBytesMax)}`,
+    '`ERR`',
+  ],
   ['messages that a script publishes', size(outboxBytesMax), '`ERR`'],
   [
     'cached scripts per node',

@@ -7,8 +7,15 @@ import { MiB } from '../bytes.js';
 import { KvError } from '../errors.js';
 
 export const jobBudget = {
-  /** The keys that a job declares or loads, and the commands of a MULTI block. */
+  /** The keys that a job declares or finds, and the commands of a MULTI block. */
   keys: 65_536,
+  /**
+   * The undeclared keys that a job asks for, whether or not they exist. Job queues name about six
+   * keys for each job that they remove, and most of those are absent.
+   */
+  lookups: 400_000,
+  /** The commands that a script calls. */
+  calls: 500_000,
   /** The keys and collection elements that a job changes, and the arguments of a command. */
   records: 250_000,
   /** The data that a job writes. */
@@ -31,3 +38,8 @@ export function overBudgetError(unit: BudgetUnit, size: number): KvError {
 export function requireWithinBudget(unit: BudgetUnit, size: number): void {
   if (size > jobBudget[unit]) throw overBudgetError(unit, size);
 }
+
+/** Below the level of `features.largeCommits`, a job must fit one log entry on each shard. */
+export const oneEntryLimits = { keys: 10_000, elements: 10_000, bytes: 4 * MiB } as const;
+
+export const upgradeRemedy = 'or run `quorate cluster upgrade`: cluster level 6 allows more';

@@ -95,6 +95,10 @@ export const features = {
     level: 6,
     summary: 'A node forwards the hash of a script, and its source only if the leader lacks it',
   },
+  chosenFirstKey: {
+    level: 6,
+    summary: 'Redis commands with five or more keys share a coordinator',
+  },
   numberedPublishes: { level: 6, summary: 'A node detects that it has missed pub/sub messages' },
   largeCommits: {
     level: 6,

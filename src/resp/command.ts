@@ -301,7 +301,7 @@ export type SlotHandler = (
 ) => Reply | Promise<Reply>;
 
 /** What the node that executes a job provides to it. */
-export type JobHost = Pick<CommandContext, 'broker' | 'notifier' | 'info'>;
+export type JobHost = Pick<CommandContext, 'broker' | 'notifier' | 'info' | 'clusterLevel'>;
 
 /** Describes the plain port to the node that executes a job of one of its clients. */
 export interface PlainPort {

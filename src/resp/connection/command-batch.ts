@@ -19,6 +19,7 @@ import { keepsConnectionOrder } from '../execution/plain-port.js';
 import { connectionClosedReply, kvErrorToReply } from '../protocol/errors.js';
 import type { Reply } from '../protocol/reply.js';
 import { executeSlotJob } from '../execution/slot-job.js';
+import { lightJob } from '../../shard/executor/job-size.js';
 
 interface BatchedCommand {
   readonly command: SlotCommand;
@@ -49,6 +50,7 @@ export class CommandBatch {
   private readonly entries: BatchedCommand[] = [];
   private hasStarted = false;
   private totalArgumentBytes = 0;
+  private totalKeys = 0;
 
   /**
    * Creates a batch that executes once `earlier` resolves. `waitForDrain` resolves to true when the
@@ -80,6 +82,9 @@ export class CommandBatch {
   add(command: SlotCommand, argv: Argv, done: BatchedCommand['done']): boolean {
     for (const { length } of argv) this.totalArgumentBytes += length;
     if (this.hasStarted || this.totalArgumentBytes > batchBytesMax) return false;
+    // A heavy job would wait for the heavy jobs of other clients.
+    this.totalKeys += extractKeys(command, argv).length;
+    if (this.totalKeys > lightJob.keys) return false;
     this.entries.push({ command, argv, done, reply: undefined });
     return true;
   }

@@ -41,6 +41,7 @@ import {
 } from '../protocol/reply.js';
 import { executeSlotJob, findJobHandler } from '../execution/slot-job.js';
 import { findCacheableKeys } from '../tracking/cacheable-keys.js';
+import { jobBudget, oneEntryLimits, upgradeRemedy } from '../../config/job-budget.js';
 
 const define = createCommandBuilder('transactions');
 
@@ -86,8 +87,14 @@ type TransactionDecision =
       readonly readKeys?: readonly Buffer[];
     };
 
-export const queuedCommandsMax = 10_000;
-export const watchedKeysMax = 10_000;
+/** Returns the limit on queued commands and on watched keys, and the end of the error that names it. */
+function findLengthLimit({
+  clusterLevel,
+}: CommandContext): readonly [limit: number, remedy: string] {
+  return hasFeature(clusterLevel?.() ?? 0, 'largeCommits')
+    ? [jobBudget.keys, '']
+    : [oneEntryLimits.keys, `, ${upgradeRemedy}`];
+}
 
 export class Transaction implements TransactionState {
   /** The limit on the total size of the queued commands. */
@@ -173,7 +180,7 @@ export class Transaction implements TransactionState {
       };
     if (name === 'exec' && this.queuedCommands !== undefined)
       return this.prepareExec(this.queuedCommands, context);
-    if (name === 'watch') return this.prepareWatch({ command, argv }, context.client.database);
+    if (name === 'watch') return this.prepareWatch({ command, argv }, context);
     return { kind: 'execute', command, keys: extractKeys(command, argv) };
   }
 
@@ -201,10 +208,11 @@ export class Transaction implements TransactionState {
         command.name,
         'ERR a transaction cannot change its database: send SELECT before MULTI',
       );
+    const [queuedCommandsMax, remedy] = findLengthLimit(context);
     if (queued.length >= queuedCommandsMax)
       return this.rejectCommand(
         command.name,
-        `ERR a transaction has more than ${queuedCommandsMax} commands`,
+        `ERR a transaction has more than ${queuedCommandsMax} commands: send fewer${remedy}`,
       );
     if (this.queuedBytes + bytes > this.queuedBytesMax)
       return this.rejectCommand(
@@ -219,8 +227,10 @@ export class Transaction implements TransactionState {
 
   private prepareWatch(
     { command, argv: givenArgv }: QueuedCommand,
-    database: number,
+    context: CommandContext,
   ): TransactionDecision {
+    const { database } = context.client;
+    const [watchedKeysMax, remedy] = findLengthLimit(context);
     if (this.queuedCommands !== undefined)
       return { kind: 'reply', reply: error('ERR WATCH inside MULTI is not allowed') };
     const toWatchedKey = (key: Buffer): string => toMapKey(toStoredKey(database, key));
@@ -235,7 +245,7 @@ export class Transaction implements TransactionState {
       return {
         kind: 'reply',
         reply: error(
-          `ERR a connection can watch ${watchedKeysMax} keys: end some with UNWATCH or EXEC`,
+          `ERR a connection can watch ${watchedKeysMax} keys: end some with UNWATCH or EXEC${remedy}`,
         ),
       };
     const entry: WatchRecord = { argv, database, slots: undefined };

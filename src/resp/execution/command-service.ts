@@ -69,7 +69,7 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
       }
       const ticket = decodeTicket(request);
       const built = buildJobRequest({ ...slotJob, commands }, limits, {
-        host: { broker, notifier, info },
+        host: { broker, notifier, info, clusterLevel },
         getPermissions: () => findPermissions(call, grant, onDenied),
       });
       const jobRequest =

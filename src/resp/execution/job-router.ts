@@ -2,6 +2,7 @@
  * Runs a Redis job in its slot's executor or in a round, as `chooseJobPath` decides. If its client may
  * use any keys, a job that turns out to leave its slot starts again in a round (rule D177). For example,
  * a script that names a key of another slot is stopped without any effect, and becomes a transaction.
+ * A job that is too heavy for one log entry starts again in a round too, on any port (rule D285).
  */
 import type { Clock } from '../../observe/clock.js';
 import type { Dispatch, Done } from '../../router/dispatch.js';
@@ -18,11 +19,12 @@ import {
 } from '../../shard/transactions/redis/redis-round-executor.js';
 import type { TransactionLink } from '../../shard/transactions/calls.js';
 import type { RoundRunner } from '../../shard/transactions/job.js';
-import type { Slot } from '../../slots/slot.js';
+import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
 import { chooseJobPath, needsRound } from './choose-path.js';
 import { createKeyLister, ListingStalled } from './round-listing.js';
 import type { RoutedJob } from './store.js';
+import { HeavyJobError } from '../../shard/executor/job-size.js';
 
 type Replies = readonly Reply[];
 
@@ -51,10 +53,12 @@ export class JobRouter {
   execute(request: RoutedJob, done: Done<Replies>): void {
     const { reach, job } = request;
     if (chooseJobPath(reach, job.keys, this) === 'round') this.coordinate(request, done);
-    else if (reach === 'oneSlot') this.dispatch.execute(request, done);
     else
       this.dispatch.execute(request, (error, replies) => {
-        if (error !== undefined && needsRound(job, error)) this.coordinate(request, done);
+        if (error instanceof HeavyJobError)
+          this.coordinate({ ...request, job: { ...job, isHeavy: true } }, done);
+        else if (error !== undefined && reach !== 'oneSlot' && needsRound(job, error))
+          this.coordinate(request, done);
         else done(error, replies);
       });
   }
@@ -71,13 +75,20 @@ export class JobRouter {
 
   private runInRound(request: RoutedJob, runner: RoundRunner): Promise<Replies> {
     const { isRead: isReadOnly, growsData } = request;
+    const [first = noKey] = request.job.keys;
+    const isInSlot =
+      request.reach === 'oneSlot'
+        ? (key: Uint8Array): boolean => this.slotOf(key) === this.slotOf(first)
+        : undefined;
     const runOnce: RunInRound = <T>(job: Job<T>, call: JobCall) =>
       new Promise<unknown>((resolve, reject) => {
-        const { keys, loadsKeys = false } = job;
+        const { keys, loadsKeys = false, isHeavy = false } = job;
         const roundJob = {
           keys,
           valueKeys: job.listValueKeys?.(),
           loadsKeys,
+          isHeavy,
+          isInSlot,
           job,
           call,
           isReadOnly,

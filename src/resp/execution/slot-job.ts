@@ -12,7 +12,7 @@ import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/
 import { MiB, noBytes } from '../../bytes.js';
 import { hasFeature } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { KvError } from '../../errors.js';
+import { invalid, KvError } from '../../errors.js';
 import { checkKey, isValidKey, overLimitError } from '../../router/convert.js';
 import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
 import type { BlockingOptions } from '../../shard/executor/blocked-jobs.js';
@@ -44,7 +44,7 @@ import {
   type RespVersion,
 } from '../protocol/reply.js';
 import { Outbox } from '../pubsub/outbox.js';
-import { scriptTimeoutMs, stopwatch } from '../scripts/lua-interpreter.js';
+import { stopwatch } from '../scripts/lua-interpreter.js';
 import { beginChangeReport, decodeChangeReport } from '../tracking/change-report.js';
 import { findReach } from './choose-path.js';
 import { encodeWithHashes, encodeWithSources, scriptsNeeded } from './forwarded-scripts.js';
@@ -52,6 +52,8 @@ import { allowsAnyKeys } from './plain-port.js';
 import { countKeyLookups } from './key-lookups.js';
 import { attachSession, executeExactlyOnce, type SessionTicket } from './job-sessions.js';
 import type { RedisJobRequest } from './store.js';
+import { requireWithinBudget, upgradeRemedy } from '../../config/job-budget.js';
+import { lightJob } from '../../shard/executor/job-size.js';
 
 interface JobCommand {
   readonly command: Command;
@@ -63,6 +65,8 @@ interface JobCommand {
 interface JobRun {
   readonly keyspace: TransactionKeyspace;
   readonly job: JobContext | undefined;
+  /** True while nothing that the job does or reports depends on the old state of its keys. */
+  isBlind: boolean;
 }
 
 export interface SlotJob {
@@ -100,6 +104,11 @@ export interface SlotJob {
   readonly sendsHashes?: boolean;
   /** Sent with the job if it is forwarded. */
   readonly session?: SessionTicket | undefined;
+  /**
+   * The position, from 1, of the key that picks the coordinator and stores the receipt. Only the client's
+   * node may `choose` it, from cluster level 6. Without it, every node applies the rule of level 5.
+   */
+  readonly firstKey?: number | 'choose' | undefined;
 }
 
 export interface WaitOptions {
@@ -114,8 +123,10 @@ export interface WaitOptions {
 }
 
 export const waitIdBytes = 16;
-/** A job with fewer commands keeps the order of its keys; see `leadWithLowestSlot`. */
-const longJobCommandsMin = 5;
+/** A job with fewer keys, or at level 5 fewer commands, keeps the order of its keys; see `findFirstKey`. */
+const longJobLengthMin = 5;
+/** A command with more arguments is assumed to be heavy, so that it is not executed twice. */
+const lightArgumentsMax = 10_000;
 
 /**
  * Executes a client's commands atomically on the leader of their first key, and returns their replies.
@@ -157,9 +168,13 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
   const origin = { host: context, getPermissions };
   const plainPort = describePlainPort(context);
   const { sendsHashes = hasFeature(context.clusterLevel?.() ?? 0, 'scriptHashes') } = slotJob;
+  // The level is read once, because an inquiry must look where its job stores the receipt (D286).
+  const firstKey = hasFeature(context.clusterLevel?.() ?? 0, 'chosenFirstKey')
+    ? ('choose' as const)
+    : undefined;
   const build = (session?: SessionTicket): RedisJobRequest => {
     const wait = session?.isInquiry === true ? undefined : slotJob.wait;
-    const job = Object.assign({}, slotJob, { wait, plainPort, session, sendsHashes });
+    const job = Object.assign({}, slotJob, { wait, plainPort, session, sendsHashes, firstKey });
     const request = buildJobRequest(job, store.limits, origin);
     return session?.isInquiry === true ? attachSession(request, session, job.version) : request;
   };
@@ -210,15 +225,19 @@ export function buildJobRequest(
   const keys = steps.flatMap((step) => extractStoredKeys(step, database));
   const startKey = database === 0 ? slotJob.startKey : getDatabasePrefix(database);
   if (keys.length === 0 && loadsKeys && startKey !== undefined) keys.push(Buffer.from(startKey));
-  checkSize('number of keys', keys.length, limits.batchLengthMax, '--batch-length-max');
+  checkKeyCount(keys.length, limits, origin?.host);
   const blocking = slotJob.wait && buildBlockingOptions(steps, slotJob.wait, database);
   const reach = findReach(steps, database, slotJob.plainPort?.allowsAnyKeys === true);
+  const first = reach === 'oneSlot' ? 0 : findFirstKey(slotJob, steps, keys);
   let job: JobContext | undefined;
+  let wasBlind = false;
   let appendReport: (() => void) | undefined;
   return {
     job: {
-      keys:
-        reach === 'oneSlot' || steps.length < longJobCommandsMin ? keys : leadWithLowestSlot(keys),
+      keys: first === 0 ? keys : keys.slice(first).concat(keys.slice(0, first)),
+      canRestartInRound: origin !== undefined,
+      isHeavy: blocking === undefined && isHeavy(steps, keys),
+      hasWrittenBlindly: () => wasBlind,
       loadsKeys,
       listValueKeys: () =>
         steps.filter(readsValues).flatMap((step) => extractStoredKeys(step, database)),
@@ -231,10 +250,11 @@ export function buildJobRequest(
           info: origin.host.info,
           outbox: new Outbox(origin.host.broker, origin.host.notifier),
         };
-        const run = { keyspace, job };
+        const run = { keyspace, job, isBlind: false };
         const endReport =
           slotJob.wantChanges === true ? beginChangeReport(keys, keyspace) : undefined;
         const replies = await runJob(blocking?.findResumedSteps?.() ?? steps, run, slotJob, limits);
+        wasBlind = run.isBlind;
         checkChangedKeys(keys, keyspace, limits);
         const buildReport = replies.length === steps.length ? endReport?.() : undefined;
         appendReport = buildReport && (() => replies.push(buildReport()));
@@ -256,19 +276,48 @@ export function buildJobRequest(
     isRead:
       blocking === undefined && steps.every(({ command }) => command.flags.includes('readonly')),
     growsData: steps.some(({ command }) => command.kind === 'slot' && command.needsDiskSpace),
-    buildForwarded: (terms) => buildForwardedRequest(slotJob, permissions?.grant, terms),
+    buildForwarded: (terms) => buildForwardedRequest(slotJob, permissions?.grant, first, terms),
   };
 }
 
+/** Throws KvError if a job declares too many keys. */
+function checkKeyCount(count: number, limits: ApiLimits, host: JobHost | undefined): void {
+  requireWithinBudget('keys', count);
+  if (count <= limits.batchLengthMax) return;
+  if (!hasFeature(host?.clusterLevel?.() ?? 0, 'largeCommits'))
+    throw overLimitError(
+      'number of keys',
+      count,
+      limits.batchLengthMax,
+      `raise --batch-length-max, ${upgradeRemedy}`,
+    );
+}
+
+function isHeavy(steps: readonly JobCommand[], keys: readonly Buffer[]): boolean {
+  return keys.length > lightJob.keys || steps.some(({ argv }) => argv.length > lightArgumentsMax);
+}
+
 /**
- * Rotates the keys so that the one with the lowest hash slot comes first, and so picks the coordinator.
- * Long pipelines then mostly share a coordinator and its rounds. With different coordinators, their
- * rounds would nearly always conflict. The choice ignores the slot map, so a retry finds its receipt.
+ * Returns the index of the key that picks the coordinator. In a long job, that is the key with the lowest
+ * hash slot, so that such jobs mostly share a coordinator and its rounds. With different coordinators,
+ * their rounds would often conflict. The choice ignores the slot map, so a retry finds its receipt.
  */
-function leadWithLowestSlot(keys: readonly Buffer[]): readonly Buffer[] {
+function findFirstKey(
+  { firstKey }: SlotJob,
+  steps: readonly JobCommand[],
+  keys: readonly Buffer[],
+): number {
+  if (typeof firstKey === 'number') {
+    if (firstKey > keys.length) throw invalid(`the commands have no key number ${firstKey}`);
+    return firstKey - 1;
+  }
+  const command = steps[0]?.command;
+  // A blocking command waits at the leader of its own first key, in one queue with similar commands.
+  const mayBlock = command?.kind === 'slot' && command.blocking !== undefined;
+  const { length } = firstKey === 'choose' && !mayBlock ? keys : steps;
+  if (length < longJobLengthMin) return 0;
   const slots = keys.map((key) => slotOf(key));
-  const at = slots.reduce((best, slot, n) => (slot < (slots[best] ?? slot) ? n : best), 0);
-  return [...keys.slice(at), ...keys.slice(0, at)];
+  return slots.reduce((best, slot, n) => (slot < (slots[best] ?? slot) ? n : best), 0);
 }
 
 /** Runs a job's commands once, in their database. Rejects with KvError if they exceed a limit. */
@@ -282,6 +331,9 @@ async function runJob(
   let replies: Reply[];
   keyspace.database = slotJob.database ?? 0;
   keyspace.onEvent = job?.outbox.createEventListener();
+  // Notifications and change reports tell whether a key has existed.
+  run.isBlind =
+    keyspace.reach === 'anySlot' && keyspace.onEvent === undefined && slotJob.wantChanges !== true;
   try {
     replies = await executeJobCommands(steps, run, slotJob, limits.largeReplyBytesMax);
   } finally {
@@ -319,6 +371,11 @@ export function findJobHandler(command: Command): SlotHandler | undefined {
   return command.publishes || command.flags.includes('readonly')
     ? command.executeInScript
     : undefined;
+}
+
+function isBlindWrite({ command, argv }: JobCommand): boolean {
+  const operations = command.kind === 'slot' ? command.toWriteOperations?.(argv) : undefined;
+  return operations?.every(({ kind }) => kind === 'put') === true;
 }
 
 function readsValues({ command, argv }: JobCommand): boolean {
@@ -414,11 +471,9 @@ async function executeJobCommands(
   for (const [index, step] of steps.entries()) {
     // Limit the total time of a job's scripts too, because its slots and coordinator wait for all of them.
     if (index > 0 && step.command.kind === 'slot' && step.command.loadsKeys)
-      checkSize(
-        'time of a transaction in ms',
-        Math.floor(stopwatch.monotonicMs() - startMs),
-        scriptTimeoutMs,
-      );
+      requireWithinBudget('milliseconds', Math.floor(stopwatch.monotonicMs() - startMs));
+    if (run.keyspace.work.charge()) await run.keyspace.work.pause();
+    run.isBlind &&= isBlindWrite(step);
     countKeyLookups(step.command, step.argv, run.keyspace);
     const reply = await executeHandler(step, run);
     const expectedReply = expected[index];
@@ -456,7 +511,7 @@ async function executeHandler(
   { keyspace, job }: JobRun,
 ): Promise<Reply> {
   try {
-    keyspace.useTimeOf?.(extractKeys(command, argv)[0]);
+    keyspace.useTimeOf?.(extractKeys(command, argv)[0], command.group === 'stream');
     if (command.flags.includes('write')) keyspace.rejectLeases(() => extractKeys(command, argv));
     return await execute(argv.slice(1), keyspace, job);
   } catch (cause) {
@@ -487,8 +542,10 @@ function buildForwardedRequest(
     session,
     plainPort,
     sendsHashes = false,
+    firstKey,
   }: SlotJob,
   grant: KeyGrant | undefined,
+  firstKeyIndex: number,
   { mapVersion, onMapVersion }: ForwardingContext,
 ): ForwardedRequest<readonly Reply[]> {
   const sent = sendsHashes ? encodeWithHashes(commands) : encodeWithSources(commands);
@@ -514,7 +571,10 @@ function buildForwardedRequest(
         wantChanges,
         grant: grant && { user: grant.user, read: [...grant.read], write: [...grant.write] },
         startKey: startKey ?? noBytes,
-        session,
+        session: session && {
+          firstKeyPosition: firstKey === undefined ? 0 : firstKeyIndex + 1,
+          ...session,
+        },
         plainPort,
         ...(wait === undefined
           ? {}
@@ -544,6 +604,7 @@ export function decodeSlotJob(request: CommandRequest, signal?: AbortSignal): Sl
           defaultDatabase: plainPort.defaultDatabase ?? 0,
         }
       : undefined,
+    firstKey: request.session?.firstKeyPosition || undefined,
     startKey: request.startKey?.length ? request.startKey : undefined,
     expected,
     watchedAt,

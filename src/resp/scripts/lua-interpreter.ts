@@ -11,6 +11,7 @@ import { LuaMachine, type CopyLimits } from './lua-machine.js';
 import { msgpackDepthMax } from './lua-msgpack.js';
 import { sandboxPrelude } from './lua-prelude.js';
 import { isTable, LuaAbort, LuaArguments, toLuaArray, type LuaValue } from './lua-values.js';
+import { jobBudget } from '../../config/job-budget.js';
 
 export interface LuaScript {
   readonly source: string;
@@ -53,7 +54,8 @@ export interface InterpreterOptions {
 export const scriptTimeoutMs = 5000;
 export const timeoutReason = `over the limit of ${scriptTimeoutMs} ms: do less in one script`;
 export const stepsMax = 10_000_000;
-const hostCallSteps = 1000;
+/** Each call into the node allows this many further steps, so that a loop of calls fits the job's budget. */
+export const stepsPerCall = 200;
 /** Limits the nesting of a result, because the node converts and encodes it recursively. */
 export const resultDepthMax = 200;
 const cachedSourceBytesMax = 2 * MiB;
@@ -83,6 +85,7 @@ export class LuaRun {
   /** The time on `stopwatch` at which the script is aborted. */
   deadlineMs = 0;
   steps = 0;
+  calls = 0;
   /** Whether an error reply to the current call ends the script. */
   raisesErrors = false;
 
@@ -229,7 +232,9 @@ export class LuaInterpreter {
     for (const [field, name] of Object.entries(hostFunctions))
       machine.define(`redis.${field}`, (state) => {
         const run = this.getRun();
-        this.countSteps(hostCallSteps);
+        if (++run.calls > jobBudget.calls)
+          throw new LuaAbort(`over the limit of ${jobBudget.calls} calls: do less in one script`);
+        run.steps -= stepsPerCall;
         run.raisesErrors = field !== 'pcall';
         const canSuspend = machine.getCallDepth(state) === scriptCallDepth;
         const reply = run.host(name, machine.readStack(state, limits), canSuspend);

@@ -10,6 +10,12 @@ export interface Job<T> {
   readonly keys: readonly Uint8Array[];
   /** True if the job may also load other keys of that slot, or scan it. */
   readonly loadsKeys?: boolean;
+  /** True if the caller answers a `HeavyJobError` by restarting the job in a round. */
+  readonly canRestartInRound?: boolean;
+  /** True if the request alone shows that the job is heavy (see job-size.ts). */
+  readonly isHeavy?: boolean;
+  /** Returns true if the last run in a round has only replaced values, whatever they were (D287). */
+  readonly hasWrittenBlindly?: () => boolean;
   /** Lists the declared keys whose values the job reads or rewrites, by default all. A round loads no others. */
   readonly listValueKeys?: () => readonly Uint8Array[];
   /**

@@ -15,8 +15,8 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import { decodeValue, type StoredValue } from '../apply/codecs/value-codec.js';
 import { findSlotOfKey } from '../migration/slot-lookup.js';
 import type { FoundKey } from '../values/key-source.js';
-import { SnapshotLoader } from './snapshot-loader.js';
-import { checkWriteSetSize, buildWriteSet } from './write-set.js';
+import { SnapshotLoader, type SnapshotLoaderOptions } from './snapshot-loader.js';
+import { WriteSetBuilder, type SizeCheck } from './write-set.js';
 import { createSlotHistory } from './slot-history.js';
 import type { ShardTime, TimeScale } from '../base/time-scale.js';
 import { decodeCollection, openCollection } from '../values/collections.js';
@@ -27,6 +27,7 @@ import {
   type ElementOpener,
   type ElementSource,
 } from '../values/stored-elements.js';
+import { WorkMeter } from '../values/work-meter.js';
 
 /** Limits the total size of the values read, to bound memory use and event-loop delay. */
 const snapshotBytesMax = 40 * MiB;
@@ -39,7 +40,8 @@ export interface SnapshotEntry {
   readonly expired?: StoredValue | undefined;
 }
 
-export interface KeysToRead extends Pick<ElementSource, 'yieldToLoop'> {
+export interface KeysToRead
+  extends Pick<ElementSource, 'yieldToLoop'>, Pick<SnapshotLoaderOptions, 'checkLookups'> {
   readonly slot: Slot;
   readonly keys: readonly Uint8Array[];
   /** True if a job may ask for further keys of the slot. */
@@ -54,6 +56,10 @@ interface SlotView extends ElementSource {
   readonly isInSlot: (key: Uint8Array) => boolean;
 }
 
+interface JobSupport extends Pick<KeysToRead, 'yieldToLoop' | 'checkLookups'> {
+  readonly history: SlotHistory;
+}
+
 export class KeySnapshot {
   /** The time against which expiries were checked. */
   private readonly now: ShardTime;
@@ -62,17 +68,17 @@ export class KeySnapshot {
   private readonly declared: readonly SnapshotEntry[];
   /** The undeclared keys that the latest keyspace has loaded. */
   private loaded: SnapshotEntry[] = [];
-  private readonly history: SlotHistory;
+  private readonly support: JobSupport;
   /** Undefined if the jobs need nothing but the records of their declared keys. */
   private readonly source: SlotView | undefined;
 
   private constructor(
     now: ShardTime,
     found: readonly SnapshotEntry[],
-    history: SlotHistory,
+    support: JobSupport,
     source?: SlotView,
   ) {
-    this.history = history;
+    this.support = support;
     this.now = now;
     this.source = source;
     this.declared = found.map((each) => this.hideIfExpired(each));
@@ -103,11 +109,11 @@ export class KeySnapshot {
    */
   static async read(
     machine: ShardMachine,
-    { slot, keys, loadsKeys, now, yieldToLoop }: KeysToRead,
+    { slot, keys, loadsKeys, now, yieldToLoop, checkLookups }: KeysToRead,
   ): Promise<KeySnapshot> {
     const uniqueKeys = [...new Map(keys.map((key) => [toMapKey(key), key])).values()];
     const state = machine.slotState(slot);
-    const history = createSlotHistory(machine, slot, state);
+    const support = { history: createSlotHistory(machine, slot, state), yieldToLoop, checkLookups };
     const engineKeys = uniqueKeys.map((key) => machine.valueKey(slot, key, state));
     const { engine, prefix } = machine;
     const toEntry = (bytes: Uint8Array | undefined | null, n: number): SnapshotEntry => {
@@ -116,7 +122,7 @@ export class KeySnapshot {
     };
     const values = (await engine.getManyWithinBytes(engineKeys, snapshotBytesMax)).map(toEntry);
     if (!loadsKeys && !values.some(({ stored }) => stored?.isExpanded === true))
-      return new KeySnapshot(now(), values, history);
+      return new KeySnapshot(now(), values, support);
     const slotInstance = { slot, instance: state.instance };
     const range = instanceRange(prefix, slotInstance);
     const prefetchPage = engine.prefetchPage?.bind(engine);
@@ -135,7 +141,7 @@ export class KeySnapshot {
         slotOf(key) === hashSlot && findSlotOfKey(states, key) === slot;
       const appliedMs = machine.logTimeMs;
       const source = { view, prefetchPage, prefix, slotInstance, yieldToLoop, appliedMs, isInSlot };
-      return new KeySnapshot(now(), current, history, source);
+      return new KeySnapshot(now(), current, support, source);
     } catch (error) {
       view.close();
       throw error;
@@ -149,7 +155,8 @@ export class KeySnapshot {
 
   /** Creates a fresh, mutable `TransactionKeyspace` over the snapshot's values. */
   createKeyspace(random: () => number): TransactionKeyspace {
-    const { source, history } = this;
+    const { source } = this;
+    const { history, yieldToLoop, checkLookups } = this.support;
     const reader = source && new ElementReader(source);
     const { wallMs, scale } = this.now;
     const decode = ({ key, stored, expired }: SnapshotEntry): FoundKey => [
@@ -169,6 +176,7 @@ export class KeySnapshot {
       new SnapshotLoader({
         reader,
         onLoaded,
+        checkLookups,
         appliedMs: source.appliedMs,
         isInSlot: source.isInSlot,
       });
@@ -179,36 +187,30 @@ export class KeySnapshot {
       source: loader,
       random,
       readBudget: loader,
+      work: reader ?? new WorkMeter(yieldToLoop),
       history,
     });
   }
 
   /**
    * Builds the read set and write set of the executed jobs, in a format that the cluster's feature
-   * `level` allows. Throws KvError if the write set is too large.
+   * `level` allows. Rejects with KvError if the write set is too large.
    */
-  buildCommit(keyspace: TransactionKeyspace, level: number): OptimisticCommit {
+  async buildCommit(
+    keyspace: TransactionKeyspace,
+    level: number,
+    checkSize: SizeCheck,
+  ): Promise<OptimisticCommit> {
     const values = [...this.declared, ...this.loaded];
     const touched = values.filter(({ key }) => keyspace.hasTouched(key));
     // The read set must not be empty, because `apply` derives the slot from one of its keys.
     const readKeys = touched.length > 0 ? touched : values.slice(0, 1);
     const read = readKeys.map(({ key, stored }) => ({ key, revision: stored?.revision ?? 0 }));
-    const effects = buildWriteSet(keyspace, level).map((mutation) =>
-      withLogExpiry(mutation, this.now.scale),
-    );
-    checkWriteSetSize(effects, countKeptBytes(effects, values));
-    return { readSet: read, writeSet: effects };
+    const writeSet: Mutation[] = [];
+    const writes = { writeSet, scale: this.now.scale };
+    await new WriteSetBuilder(keyspace, level, checkSize).build(() => writes);
+    return { readSet: read, writeSet };
   }
-}
-
-/** Returns the size of the values that a write set rewrites only to change their expiry. */
-export function countKeptBytes(
-  effects: readonly Mutation[],
-  values: readonly SnapshotEntry[],
-): number {
-  const expiring = new Set(effects.flatMap(({ kind, key }) => (kind === 'expiry' ? [key] : [])));
-  const kept = values.filter(({ key }) => expiring.has(key));
-  return kept.reduce((sum, { stored }) => sum + (stored?.bytes.length ?? 0), 0);
 }
 
 /** Reads values until they exceed `snapshotBytesMax`, and returns null for the remaining keys. */
@@ -223,13 +225,6 @@ function readWithinLimit(
     bytes += value?.length ?? 0;
     return value;
   });
-}
-
-/** Converts a mutation's expiry from wall-clock time to the shard's log time. */
-export function withLogExpiry(mutation: Mutation, scale: TimeScale): Mutation {
-  if (mutation.kind !== 'store' && mutation.kind !== 'expiry') return mutation;
-  const expiresAtMs = scale.toLogExpiry(mutation.expiresAtMs);
-  return expiresAtMs === mutation.expiresAtMs ? mutation : { ...mutation, expiresAtMs };
 }
 
 export function toKeyEntry(

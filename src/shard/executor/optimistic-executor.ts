@@ -18,8 +18,13 @@ import { resolveKeysSlot } from '../apply/commands/write-slot.js';
 import type { CommitResult } from '../apply/command.js';
 import type { OptimisticCommit } from '../apply/commands/optimistic-commit.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
-import { KeySnapshot } from './key-snapshot.js';
-import { crossSlotError, notServedError, writeError } from '../base/shard-errors.js';
+import { KeySnapshot, type KeysToRead } from './key-snapshot.js';
+import {
+  abandonedError,
+  crossSlotError,
+  notServedError,
+  writeError,
+} from '../base/shard-errors.js';
 import type { ShardTime } from '../base/time-scale.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
 import { OutsideSlotError } from '../values/key-source.js';
@@ -27,6 +32,11 @@ import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
 import type { CommitPosition, Job, JobCall } from './job.js';
 import { createSessionReader, JobReceipts } from './job-receipts.js';
 import type { SlotTurns } from '../locks/slot-turns.js';
+import { oneEntryLimits, upgradeRemedy } from '../../config/job-budget.js';
+import { hasFeature } from '../../config/level.js';
+import { BatchSize, HeavyJobError, lightJob } from './job-size.js';
+import { readTooMuchError } from './snapshot-loader.js';
+import { sizeChecks, type SizeCheck } from './write-set.js';
 
 export type { Job, JobCall } from './job.js';
 
@@ -61,6 +71,8 @@ interface BatchState {
   readonly rejected: Set<QueuedJob>;
   /** Jobs left for a later batch, because this one has reached its size limit. */
   postponed: readonly QueuedJob[];
+  /** The job that is executing now. */
+  running: QueuedJob | undefined;
 }
 
 function createBatchState(keyspace: TransactionKeyspace): BatchState {
@@ -72,14 +84,13 @@ function createBatchState(keyspace: TransactionKeyspace): BatchState {
     woken: new Map(),
     rejected: new Set(),
     postponed: [],
+    running: undefined,
   };
 }
 
 interface ExecutedBatch extends BatchState {
-  /** Builds the batch's commit. Throws KvError if the write set is too large. */
-  readonly buildCommit: () => OptimisticCommit;
-  /** Closes the snapshot that the batch read from. */
-  readonly close: () => void;
+  /** The batch's commit, or the reason why it has none, such as its size. */
+  readonly commit: OptimisticCommit | Error;
   /**
    * Returns true if the leader or the keys' slot has changed, so that the slot lock may not have
    * kept other writes out, or if the batch may have read a partly installed snapshot.
@@ -106,14 +117,14 @@ export interface OptimisticExecutorOptions {
 
 /** Limits the size of a batch, so that it does not block the event loop. */
 const jobsPerBatchMax = 256;
-const keysPerBatchMax = 10_000;
-/** A batch ends once its jobs have changed this many collection elements. A job is never split. */
-export const elementChangesPerBatchMax = 10_000;
+const keysPerBatchMax = 4000;
 /**
  * After this many failed attempts, the slot is locked against other writes until the batch
  * finishes.
  */
 const conflictsBeforeLock = 3;
+/** A batch that still fails under that lock is losing to expiry, which only a round can stop. */
+const conflictsBeforeRound = conflictsBeforeLock + 2;
 
 export class OptimisticExecutor {
   private readonly options: OptimisticExecutorOptions;
@@ -235,11 +246,47 @@ export class OptimisticExecutor {
     for (let attempts = 1; remaining.length > 0 && !machine.locks.has(slot); attempts++) {
       if (attempts > conflictsBeforeLock) turns.beginExclusive(slot);
       remaining = await this.attemptBatch(slot, remaining);
+      if (attempts >= conflictsBeforeRound) remaining = this.shrinkLosingBatch(remaining, queue);
       if (remaining.length > 0) await machine.runQueue.writes.wait();
     }
     queue.unshift(...remaining);
     turns.endExclusive(slot);
     turns.endWork(slot);
+  }
+
+  /** Halves a batch that keeps failing, and sends a lone job to a round. Returns the jobs to retry. */
+  private shrinkLosingBatch(jobs: readonly QueuedJob[], queue: QueuedJob[]): readonly QueuedJob[] {
+    const [first, second] = jobs;
+    if (second === undefined && first !== undefined && this.canRestartInRound(first)) {
+      first.reject(new HeavyJobError());
+      return [];
+    }
+    const middle = Math.ceil(jobs.length / 2);
+    queue.unshift(...jobs.slice(middle));
+    return jobs.slice(0, middle);
+  }
+
+  private canRestartInRound(job: QueuedJob | undefined): boolean {
+    return job?.canRestartInRound === true && hasFeature(this.options.level(), 'largeCommits');
+  }
+
+  private chooseSizeCheck({ results }: BatchState): SizeCheck {
+    if (results.size > 1) return sizeChecks.batch;
+    const [job] = results.keys();
+    if (!this.canRestartInRound(job)) return sizeChecks.oneEntry;
+    // A blocked job would lose its place in its queue, so it stays here somewhat longer.
+    return job?.blocking === undefined ? sizeChecks.lightJob : sizeChecks.batch;
+  }
+
+  /** Throws KvError if a job has loaded more keys than its commit should list. */
+  private checkLookups(job: QueuedJob | undefined, count: number): void {
+    if (count > lightJob.loadedKeys && this.canRestartInRound(job)) throw new HeavyJobError();
+    if (count > oneEntryLimits.keys)
+      throw readTooMuchError(
+        'undeclared keys',
+        oneEntryLimits.keys,
+        `do less at once, ${upgradeRemedy}`,
+      );
   }
 
   /** Executes and commits a batch once, and returns the jobs that must be retried. */
@@ -283,28 +330,21 @@ export class OptimisticExecutor {
    */
   private async commitBatch(
     slot: Slot,
-    { buildCommit, results, close, isOutdated }: ExecutedBatch,
+    { commit, results, isOutdated }: ExecutedBatch,
   ): Promise<readonly QueuedJob[] | 'done'> {
     const remaining = [...results.keys()].filter(
       ({ call, blocking }) => blocking === undefined || call.ended !== true,
     );
     // An element that is popped for a client that has stopped waiting would be lost (D66).
-    if (remaining.length < results.size) {
-      close();
-      return remaining;
-    }
-    if (isOutdated()) {
-      close();
-      return this.settleJobs(results, 'changed');
-    }
+    if (remaining.length < results.size) return remaining;
+    if (isOutdated()) return this.settleJobs(results, 'changed');
     for (const { call } of results.keys()) call.mayHaveApplied = true;
     let outcome: ProposeOutcome<CommitResult>;
     try {
-      const run = { ...buildCommit(), receipts: this.receipts.build(results) };
-      close();
+      if (commit instanceof Error) throw commit;
+      const run = { ...commit, receipts: this.receipts.build(results) };
       outcome = await this.options.commit(run);
     } catch (error) {
-      close();
       for (const { call } of results.keys()) call.mayHaveApplied = false;
       if (results.size > 1) return this.retryInHalves(slot, results.keys());
       for (const { reject } of results.keys()) reject(asError(error));
@@ -357,12 +397,15 @@ export class OptimisticExecutor {
 
   /**
    * Returns whether a job can run. Rejects it if its keys are not served here or span several
-   * slots.
+   * slots, or if it needs a round.
    */
-  private admitJob({ keys, call, reject }: QueuedJob): boolean {
+  private admitJob(job: QueuedJob): boolean {
+    const { keys, call, reject } = job;
     // The request was cancelled or has timed out, so it needs no reply.
     if (call.ended === true) return false;
-    const error = findRoutingError(this.options.machine, keys);
+    const error =
+      findRoutingError(this.options.machine, keys) ??
+      (job.isHeavy === true && this.canRestartInRound(job) ? new HeavyJobError() : undefined);
     if (error !== undefined) reject(error);
     return error === undefined;
   }
@@ -386,28 +429,33 @@ export class OptimisticExecutor {
     const isLocked = machine.locks.has(slot);
     const declaredKeys = jobs.flatMap((job) => job.keys);
     await yieldIfManyKeys(lane, declaredKeys);
-    const blockedJobs = takeJobsWithinLimits(this.blockedJobs.findWakeable(declaredKeys)).filter(
-      (job) => this.isInSlot(slot, job),
-    );
-    const yieldToLoop = lane.createPause({ loadsKeys });
-    const read = (keys: readonly Uint8Array[]): Promise<KeySnapshot> =>
-      KeySnapshot.read(machine, { slot, keys, loadsKeys, now, yieldToLoop });
-    // If the blocked jobs' keys make the read too large, read only the batch's own keys.
-    const values = await read([...declaredKeys, ...blockedJobs.flatMap((job) => job.keys)]).catch(
-      (error: unknown) => {
-        if (blockedJobs.length === 0) throw error;
-        return read(declaredKeys);
-      },
-    );
+    const pause = lane.createPause({ loadsKeys });
     let batch: BatchState | undefined;
+    const values = await this.readWithBlockedKeys({
+      slot,
+      keys: declaredKeys,
+      loadsKeys,
+      now,
+      yieldToLoop: async () => {
+        await pause();
+        if (batch?.running?.call.ended === true) throw abandonedError();
+      },
+      checkLookups: (count) => this.checkLookups(batch?.running, count),
+    });
+    let commit: ExecutedBatch['commit'];
     try {
       await yieldIfManyKeys(lane, declaredKeys);
-      batch = await this.executeSkippingFailures(slot, jobs, () => values.createKeyspace(random));
+      const begin = (): BatchState => (batch = createBatchState(values.createKeyspace(random)));
+      batch = await this.executeSkippingFailures(slot, jobs, begin);
+      if (batch === undefined) return undefined;
       await yieldIfManyKeys(lane, declaredKeys);
+      const checkSize = this.chooseSizeCheck(batch);
+      commit = await values
+        .buildCommit(batch.keyspace, this.options.level(), checkSize)
+        .catch(asError);
     } finally {
-      if (batch === undefined) values.close();
+      values.close();
     }
-    if (batch === undefined) return undefined;
     const { keyspace } = batch;
     // A key created after a scan is in no read set, so the batch runs again under the lock (D110).
     const needsLock = keyspace.hasScanned && !isExclusive;
@@ -421,11 +469,19 @@ export class OptimisticExecutor {
         (isExclusive &&
           (this.routingVersion !== routingVersion ||
             !jobs.every((job) => this.isInSlot(slot, job)))),
-      buildCommit: () => values.buildCommit(keyspace, this.options.level()),
-      close: () => {
-        values.close();
-      },
+      commit,
     };
+  }
+
+  /** Also reads the keys of the jobs that the batch may wake, unless that makes the read too large. */
+  private readWithBlockedKeys(own: KeysToRead): Promise<KeySnapshot> {
+    const { machine } = this.options;
+    const blockedJobs = takeJobsWithinLimits(this.blockedJobs.findWakeable(own.keys)).filter(
+      (job) => this.isInSlot(own.slot, job),
+    );
+    if (blockedJobs.length === 0) return KeySnapshot.read(machine, own);
+    const keys = [...own.keys, ...blockedJobs.flatMap((job) => job.keys)];
+    return KeySnapshot.read(machine, { ...own, keys }).catch(() => KeySnapshot.read(machine, own));
   }
 
   /**
@@ -435,10 +491,10 @@ export class OptimisticExecutor {
   private async executeSkippingFailures(
     slot: Slot,
     jobs: readonly QueuedJob[],
-    createKeyspace: () => TransactionKeyspace,
+    beginBatch: () => BatchState,
   ): Promise<BatchState | undefined> {
     for (let remaining = jobs; remaining.length > 0;) {
-      const batch = createBatchState(createKeyspace());
+      const batch = beginBatch();
       const { results, blocked, woken, rejected } = batch;
       const failed = await this.executeJobs(slot, remaining, batch);
       if (failed === undefined) {
@@ -468,11 +524,10 @@ export class OptimisticExecutor {
     jobs: readonly QueuedJob[],
     batch: BatchState,
   ): Promise<QueuedJob | undefined> {
-    let changes = 0;
+    const size = new BatchSize();
     for (const [at, job] of jobs.entries()) {
       if (!(await this.executeJob(job, batch))) return job;
-      const { changedKeys, elementChanges } = batch.keyspace.summarizeJob();
-      changes += elementChanges;
+      const changedKeys = size.addJob(batch.keyspace);
       const ready = batch.results.has(job) ? changedKeys : [];
       if (job.isWakeup === true) ready.push(...job.keys);
       // Serve the jobs blocked on these keys before any later job in the batch.
@@ -491,10 +546,7 @@ export class OptimisticExecutor {
           if (!(await this.executeJob(next, batch))) return next;
           if (batch.results.has(next)) ready.push(...batch.keyspace.summarizeJob().changedKeys);
         }
-      if (
-        batch.results.size > 0 &&
-        (changes >= elementChangesPerBatchMax || batch.keyspace.isFull)
-      ) {
+      if (batch.results.size > 0 && (size.isFull || batch.keyspace.isFull)) {
         batch.postponed = jobs.slice(at + 1);
         break;
       }
@@ -505,10 +557,8 @@ export class OptimisticExecutor {
   /**
    * Executes one job, and records it as finished, blocked or rejected. Returns false if it threw.
    */
-  private async executeJob(
-    job: QueuedJob,
-    { keyspace, results, blocked, woken, rejected }: BatchState,
-  ): Promise<boolean> {
+  private async executeJob(job: QueuedJob, batch: BatchState): Promise<boolean> {
+    const { keyspace, results, blocked, woken, rejected } = batch;
     // Stop the job's timeout, which must not fire while the job may consume a value.
     const blockedEntry = this.blockedJobs.unblock(job);
     if (job.blocking?.signal?.aborted === true) {
@@ -518,6 +568,7 @@ export class OptimisticExecutor {
     }
     if (blockedEntry !== undefined && !blocked.has(job)) woken.set(job, blockedEntry.result);
     try {
+      batch.running = job;
       keyspace.beginJob();
       const result = await this.receipts.execute(job, keyspace);
       const mustBlock = job.blocking?.isEmpty(result) === true;
@@ -539,6 +590,8 @@ export class OptimisticExecutor {
     } catch (error) {
       job.reject(asError(error));
       return false;
+    } finally {
+      batch.running = undefined;
     }
   }
 

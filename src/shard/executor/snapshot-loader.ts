@@ -15,15 +15,34 @@ import type { Awaitable } from '../values/awaitable.js';
 import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../values/key-source.js';
 import type { ReadBudget } from '../values/keyspace.js';
 import type { ElementReader } from '../values/stored-elements.js';
+import { requireWithinBudget } from '../../config/job-budget.js';
+import { lightJob } from './job-size.js';
 
 /** The limits of one job, which bound its memory, its read set and the time it holds its slot. */
-export const loadedKeysMax = 10_000;
 export const loadedBytesMax = 40 * MiB;
 export const scannedKeysMax = 1_000_000;
 /** A value of this size costs about as much time to read as one more key. */
 const bytesPerEntry = 4096;
 
+/** Counts the undeclared keys of one job. */
+export class LoadedKeys {
+  lookups = 0;
+  private found = 0;
+  private bytes = 0;
+
+  /** Throws KvError if the job has read too much. */
+  add(key: Uint8Array, record: Uint8Array | undefined): void {
+    requireWithinBudget('lookups', ++this.lookups);
+    if (record !== undefined) requireWithinBudget('keys', ++this.found);
+    this.bytes += key.length + (record?.length ?? 0);
+    if (this.bytes > loadedBytesMax)
+      throw readTooMuchError('bytes of undeclared keys', loadedBytesMax);
+  }
+}
+
 export interface SnapshotLoaderOptions {
+  /** Throws KvError if a job may not load this many keys, because its commit would list them all. */
+  readonly checkLookups?: ((count: number) => void) | undefined;
   readonly reader: ElementReader;
   readonly isInSlot: (key: Uint8Array) => boolean;
   /** The applied log time. A scan omits only the keys that had expired by then (rule D22). */
@@ -35,7 +54,7 @@ export interface SnapshotLoaderOptions {
 export class SnapshotLoader implements KeySource, ReadBudget {
   readonly isInSlot: SnapshotLoaderOptions['isInSlot'];
   private readonly options: SnapshotLoaderOptions;
-  private job = { keys: 0, bytes: 0, scannedKeys: 0 };
+  private job = { keys: new LoadedKeys(), scannedKeys: 0 };
   private readonly allJobs = { keys: 0, bytes: 0 };
 
   constructor(options: SnapshotLoaderOptions) {
@@ -45,16 +64,18 @@ export class SnapshotLoader implements KeySource, ReadBudget {
 
   beginJob(): void {
     this.options.reader.beginJob();
-    this.job = { keys: 0, bytes: 0, scannedKeys: 0 };
+    this.job = { keys: new LoadedKeys(), scannedKeys: 0 };
   }
 
   get isExhausted(): boolean {
     const { keys, bytes } = this.allJobs;
-    return this.options.reader.isExhausted || keys >= loadedKeysMax || bytes >= loadedBytesMax;
+    return (
+      this.options.reader.isExhausted || keys >= lightJob.loadedKeys || bytes >= loadedBytesMax
+    );
   }
 
   load(key: Uint8Array): Awaitable<FoundKey> {
-    if (++this.job.keys > loadedKeysMax) throw readTooMuchError('undeclared keys', loadedKeysMax);
+    this.options.checkLookups?.(this.job.keys.lookups + 1);
     const { reader } = this.options;
     const { prefix, slotInstance } = reader.source;
     const start = slotKey(prefix, slotInstance, KeyKind.value, key);
@@ -69,9 +90,7 @@ export class SnapshotLoader implements KeySource, ReadBudget {
     reader.countSkipped(1 + bytes / bytesPerEntry);
     this.allJobs.keys++;
     this.allJobs.bytes += bytes;
-    this.job.bytes += bytes;
-    if (this.job.bytes > loadedBytesMax)
-      throw readTooMuchError('bytes of undeclared keys', loadedBytesMax);
+    this.job.keys.add(key, value);
     return onLoaded(key, value && decodeValue(value));
   }
 
@@ -98,9 +117,9 @@ export class SnapshotLoader implements KeySource, ReadBudget {
   }
 }
 
-export function readTooMuchError(what: string, limit: number): KvError {
+export function readTooMuchError(what: string, limit: number, remedy = 'do less at once'): KvError {
   return new KvError(
-    `a command or script may read ${limit} ${what}, and has changed nothing: do less at once`,
+    `a command or script may read ${limit} ${what}, and has changed nothing: ${remedy}`,
     { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit },
   );
 }

@@ -2,57 +2,168 @@
  * Converts the changes that jobs made to a `TransactionKeyspace` into the write set of an
  * optimistic commit.
  */
-import { MiB, noBytes } from '../../bytes.js';
+import { noBytes } from '../../bytes.js';
 import { checkClusterLevel, features } from '../../config/level.js';
-import type { Mutation, ElementMutation } from '../apply/commands/optimistic-commit.js';
+import type { Mutation } from '../apply/commands/optimistic-commit.js';
 import { encodeMetadata } from '../values/collections.js';
 import { collectionIdBytes } from '../values/element-codec.js';
 import type { KeyChange, TransactionKeyspace } from '../values/keyspace.js';
-import {
-  changedElementsMax,
-  writeSetTooLargeError,
-  type CollectionValue,
-} from '../values/collection-value.js';
+import type { CollectionValue } from '../values/collection-value.js';
+import { oneEntryLimits, requireWithinBudget, upgradeRemedy } from '../../config/job-budget.js';
+import { KvError } from '../../errors.js';
+import type { TimeScale } from '../base/time-scale.js';
+import type { Value } from '../values/value.js';
+import { HeavyJobError, lightJob } from './job-size.js';
+import { lightUnits } from '../values/work-meter.js';
 
 /**
  * A collection within these limits is stored as one record, which is fast to read and delete. A
  * larger one gets one record per element, and is converted back only by sparse-collections.ts.
  */
 const [packedLengthMax, packedBytesMax] = [128, 2048];
-/** The size limit of a write set. A single large value may exceed it. */
-export const writeSetBytesMax = 4 * MiB;
 /**
  * The allowance for data that accompanies a single large value, such as its collection's metadata.
  */
 const overheadBytes = 1024;
 
-/** Throws KvError if a value needs a higher cluster level. */
-export function buildWriteSet(
-  keyspace: TransactionKeyspace,
-  level: number,
-  changes: readonly KeyChange[] = [...keyspace.changes()],
-): readonly Mutation[] {
-  return changes.flatMap((change): readonly Mutation[] => {
-    if (change.kind === 'remove') return buildRemoval(change.key, change.isTransient);
-    if (change.kind === 'expiry') return [change];
-    const { value, expiresAtMs } = change.entry;
-    const store = { kind: 'store' as const, key: change.key, expiresAtMs };
-    if (Buffer.isBuffer(value)) return [{ type: undefined, value, ...store }];
-    const { type } = value;
+class WriteSetSize {
+  records = 0;
+  elements = 0;
+  bytes = 0;
+  private largestBytes = 0;
+
+  add(mutation: Mutation, bytes = measureMutation(mutation)): void {
+    this.records++;
+    if (mutation.kind === 'put' || mutation.kind === 'take') this.elements++;
+    this.bytes += bytes;
+    this.largestBytes = Math.max(this.largestBytes, bytes);
+  }
+
+  /** A single large value exceeds no limit, because it cannot be divided. */
+  exceedsBytes(limit: number): boolean {
+    return this.bytes > limit && this.bytes > this.largestBytes + overheadBytes;
+  }
+}
+
+/** Throws KvError if a write set has grown too large. */
+export type SizeCheck = (size: WriteSetSize) => void;
+
+export const sizeChecks = {
+  lightJob: (size) => {
+    if (size.records > lightJob.records || size.exceedsBytes(lightJob.bytes))
+      throw new HeavyJobError();
+  },
+  /** A batch ends after the job that fills it, so it may be twice as large as a light job. */
+  batch: (size) => {
+    if (size.records > 2 * lightJob.records || size.exceedsBytes(2 * lightJob.bytes))
+      throw new HeavyJobError();
+  },
+  oneEntry: (size) => {
+    if (size.elements > oneEntryLimits.elements) throw overOneEntryError('elements', size.elements);
+    if (size.exceedsBytes(oneEntryLimits.bytes)) throw overOneEntryError('bytes', size.bytes);
+  },
+  budget: ({ records, bytes }) => {
+    requireWithinBudget('records', records);
+    requireWithinBudget('bytes', bytes);
+  },
+} satisfies Record<string, SizeCheck>;
+
+/** The write set of one slot, and the scale that converts its expiries to log time. */
+export interface SlotWrites {
+  readonly writeSet: Mutation[];
+  readonly scale: TimeScale;
+}
+
+/** Builds the write sets of a keyspace, and stops as soon as they are too large together. */
+export class WriteSetBuilder {
+  private readonly size = new WriteSetSize();
+  private readonly keyspace: TransactionKeyspace;
+  private readonly level: number;
+  private readonly checkSize: SizeCheck;
+
+  constructor(keyspace: TransactionKeyspace, level: number, checkSize: SizeCheck) {
+    this.keyspace = keyspace;
+    this.level = level;
+    this.checkSize = checkSize;
+  }
+
+  /** Adds each change to its slot's write set. Rejects with KvError, also if it needs a higher level. */
+  async build(findSlot: (change: KeyChange) => SlotWrites): Promise<void> {
+    const { keyspace } = this;
+    for (const change of keyspace.changes()) {
+      const adding = this.addChange(change, findSlot(change)) ?? keyspace.work.yieldIfDue(1);
+      if (adding !== undefined) await adding;
+    }
+  }
+
+  private addChange(change: KeyChange, { writeSet, scale }: SlotWrites): Promise<void> | undefined {
+    const { key } = change;
+    if (change.kind === 'remove')
+      for (const mutation of buildRemoval(key, change.isTransient)) this.add(writeSet, mutation);
+    else if (change.kind === 'expiry') {
+      const bytes = measureKeptValue(this.keyspace.peek(key));
+      this.add(
+        writeSet,
+        { kind: 'expiry', key, expiresAtMs: scale.toLogExpiry(change.expiresAtMs) },
+        bytes,
+      );
+    } else {
+      const { value } = change.entry;
+      const expiresAtMs = scale.toLogExpiry(change.entry.expiresAtMs);
+      if (Buffer.isBuffer(value))
+        this.add(writeSet, { kind: 'store', key, type: undefined, value, expiresAtMs });
+      else if (value.type !== 'stream' && fitsOneRecord(value)) {
+        this.keyspace.work.charge(value.size * lightUnits);
+        this.add(writeSet, {
+          kind: 'store',
+          key,
+          type: value.type,
+          value: value.encode(),
+          expiresAtMs,
+        });
+      } else return this.addExpanded(writeSet, key, value, expiresAtMs);
+    }
+    return undefined;
+  }
+
+  private async addExpanded(
+    writeSet: Mutation[],
+    key: Uint8Array,
+    collection: Exclude<Value, Buffer>,
+    expiresAtMs: number,
+  ): Promise<void> {
+    const { keyspace, level } = this;
+    const { type } = collection;
     if (type === 'stream') {
       // Older releases would stop at a log entry with a stream (D130).
       const refusal = checkClusterLevel('a stream', { has: level, needs: features.streams.level });
       if (refusal !== undefined) throw refusal;
-    } else if (fitsOneRecord(value)) return [{ type, value: value.encode(), ...store }];
-    const collectionId = value.stored?.collectionId ?? createCollectionId(keyspace);
-    const metadata: Mutation = {
-      type,
-      isExpanded: true,
-      value: encodeMetadata(collectionId, value, level),
-      ...store,
-    };
-    return [metadata, ...buildElementMutations(value, collectionId)];
-  });
+    }
+    if (type === 'zset') await collection.loadScoreBounds();
+    const collectionId = collection.stored?.collectionId ?? createCollectionId(keyspace);
+    const value = encodeMetadata(collectionId, collection, level);
+    this.add(writeSet, { kind: 'store', key, type, value, expiresAtMs, isExpanded: true });
+    if (keyspace.work.charge()) await keyspace.work.pause();
+    await keyspace.work.forEach(collection.elementChanges(), ({ id, content }) => {
+      const key = Buffer.concat([collectionId, id]);
+      this.add(
+        writeSet,
+        content === undefined ? { kind: 'take', key } : { kind: 'put', key, type, content },
+      );
+    });
+  }
+
+  private add(writeSet: Mutation[], mutation: Mutation, bytes?: number): void {
+    writeSet.push(mutation);
+    this.size.add(mutation, bytes);
+    this.checkSize(this.size);
+  }
+}
+
+/** Returns the size of the record that `apply` rewrites to change a value's expiry. */
+function measureKeptValue(value: Value | undefined): number {
+  if (value === undefined) return 0;
+  return Buffer.isBuffer(value) || value.stored === undefined ? value.byteLength : 0;
 }
 
 /**
@@ -69,18 +180,6 @@ function fitsOneRecord({ stored, size, byteLength }: CollectionValue): boolean {
   return stored === undefined && size <= packedLengthMax && byteLength <= packedBytesMax;
 }
 
-function buildElementMutations(
-  value: CollectionValue,
-  collectionId: Uint8Array,
-): readonly ElementMutation[] {
-  return Array.from(value.elementChanges(), ({ id, content }) => {
-    const key = Buffer.concat([collectionId, id]);
-    return content === undefined
-      ? { kind: 'take', key }
-      : { kind: 'put', key, type: value.type, content };
-  });
-}
-
 /** Creates a unique collection id from the current time and 48 random bits. */
 function createCollectionId({ nowMs, random }: TransactionKeyspace): Buffer {
   const collectionId = Buffer.alloc(collectionIdBytes);
@@ -90,20 +189,22 @@ function createCollectionId({ nowMs, random }: TransactionKeyspace): Buffer {
 }
 
 /**
- * Throws KvError if a write set is too large, because a migration must send each change in one
- * piece. `keptBytes` is the size of the values that are rewritten only to change their expiry.
+ * Throws KvError if a write set exceeds one log entry, because a migration sends each change
+ * whole. `keptBytes` is the size of the values that are rewritten only to change their expiry.
  */
 export function checkWriteSetSize(writeSet: readonly Mutation[], keptBytes: number): void {
-  const elements = writeSet.filter(({ kind }) => kind === 'put' || kind === 'take').length;
-  if (elements > changedElementsMax)
-    throw writeSetTooLargeError('elements', elements, changedElementsMax);
-  let [bytes, largest] = [keptBytes, 0];
-  for (const size of writeSet.map(measureMutation)) {
-    bytes += size;
-    largest = Math.max(largest, size);
-  }
-  if (bytes > writeSetBytesMax && bytes > largest + overheadBytes)
-    throw writeSetTooLargeError('bytes', bytes, writeSetBytesMax);
+  const size = new WriteSetSize();
+  size.bytes = keptBytes;
+  for (const mutation of writeSet) size.add(mutation);
+  sizeChecks.oneEntry(size);
+}
+
+function overOneEntryError(unit: 'bytes' | 'elements', size: number): KvError {
+  const limit = oneEntryLimits[unit];
+  return new KvError(
+    `what changes together has at least ${size} ${unit}, the limit is ${limit}: change less at once, ${upgradeRemedy}`,
+    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
+  );
 }
 
 function measureMutation(mutation: Mutation): number {

@@ -150,9 +150,9 @@ export class TransactionKeyspace {
   hasScanned = false;
   /**
    * Set only if the keys may lie in several slots (see round-keyspace.ts). It must then be called
-   * before each command with the command's first key, and makes `nowMs` the time of that key's shard.
+   * before each command with the command's first key, and sets `nowMs` for that command.
    */
-  useTimeOf?(key: Uint8Array | undefined): void;
+  useTimeOf?(key: Uint8Array | undefined, isStreamCommand: boolean): void;
   /** Receives the current job's events with their stored keys. Undefined while notifications are off. */
   onEvent: ((event: KeyspaceEvent, storedKey: Uint8Array) => void) | undefined;
   /** The key that was created since the last event. */

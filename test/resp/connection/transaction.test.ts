@@ -77,10 +77,10 @@ describe('a Redis MULTI transaction', () => {
       ['EXEC', null],
     ]);
     const watch = (n: number): string =>
-      `WATCH ${Array.from({ length: 5 }, (_, at) => `{k}${5 * n + at}`).join(' ')}`;
-    const replies = await client.askAll(Array.from({ length: 2001 }, (_, n) => watch(n)));
-    expect(replies[1999]).to.equal('OK');
-    expect(replies[2000]).to.match(/^-ERR a connection can watch 10000 keys/);
+      `WATCH ${Array.from({ length: 512 }, (_, at) => `{k}${512 * n + at}`).join(' ')}`;
+    const replies = await client.askAll(Array.from({ length: 129 }, (_, n) => watch(n)));
+    expect(replies[127]).to.equal('OK');
+    expect(replies[128]).to.match(/^-ERR a connection can watch 65536 keys/);
   });
 
   it('is not aborted by changes before WATCH, or after UNWATCH or DISCARD', () =>

@@ -109,7 +109,7 @@ describe('the executor of Redis jobs in rounds', () => {
     ]);
   });
 
-  it("D176: judges expiry and counts TTLs by the time of each key's own shard", async () => {
+  it("D176: judges expiry by the time of each key's shard, and starts all new TTLs at one time", async () => {
     const setups = {
       behind: { value: 'x', expiresAtMs: 900, time: at(500) },
       ahead: { value: 'x', expiresAtMs: 1500, time: at(2000) },
@@ -119,12 +119,31 @@ describe('the executor of Redis jobs in rounds', () => {
       setups,
       'PTTL behind, PTTL ahead, PSETEX ahead 100 y, PEXPIRE behind 100, PEXPIRE slewed 20',
     );
-    expect(outcomes).to.deep.equal([[400, -2, 'OK', 1, 1]]);
+    expect(outcomes).to.deep.equal([[0, -2, 'OK', 1, 1]]);
+    expect((await execute(setups, 'PTTL behind')).outcomes).to.deep.equal([[400]]);
     expect(listWrites(parts)).to.deep.equal([
-      'expiry behind 600',
-      'store ahead 2100',
+      'expiry behind 1100',
+      'store ahead 1100',
       'expiry slewed 5019',
     ]);
+  });
+
+  it('D287: validates no revision of a key only if all jobs overwrite their keys blindly', async () => {
+    const countReads = async (...lines: readonly string[]): Promise<number> =>
+      (await execute({ a: { value: '1' } }, ...lines)).parts.flatMap(({ readSet }) => readSet)
+        .length;
+    expect(await countReads('MSET a 2 b 2', 'SET c 2 PX 100')).to.equal(0);
+    for (const read of [
+      'INCR a',
+      'DEL a',
+      'EXISTS a',
+      'WATCH a',
+      'SET a 2 XX',
+      'SET a 2 KEEPTTL',
+    ]) {
+      expect(await countReads(`${read}, SET a 3`), read).to.equal(1);
+      expect(await countReads(read, 'SET a 3'), read).to.equal(1);
+    }
   });
 
   it("D72: does not answer from a follower's time", async () => {
@@ -157,8 +176,12 @@ describe('the executor of Redis jobs in rounds', () => {
     const halved = await execute({}, write('a', 'b', 'c'), write('d', 'e', 'f'));
     expect(halved.outcomes).to.have.length(1);
     expect(listWrites(halved.parts)).to.have.length(3);
-    const failed = await execute({}, write('a', 'b', 'c', 'd', 'e'), 'SET f 1');
-    expect(String(failed.outcomes)).to.match(/^what changes together .* limit is 4194304/);
+    const failed = await execute(
+      {},
+      write(...Array.from({ length: 68 }, (_, n) => `k${n}`)),
+      'SET f 1',
+    );
+    expect(String(failed.outcomes)).to.match(/may use 67108864 bytes/);
     expect(listWrites(failed.parts)).to.deep.equal([]);
   });
 });

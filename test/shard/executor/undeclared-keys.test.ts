@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { Job } from '../../../src/shard/shard.js';
-import { loadedKeysMax } from '../../../src/shard/executor/snapshot-loader.js';
+import { oneEntryLimits } from '../../../src/config/job-budget.js';
 import { OutsideSlotError } from '../../../src/shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
@@ -174,7 +174,7 @@ describe('jobs that load undeclared keys', () => {
   it('limits the number of keys that one job loads, and then changes nothing', async () => {
     const job = createJob(async (keyspace) => {
       await store(keyspace, '{s}a', 'changed');
-      await keyspace.load(Array.from({ length: loadedKeysMax }, (_, n) => bytes(`{s}${n}`)));
+      await keyspace.load(Array.from({ length: oneEntryLimits.keys }, (_, n) => bytes(`{s}${n}`)));
     });
     const error = await catchError(execute(job));
     expect(String(error)).to.include('may read 10000 undeclared keys');

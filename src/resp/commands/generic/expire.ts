@@ -62,9 +62,9 @@ const createTtlHandler =
   ([key = noBytes], keyspace) => {
     if (keyspace.get(key) === undefined) return integer(-2);
     const expiresAtMs = keyspace.getExpiry(key);
-    return integer(
-      expiresAtMs === 0 ? -1 : Math.round((expiresAtMs - getOriginMs(keyspace)) / unitMs),
-    );
+    if (expiresAtMs === 0) return integer(-1);
+    // A round's time may be past the expiry of a key that its own shard still shows (D176).
+    return integer(Math.round(Math.max(0, expiresAtMs - getOriginMs(keyspace)) / unitMs));
   };
 
 export const expiryCommands: readonly SlotCommand[] = [

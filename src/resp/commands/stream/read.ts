@@ -208,7 +208,7 @@ export const xreadgroup: SlotHandler = async (args, keyspace) => {
   const found: [Reply, Reply][] = [];
   const room = { entries: deliveredEntriesMax, bytes: deliveredBytesMax };
   for (const [at, key] of keys.entries()) {
-    keyspace.useTimeOf?.(key);
+    keyspace.useTimeOf?.(key, true);
     // The group is looked up again, because the command may name a stream twice.
     const read = { ...request, ...(await findSource(key)), room, nowMs: keyspace.nowMs };
     const after = tryParseId(ids[at]);

@@ -10,24 +10,26 @@ import { KeyKind } from '../../../../storage/index.js';
 import { noKey, type Slot } from '../../../slots/slot.js';
 import type { Part } from '../../apply/transactions/part.js';
 import { isExpired } from '../../apply/state/stored-values.js';
-import { diskFullError } from '../../base/shard-errors.js';
+import { abandonedError, diskFullError } from '../../base/shard-errors.js';
 import {
   RoundInterrupted,
   type Execution,
   type RoundExecutor,
-  type RoundJob,
   type RoundPosition,
   type RoundReader,
 } from '../job.js';
 import { JobReceipts } from '../../executor/job-receipts.js';
 import type { Job } from '../../executor/job.js';
-import { asError, elementChangesPerBatchMax } from '../../executor/optimistic-executor.js';
+import { asError } from '../../executor/optimistic-executor.js';
 import { PredictionDue, predictKeys } from './reconnaissance.js';
 import { RoundKeyspace } from './round-keyspace.js';
 import { buildParts, type PlacedReceipt } from './round-parts.js';
-import { RoundSource, type KeyLister, type RoundEntry } from './round-source.js';
+import { RoundSource, type ConfinedJob, type KeyLister, type RoundEntry } from './round-source.js';
+import { BatchSize } from '../../executor/job-size.js';
+import { sizeChecks } from '../../executor/write-set.js';
+import { lightUnits } from '../../values/work-meter.js';
 
-export interface RedisRoundJob extends RoundJob {
+export interface RedisRoundJob extends ConfinedJob {
   readonly job: Job<unknown>;
   /** True if the job fails when it changes a key on a shard whose disks are nearly full. */
   readonly growsData: boolean;
@@ -71,7 +73,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
     let failure: Failure | undefined;
     let fetchesMax = firstFetchesMax;
     for (;;) {
-      const keyspace = this.createKeyspace(reader, entries, fetchesMax);
+      const keyspace = this.createKeyspace(jobs, reader, entries, fetchesMax);
       const batch = new Batch(keyspace, receipts);
       // A failure may depend on all jobs before it, so those must not stop early.
       const failed = await batch.run(jobs.slice(0, count), failure === undefined);
@@ -88,7 +90,12 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
         continue;
       }
       try {
-        const parts = await buildParts(keyspace, [...entries.values()], batch.buildReceipts());
+        const parts = await buildParts(keyspace, {
+          entries: entries.values(),
+          receipts: batch.buildReceipts(),
+          checkSize: batch.results.size > 1 ? sizeChecks.batch : sizeChecks.budget,
+          areWritesBlind: failure === undefined && batch.areWritesBlind,
+        });
         return { parts, finished: batch.listDeliveries(parts, failure) };
       } catch (cause) {
         const [job, second] = batch.results.keys();
@@ -101,20 +108,27 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
   }
 
   private createKeyspace(
+    jobs: readonly RedisRoundJob[],
     reader: RoundReader,
     entries: Map<string, RoundEntry>,
     fetchesMax: number,
   ): RoundKeyspace {
     const { random, atEndOfTick, listKeys } = this.options;
-    const source = new RoundSource({ reader, entries, atEndOfTick, listKeys, fetchesMax });
+    const yieldToLoop = async (): Promise<void> => {
+      await new Promise<void>(atEndOfTick);
+      if (reader.signal.aborted) throw new RoundInterrupted('the round was interrupted');
+      // One caller's timeout must not make the other jobs run again (D240).
+      if (jobs.every(({ call }) => call.ended === true)) throw abandonedError();
+    };
+    const source = new RoundSource({ reader, entries, yieldToLoop, listKeys, fetchesMax });
     return new RoundKeyspace(source, random);
   }
 
   private async prefetchKeys(job: RedisRoundJob, reader: RoundReader): Promise<void> {
     reader.discardQueries();
-    const keys = await predictKeys(reader, job, (guessing) => {
-      const keyspace = this.createKeyspace(guessing, new Map(), Infinity);
-      keyspace.beginRoundJob(job);
+    const keys = await predictKeys(reader, job, async (guessing) => {
+      const keyspace = this.createKeyspace([job], guessing, new Map(), Infinity);
+      await keyspace.beginRoundJob(job);
       return job.job.execute(keyspace);
     });
     reader.discardQueries();
@@ -125,6 +139,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
 /** One execution of a round's jobs. */
 class Batch {
   readonly results = new Map<RedisRoundJob, unknown>();
+  areWritesBlind = true;
   private readonly keyspace: RoundKeyspace;
   private readonly receipts: JobReceipts;
 
@@ -136,24 +151,28 @@ class Batch {
   /** Executes jobs until one fails or, if `mayStopEarly` is set, until the round is full. */
   async run(jobs: readonly RedisRoundJob[], mayStopEarly: boolean): Promise<Failure | undefined> {
     const { keyspace, results } = this;
-    let changes = 0;
+    const size = new BatchSize();
     for (const job of jobs) {
       try {
-        keyspace.beginRoundJob(job);
+        await keyspace.beginRoundJob(job);
         const result = await this.receipts.execute(job.job, keyspace);
-        const { changedKeys, elementChanges } = keyspace.summarizeJob();
-        if (job.growsData && changedKeys.some((key) => keyspace.findSlot(key).isDiskFull))
-          throw diskFullError();
-        changes += elementChanges;
+        const changedKeys = size.addJob(keyspace);
+        if (job.growsData)
+          await keyspace.work.forEach(changedKeys, this.requireDiskSpace, lightUnits);
+        this.areWritesBlind &&= job.job.hasWrittenBlindly?.() === true;
         results.set(job, result);
       } catch (cause) {
         if (cause instanceof RoundInterrupted) throw cause;
         return { job, error: asError(cause) };
       }
-      if (mayStopEarly && (changes >= elementChangesPerBatchMax || keyspace.isFull)) break;
+      if (mayStopEarly && (size.isFull || keyspace.isFull)) break;
     }
     return undefined;
   }
+
+  private readonly requireDiskSpace = (key: Uint8Array): void => {
+    if (this.keyspace.findSlot(key).isDiskFull) throw diskFullError();
+  };
 
   /** Builds the receipts of all jobs except those that stay blocked. Throws like `JobReceipts`. */
   buildReceipts(): readonly PlacedReceipt[] {

@@ -132,6 +132,7 @@ export class RoundElements implements StoredElements {
     const end = to === undefined ? prefixUpperBound(this.collectionId) : this.toRecordKey(to);
     const range = { kind, start, end, reverse, lengthMax };
     const { pairs } = await this.slot.query({ kind: 'page', range });
+    this.budget.charge(pairs.length);
     return pairs.map(({ key, value }) => ({
       id: asBuffer(key).subarray(collectionIdBytes),
       content: kind === KeyKind.score ? noBytes : asBuffer(decodeElementContent(value)),

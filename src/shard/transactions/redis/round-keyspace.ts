@@ -6,25 +6,36 @@ import type { KeyPage, KeyPageRange } from '../../values/key-source.js';
 import { toMapKey } from '../../values/packed.js';
 import type { Awaitable } from '../../values/awaitable.js';
 import { TransactionKeyspace } from '../../values/keyspace.js';
-import type { RoundJob, SlotSnapshot } from '../job.js';
-import type { RoundSource } from './round-source.js';
+import type { SlotSnapshot } from '../job.js';
+import type { ConfinedJob, RoundSource } from './round-source.js';
 
 const positionSeparator = ',';
 
 export class RoundKeyspace extends TransactionKeyspace {
   private readonly round: RoundSource;
+  private mayWrite = false;
 
   constructor(source: RoundSource, random: () => number) {
-    super({ nowMs: source.reader.time.wallMs, found: [], source, random, readBudget: source });
+    super({
+      nowMs: source.reader.time.wallMs,
+      found: [],
+      source,
+      random,
+      readBudget: source,
+      work: source.budget,
+    });
     this.round = source;
   }
 
-  /** Starts the next job, and makes its declared keys accessible. */
-  beginRoundJob(job: RoundJob): void {
+  /** Starts the next job, and makes its declared keys accessible. Returns a promise only if it yields. */
+  beginRoundJob(job: ConfinedJob): Promise<void> | undefined {
     this.round.reader.beginJob(job);
     this.beginJob();
     this.round.job = job;
-    for (const key of job.keys) if (!this.hasAll([key])) this.addKey(this.round.decode(key));
+    this.mayWrite ||= !job.isReadOnly;
+    return this.work.forEach(job.keys, (key) => {
+      if (!this.hasAll([key])) this.addKey(this.round.decode(key));
+    });
   }
 
   override load(keys: readonly Uint8Array[]): Promise<void> | undefined {
@@ -32,8 +43,8 @@ export class RoundKeyspace extends TransactionKeyspace {
     return fetching?.then(() => super.load(keys)) ?? super.load(keys);
   }
 
-  override get reach(): 'anySlot' {
-    return 'anySlot';
+  override get reach(): 'oneSlot' | 'anySlot' {
+    return this.round.job?.isInSlot === undefined ? 'anySlot' : 'oneSlot';
   }
 
   /** A page of database 0 comes from all shards, and includes the changes of this round (rule D185). */
@@ -56,10 +67,13 @@ export class RoundKeyspace extends TransactionKeyspace {
   }
 
   /**
-   * Switches to the time of the key's shard. A command without keys, such as TIME, uses the coordinator's.
+   * Chooses the time of the next command (D176). Jobs that write use the round's, so that keys with one
+   * TTL expire together. Reads use the time of the key's shard, and so do streams, because they compare
+   * it with the times that earlier commands have stored.
    */
-  override useTimeOf(key: Uint8Array | undefined): void {
-    const { time } = key === undefined ? this.round.reader : this.findSlot(this.toStoredKey(key));
+  override useTimeOf(key: Uint8Array | undefined, isStreamCommand: boolean): void {
+    const usesRoundTime = key === undefined || (this.mayWrite && !isStreamCommand);
+    const { time } = usesRoundTime ? this.round.reader : this.findSlot(this.toStoredKey(key));
     this.wallClockMs = time.wallMs;
   }
 

@@ -17,15 +17,11 @@ import { toMapKey } from '../../values/packed.js';
 import { ElementBudget } from '../../values/stored-elements.js';
 import { toKeyEntry, type SnapshotEntry } from '../../executor/key-snapshot.js';
 import type { JobCall } from '../../executor/job.js';
-import {
-  loadedBytesMax,
-  loadedKeysMax,
-  readTooMuchError,
-  scannedKeysMax,
-} from '../../executor/snapshot-loader.js';
+import { LoadedKeys, readTooMuchError, scannedKeysMax } from '../../executor/snapshot-loader.js';
 import { PredictionDue } from './reconnaissance.js';
 import { RoundElements } from './round-elements.js';
 import { RoundStreamRecords } from './round-stream-records.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
 
 export interface RoundEntry extends SnapshotEntry {
   readonly slot: SlotSnapshot;
@@ -34,11 +30,17 @@ export interface RoundEntry extends SnapshotEntry {
 /** Lists a page of database 0 on all shards, without reserving or validating anything. */
 export type KeyLister = (range: KeyPageRange, call: JobCall) => Promise<KeyPage>;
 
+export interface ConfinedJob extends RoundJob {
+  /** Set for a job that must stay in its slot, and runs in a round only because it is heavy. */
+  readonly isInSlot?: ((key: Uint8Array) => boolean) | undefined;
+}
+
 export interface RoundSourceOptions {
   readonly reader: RoundReader;
   /** The keys that the round has read, by `toMapKey`. All executions of one batch add to this map. */
   readonly entries: Map<string, RoundEntry>;
-  readonly atEndOfTick: (run: () => void) => void;
+  /** Yields to the event loop, and rejects if the execution must stop. */
+  readonly yieldToLoop: () => Promise<void>;
   readonly listKeys: KeyLister;
   /** A job that needs more calls for its undeclared keys is stopped with `PredictionDue`. */
   readonly fetchesMax: number;
@@ -46,29 +48,29 @@ export interface RoundSourceOptions {
 
 export class RoundSource implements KeySource, ReadBudget {
   /** The job that is running, which the round leaves out if one of its slots is unavailable. */
-  job: RoundJob | undefined;
+  job: ConfinedJob | undefined;
   readonly reader: RoundReader;
   private readonly options: RoundSourceOptions;
-  private readonly budget: ElementBudget;
-  private used = { keys: 0, bytes: 0, fetches: 0, scannedKeys: 0 };
+  readonly budget: ElementBudget;
+  private used = { keys: new LoadedKeys(), fetches: 0, scannedKeys: 0 };
 
   constructor(options: RoundSourceOptions) {
     this.reader = options.reader;
     this.options = options;
-    this.budget = new ElementBudget(() => new Promise(options.atEndOfTick));
+    this.budget = new ElementBudget(options.yieldToLoop);
   }
 
   beginJob(): void {
     this.budget.beginJob();
-    this.used = { keys: 0, bytes: 0, fetches: 0, scannedKeys: 0 };
+    this.used = { keys: new LoadedKeys(), fetches: 0, scannedKeys: 0 };
   }
 
   get isExhausted(): boolean {
     return this.budget.isExhausted || this.reader.isFull;
   }
 
-  isInSlot(): boolean {
-    return true;
+  isInSlot(key: Uint8Array): boolean {
+    return this.job?.isInSlot?.(key) ?? true;
   }
 
   /** Returns a key that the round has fetched, and adds it to the read set. */
@@ -105,23 +107,18 @@ export class RoundSource implements KeySource, ReadBudget {
 
   /** Reserves and reads those keys that the round lacks, with one call for each shard. */
   fetch(keys: readonly Uint8Array[]): Promise<void> | undefined {
-    const missing = keys.filter((key) => this.reader.find(key) === undefined);
+    const missing = keys.filter((key) => this.reader.find(key) === undefined && this.isInSlot(key));
     if (missing.length === 0 || this.job === undefined) return undefined;
-    if (this.used.keys + missing.length > loadedKeysMax)
-      throw readTooMuchError('undeclared keys', loadedKeysMax);
+    requireWithinBudget('lookups', this.used.keys.lookups + missing.length);
     if (++this.used.fetches > this.options.fetchesMax) throw new PredictionDue();
     return this.reader.load(missing, this.job);
   }
 
   load(key: Uint8Array): Awaitable<FoundKey> {
     const waiting = this.fetch([key]) ?? this.budget.yieldIfDue();
-    if (++this.used.keys > loadedKeysMax) throw readTooMuchError('undeclared keys', loadedKeysMax);
     this.budget.countSkipped(1);
     const decode = (): FoundKey => {
-      // The reader does not count the keys that it has prefetched.
-      this.used.bytes += this.reader.find(key)?.record?.length ?? 0;
-      if (this.used.bytes > loadedBytesMax)
-        throw readTooMuchError('bytes of undeclared keys', loadedBytesMax);
+      this.used.keys.add(key, this.reader.find(key)?.record);
       return this.decode(key);
     };
     return waiting?.then(decode) ?? decode();

@@ -1,0 +1,50 @@
+/**
+ * Tells light jobs from heavy ones. Every replica applies a log entry as a whole, so a large entry
+ * delays all slots of its shard. A heavy job therefore runs alone in a round, which commits it in
+ * pieces. For example, a ZREMRANGEBYSCORE of 50,000 members starts in its slot's executor, is stopped
+ * there without any effect, and starts again in a round (rule D285).
+ */
+import { MiB } from '../../bytes.js';
+import { KvError } from '../../errors.js';
+import type { TransactionKeyspace } from '../values/keyspace.js';
+
+/** The limits of a light job, and the size at which a batch takes no further job. */
+export const lightJob = { keys: 1000, loadedKeys: 4000, records: 2000, bytes: MiB } as const;
+
+/** Stops a job in its slot's executor, so that `JobRouter` restarts it in a round. */
+export class HeavyJobError extends KvError {
+  constructor() {
+    super('the job is too large for one log entry', {
+      code: 'KV_TOO_LARGE',
+      outcome: 'notApplied',
+    });
+  }
+}
+
+/** Estimates the writes of a batch while it runs. A job is never split. */
+export class BatchSize {
+  private records = 0;
+  private bytes = 0;
+  /** A string is logged once, however many jobs change it. A keyspace has one object for each key. */
+  private readonly bytesByKey = new Map<Uint8Array, number>();
+
+  /** Counts the job that has just run, and returns the keys that it has changed. */
+  addJob(keyspace: TransactionKeyspace): Uint8Array[] {
+    const { changedKeys, elementChanges } = keyspace.summarizeJob();
+    this.records += Math.max(changedKeys.length, elementChanges);
+    if (this.isFull) return changedKeys;
+    for (const key of changedKeys) {
+      const value = keyspace.peek(key);
+      if (!Buffer.isBuffer(value)) continue;
+      this.bytes += value.length - (this.bytesByKey.get(key) ?? 0);
+      this.bytesByKey.set(key, value.length);
+    }
+    return changedKeys;
+  }
+
+  get isFull(): boolean {
+    return (
+      this.records >= lightJob.records || (this.bytes >= lightJob.bytes && this.bytesByKey.size > 1)
+    );
+  }
+}
