@@ -22,6 +22,8 @@ import { measureGrowth } from './bench/scenarios/growth.js';
 import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
 import { generateLoad } from './bench/load/load-process.js';
 import { largeDataStepNames, measureLargeData } from './bench/large/bulk-steps.js';
+import { measureNeighbours } from './bench/isolation/neighbours.js';
+import { measureOverload } from './bench/isolation/overload.js';
 import { median } from './bench/median.js';
 import { measureMemory } from './bench/memory/peak-memory.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
@@ -92,8 +94,10 @@ interface BenchOptions {
   readonly engineMemoryMib: number | undefined;
   /** True if `large` fills its shard by an import. */
   readonly import: boolean | undefined;
-  /** The steps of `large` or the cases of `memory`, or undefined for all. */
+  /** The steps of `large` or the cases of `memory`, `neighbours` and `overload`, or undefined for all. */
   readonly steps: readonly string[] | undefined;
+  /** True if `neighbours` and `overload` name the functions of long event-loop turns. */
+  readonly profile: boolean | undefined;
   /** The store, variant or commit to compare with. */
   readonly vs: string | undefined;
 }
@@ -132,6 +136,8 @@ const allBenchmarks: typeof defaultBenchmarks = {
   locks: measureLocks,
   transactions: measureTransactions,
   memory: measureMemory,
+  neighbours: measureNeighbours,
+  overload: measureOverload,
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
 
@@ -355,17 +361,18 @@ function defineProgram(): Command {
     )
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of watch, watchers, ranges, locks and memory, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of watch, watchers, ranges, locks, memory and neighbours, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )
     .option('--ledis <path>', 'ledis-server, which takes part in --vs redis')
     .option('--mib <n>', 'data size of --only large', parseCount, 1024)
     .option('--engine-memory-mib <n>', 'engine memory of the nodes of --only large', parseCount)
+    .option('--profile', 'name the functions of long turns in --only neighbours or overload')
     .option('--import', 'fill the shard of --only large in slot order, which is faster than SET')
     .option(
       '--steps <list>',
-      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only memory`,
+      `steps of --only large, among ${largeDataStepNames.join(', ')}; or parts of the case names of --only memory, neighbours or overload`,
       (list) => list.split(','),
     );
 }

@@ -1,4 +1,4 @@
-/** The loads that applications send besides plain SET and GET: keys with a TTL, INFO and job queues. */
+/** The loads that applications send besides plain SET and GET: keys with a TTL, MSET, HSET, INFO and job queues. */
 import { valueBytes } from '../load/key-space.js';
 import { LoadRecorder, type LoadStats } from '../load/load-stats.js';
 import { formatKeyNumber, runRedisBenchmark, type RespServer } from '../load/redis-benchmark.js';
@@ -63,6 +63,15 @@ export function buildApplicationLoads(
       codePath: 'get with TTL',
       reset: loadKeysOnce,
       baseline: buildLoad('get', 'key:__rand_int__'),
+    },
+    {
+      ...buildLoad('mset', ...Array.from({ length: 10 }, () => ['key:__rand_int__', value]).flat()),
+      name: `${label}: MSET of 10 keys`,
+    },
+    {
+      ...buildLoad('hset', 'hash:__rand_int__', 'field', '__rand_int__'),
+      name: `${label}: HSET of random keys`,
+      baseline: buildLoad('set', 'key:__rand_int__', value),
     },
     { name: `${label}: INFO`, codePath: 'info', run: runInfo },
   ];

@@ -9,9 +9,12 @@ const sessionMemoryMb = 256;
 
 export class GrpcConnection {
   private readonly session: ClientHttp2Session;
+  private isClosed = false;
 
   constructor(address: string) {
     this.session = connect(`http://${address}`, { maxSessionMemory: sessionMemoryMb });
+    // Each open call fails with the session's error, and reports it.
+    this.session.on('error', () => undefined);
   }
 
   /** Resolves with the last reply when the call has ended, and rejects unless its status is OK. */
@@ -43,25 +46,32 @@ export class GrpcConnection {
         const { 'grpc-status': status, 'grpc-message': message } = headers;
         if (status !== undefined) failure = status === '0' ? undefined : `${status} ${message}`;
       });
-    let rest: Buffer = Buffer.of();
+    let chunks: Buffer[] = [];
+    let missingBytes = 0;
     stream.on('data', (chunk: Buffer) => {
-      rest = rest.length === 0 ? chunk : Buffer.concat([rest, chunk]);
+      chunks.push(chunk);
+      missingBytes -= chunk.length;
+      if (missingBytes > 0) return;
+      let rest = chunks.length === 1 ? chunk : Buffer.concat(chunks);
       while (rest.length >= messagePrefixBytes) {
         const end = messagePrefixBytes + rest.readUInt32BE(1);
-        if (rest.length < end) break;
+        missingBytes = end - rest.length;
+        if (missingBytes > 0) break;
         handlers.onReply(method.reply.decode(rest.subarray(messagePrefixBytes, end)));
         rest = rest.subarray(end);
       }
+      chunks = rest.length === 0 ? [] : [rest];
     });
     stream.on('error', (error) => (failure = String(error)));
     stream.on('close', () => {
-      if (this.session.destroyed) return;
+      if (this.isClosed) return;
       handlers.onEnd(failure === undefined ? undefined : new Error(`${method.path}: ${failure}`));
     });
     return stream.end(frameMessage(method.request.encode(request)));
   }
 
   close(): void {
+    this.isClosed = true;
     this.session.destroy();
   }
 }

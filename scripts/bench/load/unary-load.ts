@@ -7,24 +7,31 @@
  * response headers: both stores send a reply message if and only if the call has succeeded.
  */
 import { connect, type Socket } from 'node:net';
+import { defaultLimits } from '../../../src/config/limits.js';
 import { buildKey, deriveValue, writeKey, type KeySource } from './key-space.js';
 import { LoadRecorder, type LoadStats } from './load-stats.js';
+import type { CallRecorder, OpenLoopConnection } from './open-loop.js';
 
-export interface UnaryLoad {
-  /** Plaintext addresses as host:port. Connections are assigned to them round-robin. */
-  readonly addresses: readonly string[];
+export interface UnaryRequests {
   readonly operation: 'put' | 'get';
   /** The gRPC path, as /package.Service/Method. */
   readonly path: string;
   /** Encodes the protobuf body of a request. A get ignores the value. */
   readonly encodeRequest: (key: Uint8Array, value: Uint8Array) => Uint8Array;
+  readonly nextKey: KeySource;
+  /** The deadline that each request carries, if any. */
+  readonly timeoutMs?: number;
+}
+
+export interface UnaryLoad extends UnaryRequests {
+  /** Plaintext addresses as host:port. Connections are assigned to them round-robin. */
+  readonly addresses: readonly string[];
   readonly connections: number;
   /** Requests in flight on each connection, at most `streamsMax`. */
   readonly streams: number;
-  readonly nextKey: KeySource;
 }
 
-/** So few requests in flight never exhaust a server's flow-control window, which is not tracked. */
+/** So few requests in flight never exhaust a server's flow-control window, which a closed loop ignores. */
 const streamsMax = 32;
 /** A connection that is silent for this long fails the load. */
 const silenceTimeoutMs = 60_000;
@@ -34,8 +41,9 @@ const frameHeaderBytes = 9;
 const streamIdOffset = 5;
 const frameTypes = { data: 0, headers: 1, reset: 3, settings: 4, ping: 6, goAway: 7, window: 8 };
 const frameFlags = { endStream: 1, acknowledge: 1, endHeaders: 4 };
+const initialWindowBytes = 65_535;
 /** Raises the connection's receive window from its initial size to the maximum, 2 GiB. */
-const windowIncrementBytes = 2 ** 31 - 1 - 65_535;
+const windowIncrementBytes = 2 ** 31 - 1 - initialWindowBytes;
 /** The HPACK index of the newest entry in the dynamic table (RFC 7541, section 2.3.3). */
 const firstDynamicIndex = 62;
 
@@ -66,13 +74,15 @@ function encodeConnectionStart(): Buffer {
 
 /** The HEADERS and DATA frames of a request, with the offsets of the parts that vary. */
 class RequestTemplate {
+  /** The size that counts toward flow control. */
+  readonly messageBytes: number;
   private readonly frames: Buffer;
   private readonly dataOffset: number;
   private readonly keyOffset: number;
   private readonly valueOffset: number | undefined;
 
   /** The first request of a connection adds its headers to the HPACK table for the later ones. */
-  constructor({ operation, path, encodeRequest }: UnaryLoad, isFirst: boolean) {
+  constructor({ operation, path, encodeRequest, timeoutMs }: UnaryRequests, isFirst: boolean) {
     const fields = Object.entries({
       ':method': 'POST',
       ':scheme': 'http',
@@ -80,6 +90,7 @@ class RequestTemplate {
       ':authority': 'localhost',
       'content-type': 'application/grpc',
       te: 'trailers',
+      ...(timeoutMs !== undefined && { 'grpc-timeout': `${timeoutMs}m` }),
     });
     const block = fields.flatMap((field, n) =>
       isFirst
@@ -91,6 +102,7 @@ class RequestTemplate {
     const message = frameMessage(encodeRequest(key, value));
     const data = encodeFrame(frameTypes.data, frameFlags.endStream, message);
     this.frames = Buffer.concat([headers, data]);
+    this.messageBytes = message.length;
     this.dataOffset = headers.length;
     this.keyOffset = this.frames.indexOf(key);
     this.valueOffset = operation === 'put' ? this.frames.indexOf(value) : undefined;
@@ -114,20 +126,28 @@ interface PendingCall {
 
 /** The state that all connections of a load share. */
 interface LoadContext {
-  readonly load: UnaryLoad;
+  readonly load: UnaryRequests;
+  /** The requests in flight in a closed loop, or undefined for an open loop. */
+  readonly streams: number | undefined;
   readonly firstRequest: RequestTemplate;
   readonly laterRequest: RequestTemplate;
-  readonly recorder: LoadRecorder;
+  readonly recorder: CallRecorder;
 }
 
-/** Runs a closed loop on one connection: each reply starts the next request. */
-class LoadConnection {
+function createContext(load: UnaryRequests, recorder: CallRecorder, streams?: number): LoadContext {
+  const firstRequest = new RequestTemplate(load, true);
+  return { load, streams, firstRequest, laterRequest: new RequestTemplate(load, false), recorder };
+}
+
+/** One connection of a load. In a closed loop, each reply starts the next request. */
+class LoadConnection implements OpenLoopConnection {
   private readonly calls = new Map<number, PendingCall>();
   private readonly context: LoadContext;
   private readonly socket: Socket;
   private outgoing: Buffer[] = [encodeConnectionStart()];
   private incompleteFrame: Buffer = Buffer.of();
   private nextStreamId = 1;
+  private sendWindowBytes = initialWindowBytes;
 
   constructor(context: LoadContext, address: string) {
     this.context = context;
@@ -154,9 +174,27 @@ class LoadConnection {
         this.readFrames(chunk);
         this.flushFrames();
       });
-      for (let n = 0; n < this.context.load.streams; n++) this.startCall();
+      for (let n = 0; n < (this.context.streams ?? 0); n++) this.startCall();
       this.flushFrames();
     });
+  }
+
+  get pendingCount(): number {
+    return this.calls.size;
+  }
+
+  offer(count: number): number {
+    if (this.socket.destroyed) return 0;
+    const fitting = Math.floor(this.sendWindowBytes / this.context.laterRequest.messageBytes);
+    const sent = Math.min(count, fitting, defaultLimits.streamsMax - this.calls.size);
+    for (let n = 0; n < sent; n++) this.startCall();
+    this.flushFrames();
+    return sent;
+  }
+
+  failCalls(): void {
+    for (const { sentMs } of this.calls.values()) this.context.recorder.recordFailure(sentMs);
+    this.calls.clear();
   }
 
   close(): void {
@@ -169,6 +207,7 @@ class LoadConnection {
     if (keyNumber === undefined) return;
     const streamId = this.nextStreamId;
     this.nextStreamId += 2;
+    this.sendWindowBytes -= laterRequest.messageBytes;
     this.calls.set(streamId, { keyNumber, sentMs: performance.now(), reply: undefined });
     this.outgoing.push((streamId === 1 ? firstRequest : laterRequest).encode(streamId, keyNumber));
   }
@@ -176,7 +215,7 @@ class LoadConnection {
   private flushFrames(): void {
     const { outgoing, socket } = this;
     const [first] = outgoing;
-    if (this.calls.size === 0) socket.destroy();
+    if (this.calls.size === 0 && this.context.streams !== undefined) socket.destroy();
     else if (first !== undefined)
       socket.write(outgoing.length === 1 ? first : Buffer.concat(outgoing));
     this.outgoing = [];
@@ -208,6 +247,8 @@ class LoadConnection {
         this.finishCall(streamId, { ...call, reply: undefined });
       else if (type === frameTypes.headers && flags & frameFlags.endStream)
         this.finishCall(streamId, call);
+    } else if (type === frameTypes.window && streamId === 0) {
+      this.sendWindowBytes += bytes.readUInt32BE(start + frameHeaderBytes);
     } else if (type === frameTypes.goAway) {
       this.socket.destroy(new Error('the server sent GOAWAY'));
     } else if (type === frameTypes.settings && flags === 0) {
@@ -220,7 +261,7 @@ class LoadConnection {
 
   private finishCall(streamId: number, { keyNumber, sentMs, reply }: PendingCall): void {
     const { load, recorder } = this.context;
-    if (reply === undefined) recorder.recordFailure();
+    if (reply === undefined) recorder.recordFailure(sentMs);
     else if (load.operation === 'put' || reply.includes(deriveValue(keyNumber)))
       recorder.recordSuccess(sentMs);
     else {
@@ -228,8 +269,19 @@ class LoadConnection {
       return;
     }
     this.calls.delete(streamId);
-    this.startCall();
+    if (this.context.streams !== undefined) this.startCall();
   }
+}
+
+/** Opens a connection for an open loop. If the server closes it, its calls count as failures. */
+export function openUnaryConnection(
+  address: string,
+  recorder: CallRecorder,
+  requests: UnaryRequests,
+): OpenLoopConnection {
+  const connection = new LoadConnection(createContext(requests, recorder), address);
+  connection.run().catch(() => connection.failCalls());
+  return connection;
 }
 
 /** Runs the load. Rejects if a connection fails, or if a get returns a wrong value or none. */
@@ -237,12 +289,8 @@ export async function runUnaryLoad(load: UnaryLoad): Promise<LoadStats> {
   const { addresses, streams } = load;
   if (streams > streamsMax)
     throw new RangeError(`${streams} requests on one connection; the limit is ${streamsMax}`);
-  const context: LoadContext = {
-    load,
-    firstRequest: new RequestTemplate(load, true),
-    laterRequest: new RequestTemplate(load, false),
-    recorder: new LoadRecorder(),
-  };
+  const recorder = new LoadRecorder();
+  const context = createContext(load, recorder, streams);
   const connections = Array.from(
     { length: load.connections },
     (_, n) => new LoadConnection(context, addresses[n % addresses.length] ?? ''),
@@ -252,5 +300,5 @@ export async function runUnaryLoad(load: UnaryLoad): Promise<LoadStats> {
   } finally {
     for (const connection of connections) connection.close();
   }
-  return context.recorder.summarize();
+  return recorder.summarize();
 }

@@ -1,0 +1,390 @@
+/** The heavy requests of each RPC. The compiler requires an entry for every row of the RPC table. */
+import type { LeaseId, OperationMessage } from '../../../proto/messages.js';
+import type { RpcMethod } from '../../../proto/rpc-method.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { leaseKeysMax } from '../../../src/shard/apply/leases/lease-codec.js';
+import { rpc, type RpcKey } from '../../../src/wire/rpc.js';
+import { withConnections } from '../coordination/grpc-connection.js';
+import { generate, type FixtureUse } from './fixtures.js';
+import type { HeavyClient, HeavyRequest } from './heavy-request.js';
+import { listScatteredKeys } from './keys.js';
+
+interface Options {
+  /** The fixture that the request reads. */
+  readonly fixture?: string;
+  readonly key?: string;
+  readonly refusal?: RegExp;
+}
+
+type Send = () => Promise<string>;
+
+function define(
+  name: string,
+  prepare: (client: HeavyClient) => Send | Promise<Send>,
+  { fixture, key = 'k:0', refusal }: Options = {},
+): HeavyRequest {
+  const uses: FixtureUse[] = fixture === undefined ? [] : [{ fixture, effect: 'keep' }];
+  return {
+    name: `grpc ${name}`,
+    commands: [],
+    database: 0,
+    uses,
+    ...(refusal && { refusal }),
+    prepare: async (client) => ({ key, send: await prepare(client) }),
+  };
+}
+
+/** The fields in which replies list their items. */
+interface Listing {
+  readonly results?: readonly { readonly error?: { readonly message: string } | null }[];
+  readonly kvs?: readonly unknown[];
+  readonly keys?: readonly unknown[];
+}
+
+/** Makes one call, and counts the items of its replies. Rejects if an operation has failed. */
+function countItems<Q extends object>(
+  { grpc }: HeavyClient,
+  method: RpcMethod<Q, object>,
+  request: Q,
+): Promise<string> {
+  return new Promise((resolve, reject) => {
+    let count = 0;
+    grpc.open(method, request, {
+      onReply: ({ results, kvs, keys }: Listing) => {
+        count += (results ?? kvs ?? keys)?.length ?? 1;
+        const error = results?.find((result) => result.error)?.error;
+        if (error) reject(new Error(error.message));
+      },
+      onEnd: (error) => (error === undefined ? resolve(`${count} items`) : reject(error)),
+    });
+  });
+}
+
+function defineCall<Q extends object>(
+  method: RpcMethod<Q, object>,
+  label: string,
+  build: (client: HeavyClient) => NoInfer<Q> | Promise<NoInfer<Q>>,
+  options?: Options,
+): HeavyRequest {
+  const prepare = async (client: HeavyClient): Promise<Send> => {
+    const request = await build(client);
+    return () => countItems(client, method, request);
+  };
+  return define(`${method.path.split('/').at(-1)} ${label}`, prepare, options);
+}
+
+const listKeys = (prefix: string, count: number): Buffer[] =>
+  listScatteredKeys(prefix, count).map((key) => Buffer.from(key));
+
+const { requestBytesMax, batchLengthMax, streamsMax } = defaultLimits;
+/** With this value, the longest batch also has nearly the largest size. */
+const value = Buffer.alloc(Math.floor(requestBytesMax / batchLengthMax) - 64, 'v');
+/** A client that names a version of the slot map may get the largest replies. */
+const largeReplyHeader = { mapVersion: 1 };
+const prefix = Buffer.from('k:');
+const onKeys = { fixture: 'keys' };
+const onBlobs = { fixture: 'blobs', key: 'b:0' };
+const shardId = 1;
+
+const operationBuilders: Readonly<Record<string, (key: Buffer) => OperationMessage>> = {
+  puts: (key) => ({ put: { key, value } }),
+  gets: (key) => ({ get: { key } }),
+  deletes: (key) => ({ delete: { key, returnPrevious: true } }),
+};
+
+/** Defines the requests of an RPC that takes a list of operations. */
+function defineOperationLists<Q extends object>(
+  method: RpcMethod<Q, object>,
+  wrap: (operations: OperationMessage[]) => NoInfer<Q>,
+): readonly HeavyRequest[] {
+  const defineList = (
+    label: string,
+    start: string,
+    build: (key: Buffer) => OperationMessage,
+  ): HeavyRequest =>
+    defineCall(method, label, ({ sizes }) => wrap(listKeys(start, sizes.operations).map(build)), {
+      key: `${start}0`,
+    });
+  const builders = Object.entries(operationBuilders);
+  return [
+    ...builders.map(([label, build]) => defineList(label, 'g:', build)),
+    ...builders.map(([label, build]) => defineList(`${label} in one slot`, '{g}', build)),
+    defineList('increments with tokens', 'i:', (key) => ({
+      increment: { header: { returnToken: true }, key, delta: 1 },
+    })),
+    defineCall(
+      method,
+      'of large values',
+      ({ sizes }) => wrap(listKeys('b:', sizes.blobs).map((key) => ({ get: { key } }))),
+      onBlobs,
+    ),
+    defineCall(
+      method,
+      'of invalid operations',
+      ({ sizes }) => wrap(generate(sizes.operations, () => ({}))),
+      { refusal: /operation/ },
+    ),
+    // An empty operation takes two bytes.
+    defineCall(
+      method,
+      'of too many operations',
+      () => wrap(generate(requestBytesMax / 2 - 16, () => ({}))),
+      { refusal: /batch-length-max/ },
+    ),
+  ];
+}
+
+async function grantLeases({ grpc }: HeavyClient, keys: readonly Buffer[]): Promise<LeaseId[]> {
+  const leases: LeaseId[] = [];
+  const waiting = keys.values();
+  const grantWaiting = async (): Promise<void> => {
+    for (const key of waiting) {
+      const { lease } = await grpc.call(rpc.grant, { key, ttlMs: 86_400_000 });
+      if (!lease) throw new Error(`the lease ${key.toString()} exists already`);
+      leases.push(lease);
+    }
+  };
+  await Promise.all(generate(256, grantWaiting));
+  return leases;
+}
+
+async function grantFullLease(
+  client: HeavyClient,
+  name: string,
+): Promise<{ lease: LeaseId | null }> {
+  const [lease = null] = await grantLeases(client, [Buffer.from(`{k:0}${name}`)]);
+  const then = listKeys(name, leaseKeysMax).map((key) => ({ put: { key, value, lease } }));
+  await countItems(client, rpc.txn, { then });
+  return { lease };
+}
+
+/** Starts a watch of a prefix, and resolves `complete` when it has reported `count` keys. */
+function watchPrefix(
+  { grpc }: HeavyClient,
+  request: { readonly key: Buffer; readonly current: boolean },
+  count: number,
+): Promise<{ readonly complete: Promise<string> }> {
+  return new Promise((onStart) => {
+    const complete = new Promise<string>((resolve, reject) => {
+      let seen = 0;
+      grpc.open(
+        rpc.watch,
+        { ...request, prefix: true, strict: true },
+        {
+          onReply: ({ events = [] }) => {
+            onStart({ complete });
+            seen += events.filter(({ kv }) => kv).length;
+            if (seen >= count) resolve(`${seen} events`);
+          },
+          onEnd: (error) => {
+            onStart({ complete });
+            reject(error ?? new Error('the watch has ended'));
+          },
+        },
+      );
+    });
+  });
+}
+
+const watchRequests = [
+  define(
+    'Watch with the current keys',
+    (client) => async () =>
+      (await watchPrefix(client, { key: prefix, current: true }, client.sizes.keys)).complete,
+    onKeys,
+  ),
+  define(
+    'Watch of a Batch, 16 times',
+    async (client) => {
+      const operations = listKeys('w:', client.sizes.operations).map((key) => ({
+        put: { key, value },
+      }));
+      const request = { key: Buffer.from('w:'), current: false };
+      const watches = await Promise.all(
+        generate(16, () => watchPrefix(client, request, operations.length)),
+      );
+      return async () => {
+        const written = countItems(client, rpc.batch, { operations });
+        return (await Promise.all([written, ...watches.map(({ complete }) => complete)]))[0];
+      };
+    },
+    { key: 'w:0' },
+  ),
+  define(
+    'Watch on every stream',
+    (client) => async () => {
+      const watches = listKeys('a:', streamsMax).map(
+        async (key) => (await watchPrefix(client, { key, current: false }, 0)).complete,
+      );
+      return `${(await Promise.all(watches)).length} watches`;
+    },
+    { key: 'a:0' },
+  ),
+];
+
+/** Only a shard's leader serves its backup, so this request is not forwarded. */
+function defineBackup(method: 'readView' | 'readChanges'): HeavyRequest {
+  return define(
+    `Backup with ${method}`,
+    async ({ cluster }) => {
+      const { clientAddress } = cluster.node((await cluster.leader(shardId)) ?? 1);
+      return () =>
+        withConnections(clientAddress, async (connect) => {
+          const grpc = connect();
+          const { viewId } = await grpc.call(rpc.openView, { shardId });
+          const slots = (await grpc.call(rpc.releaseView, { viewId })).slots.map(
+            ({ slot }) => slot,
+          );
+          const request = { viewId, slots, after: Buffer.of(), since: slots.map(() => 0) };
+          const { parts } = await grpc.call(rpc[method], request);
+          await grpc.call(rpc.closeView, { viewId });
+          return `${parts.length} slots`;
+        });
+    },
+    onKeys,
+  );
+}
+
+const backupRequests = [defineBackup('readView'), defineBackup('readChanges')];
+
+const hashRequests = [
+  define(
+    'TakeHash and ReplicaHash',
+    ({ grpc, cluster }) =>
+      async () => {
+        const { index: atIndex } = await grpc.call(rpc.takeHash, { groupId: shardId });
+        await cluster.waitFor(
+          'the hash is ready',
+          60_000,
+          async () => !(await grpc.call(rpc.replicaHash, { groupId: shardId, atIndex })).pending,
+        );
+        return 'hashed';
+      },
+    onKeys,
+  ),
+];
+
+const rangeRequests = [
+  defineCall(rpc.range, 'of many keys', () => ({ prefix }), onKeys),
+  defineCall(
+    rpc.range,
+    'of names, reversed',
+    () => ({ prefix, reverse: true, keysOnly: true }),
+    onKeys,
+  ),
+  defineCall(rpc.range, 'of large values', () => ({ prefix: Buffer.from('b:') }), onBlobs),
+];
+
+const oneRecord = 'It changes one record.';
+const topologyOnly = 'Its work depends on the size of the cluster, and not on the stored data.';
+
+/** The heavy requests that cause each RPC, or the reason why it has none. */
+export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | string>> = {
+  get: [defineCall(rpc.get, 'of a large value', () => ({ key: Buffer.from('b:0') }), onBlobs)],
+  put: [
+    defineCall(
+      rpc.put,
+      'of a large value',
+      ({ sizes }) => ({ key: Buffer.from('out'), value: Buffer.alloc(sizes.bytes) }),
+      { key: 'out' },
+    ),
+  ],
+  delete: oneRecord,
+  increment: oneRecord,
+  grant: oneRecord,
+  batch: defineOperationLists(rpc.batch, (operations) => ({
+    header: largeReplyHeader,
+    operations,
+  })),
+  pipeline: defineOperationLists(rpc.pipeline, (operations) => ({
+    header: { ...largeReplyHeader, returnToken: true },
+    operations,
+  })),
+  txn: [
+    ...defineOperationLists(rpc.txn, (then) => ({ header: largeReplyHeader, then })),
+    defineCall(
+      rpc.txn,
+      'of comparisons',
+      ({ sizes }) => ({
+        compare: listKeys('k:', sizes.operations).map((key) => ({ key, exists: true })),
+      }),
+      onKeys,
+    ),
+  ],
+  scan: [
+    defineCall(rpc.scan, 'of many keys', () => ({ prefix }), onKeys),
+    defineCall(rpc.scan, 'without a match', () => ({ prefix: Buffer.from('none') }), onKeys),
+  ],
+  scanPage: [
+    defineCall(
+      rpc.scanPage,
+      'of names',
+      () => ({ prefix, keysOnly: true, pageBytes: requestBytesMax }),
+      onKeys,
+    ),
+  ],
+  range: rangeRequests,
+  shardView: rangeRequests,
+  watch: watchRequests,
+  readEvents: watchRequests,
+  renew: [
+    defineCall(
+      rpc.renew,
+      'of many leases',
+      async (client) => ({
+        leases: await grantLeases(client, listKeys('l:', client.sizes.operations)),
+      }),
+      { key: 'l:0' },
+    ),
+  ],
+  showLease: [
+    defineCall(rpc.showLease, 'of a full lease', (client) => grantFullLease(client, 'shown')),
+  ],
+  revoke: [
+    defineCall(rpc.revoke, 'of a full lease', (client) => grantFullLease(client, 'revoked')),
+  ],
+  takeHash: hashRequests,
+  replicaHash: hashRequests,
+  shardFigures: [
+    defineCall(
+      rpc.shardFigures,
+      'with all details',
+      () => ({
+        shardId,
+        withSlots: true,
+        withDatabases: true,
+        withUsage: true,
+        withExpiring: true,
+      }),
+      onKeys,
+    ),
+  ],
+  advanceRevisions: 'It changes one counter for each slot of a shard.',
+  openView: backupRequests,
+  releaseView: backupRequests,
+  readView: backupRequests,
+  readChanges: backupRequests,
+  closeView: backupRequests,
+  command: 'It carries the heavy Redis requests to their leaders, and is measured with them.',
+  flushShard: 'It carries FLUSHALL and FLUSHDB to the leaders, and is measured with them.',
+  stepMigration: 'It carries one chunk of a migration, which `--only large` measures.',
+  watchTopology: topologyOnly,
+  status: topologyOnly,
+  discover: topologyOnly,
+  join: topologyOnly,
+  initCluster: topologyOnly,
+  getTopology: topologyOnly,
+  getRights: topologyOnly,
+  changeCluster: topologyOnly,
+  previewChange: topologyOnly,
+  planRebalance: topologyOnly,
+  transferLeader: topologyOnly,
+  shardReplication: topologyOnly,
+  stats: 'It returns a history of fixed length.',
+};
+
+export const grpcRequests: readonly HeavyRequest[] = [
+  ...new Set(
+    Object.values(requestsByRpc).flatMap((each) => (typeof each === 'string' ? [] : each)),
+  ),
+];

@@ -1,0 +1,118 @@
+/** Three default nodes, with the instruments that show what a load does to other clients. */
+import { fork, type ChildProcess } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync } from 'node:fs';
+import { connect } from 'node:net';
+import { tmpdir } from 'node:os';
+import { extname, join } from 'node:path';
+import { json } from 'node:stream/consumers';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import type { BystanderOrder, BystanderReport } from './bystanders.js';
+import type { TurnReport } from './turn-probe.js';
+
+/** The number of shards that `--bootstrap` creates. */
+const shards = 8;
+const timeoutMs = 120_000;
+
+const locateProgram = (name: string): URL =>
+  new URL(`${name}${extname(import.meta.filename)}`, import.meta.url);
+
+export interface Observation<Result> {
+  readonly result: Result;
+  /** One report for each group of bystanders. */
+  readonly bystanders: readonly BystanderReport[];
+  /** The longest event-loop turn of each node. */
+  readonly turns: readonly TurnReport[];
+  /** The increase of the terms, summed over all Raft groups. */
+  readonly elections: number;
+}
+
+export class ObservedCluster {
+  readonly cluster: LocalCluster;
+  private readonly directory: string;
+  private readonly bystanders: ChildProcess = fork(locateProgram('bystanders'));
+
+  private constructor(cluster: LocalCluster, directory: string) {
+    this.cluster = cluster;
+    this.directory = directory;
+  }
+
+  static async use(
+    { profile }: { readonly profile: boolean | undefined },
+    measure: (observed: ObservedCluster) => Promise<void>,
+  ): Promise<void> {
+    const directory = mkdtempSync(join(tmpdir(), 'quorate-bench-'));
+    const cluster = await LocalCluster.start({
+      nodes: 3,
+      shards,
+      directory,
+      isTemporary: true,
+      basePort: 0,
+      redis: true,
+      startMsMax: timeoutMs,
+      execArguments: [...process.execArgv, '--import', locateProgram('turn-probe').href],
+      environment: { BENCH_TURNS: directory, BENCH_PROFILE: profile ? '1' : undefined },
+    });
+    const observed = new ObservedCluster(cluster, directory);
+    try {
+      await cluster.upgrade();
+      // A leader that the balancer moves would count as an election.
+      await cluster.admin.changeCluster({ kind: 'setSetting', name: 'spreadMax', value: 0 });
+      await measure(observed);
+    } finally {
+      observed.bystanders.kill();
+      await cluster.stop();
+    }
+  }
+
+  get pids(): readonly number[] {
+    return this.cluster.ids.flatMap((id) => this.cluster.pid(id) ?? []);
+  }
+
+  /** Runs `load` beside the bystanders. */
+  async observe<Result>(
+    order: Omit<BystanderOrder, 'nodes'>,
+    load: () => Promise<Result>,
+  ): Promise<Observation<Result>> {
+    await this.takeTurns();
+    const termsBefore = await this.sumTerms();
+    await this.askBystanders({ ...order, nodes: this.cluster.nodes });
+    const result = await load();
+    this.cluster.assertRunning();
+    const bystanders = await this.askBystanders('stop');
+    const elections = (await this.sumTerms()) - termsBefore;
+    return { result, bystanders, elections, turns: await this.takeTurns() };
+  }
+
+  /** Transfers leaderships until a node has none. */
+  async moveLeadersFrom(node: number): Promise<void> {
+    const { cluster } = this;
+    await cluster.waitFor(`node ${node} leads no shard`, timeoutMs, async () => {
+      const led = [...(await cluster.leaders())].filter(([, leader]) => leader === node);
+      // A transfer fails if an election overtakes it, and the next poll shows what is left to do.
+      await Promise.allSettled(led.map(([groupId]) => cluster.admin.transferLeader({ groupId })));
+      return led.length === 0 && (await cluster.isAvailable());
+    });
+  }
+
+  private async askBystanders(order: BystanderOrder | 'stop'): Promise<BystanderReport[]> {
+    this.bystanders.send(order);
+    const signal = AbortSignal.timeout(timeoutMs);
+    return (await once(this.bystanders, 'message', { signal }))[0] as BystanderReport[];
+  }
+
+  private takeTurns(): Promise<TurnReport[]> {
+    const reports = this.pids.map((pid) => json(connect(join(this.directory, `${pid}.socket`))));
+    // The probe produced this JSON, so it needs no validation.
+    return Promise.all(reports) as Promise<TurnReport[]>;
+  }
+
+  private async sumTerms(): Promise<number> {
+    const { admin, endpoints } = this.cluster;
+    const statuses = await Promise.all(endpoints.map((at) => admin.status(at, { timeoutMs })));
+    const terms = new Map<number, number>();
+    for (const { groupId, term } of statuses.flatMap(({ groups }) => groups))
+      terms.set(groupId, Math.max(term, terms.get(groupId) ?? 0));
+    return [...terms.values()].reduce((sum, term) => sum + term, 0);
+  }
+}
