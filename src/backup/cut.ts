@@ -62,6 +62,9 @@ const [roundPauseMsMin, roundPauseMsMax] = [2000, 30_000];
  * second.
  */
 const openTimeoutMs = 2000;
+/** A large transaction ends within this time unless one of its shards is down. */
+const drainMsMax = 60_000;
+const drainTimeoutMs = 4000;
 const releaseTimeoutMs = 10_000;
 const readTimeoutMs = 30_000;
 const readAttemptsMax = 5;
@@ -124,6 +127,7 @@ export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = fal
     try {
       const { clusterId, identity = '', clusterLevel, leaders } = await cluster.findLeaders();
       foundLeaders = true;
+      if (hasFeature(clusterLevel, 'largeCommits')) await drainShards(cluster, leaders);
       const takenMs = cluster.wallMs();
       snapshots.push(...(await openSnapshots(cluster, leaders, perShard)));
       const slots = chooseSnapshotPerSlot(snapshots);
@@ -159,6 +163,24 @@ export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = fal
     if (attempt === attemptsMax) throw failure;
     await cluster.sleep(backoffMsMax * cluster.random());
   }
+}
+
+/**
+ * Stops large transactions on all shards, and waits for the running ones, which can outlast a write
+ * barrier. No shard pauses its writes meanwhile (D293). Each call waits, and renews the shard's stop.
+ */
+async function drainShards(
+  cluster: ClusterAccess,
+  leaders: ReadonlyMap<number, string>,
+): Promise<void> {
+  const deadlineMs = cluster.wallMs() + drainMsMax;
+  do {
+    const calls = Array.from(leaders, ([shardId, address]) =>
+      cluster.callNode(address, rpc.drainShard, { shardId }, { timeoutMs: drainTimeoutMs }),
+    );
+    if ((await Promise.all(calls)).every(({ drained }) => drained)) return;
+  } while (cluster.wallMs() < deadlineMs);
+  throw new Unhealthy(`a large transaction did not end within ${drainMsMax / 1000} s`);
 }
 
 /**

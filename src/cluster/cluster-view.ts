@@ -13,10 +13,11 @@ import {
   type Topology,
 } from '../meta/topology/topology.js';
 import { diffLists, listInserted } from '../meta/topology/list-edits.js';
-import { toPinRule } from '../meta/topology/pins.js';
+import { hashSlotOfPin, toPinRule } from '../meta/topology/pins.js';
 import { isPin, Pins, findSegment } from '../slots/pins.js';
 import { findSlotRange, type SlotMap } from '../slots/slot-map.js';
 import type { Slot } from '../slots/slot.js';
+import { iterateSlots, type SlotSpan } from '../slots/slot-spans.js';
 
 /** The shard that owns a slot, and the epoch of that ownership. */
 export interface SlotOwner {
@@ -120,6 +121,14 @@ export class ClusterView {
   findOwningShard(slot: Slot): ShardRecord | undefined {
     const owner = this.findOwner(slot);
     return owner === undefined ? undefined : findShard(this.topology, owner.shard);
+  }
+
+  /** Lists the shards that own these hash slots or their pins. */
+  listOwners(hashSlots: readonly SlotSpan[]): readonly number[] {
+    const slots = new Set(iterateSlots(hashSlots));
+    for (const pin of this.topology.pins) if (slots.has(hashSlotOfPin(pin))) slots.add(pin.slot);
+    const owners = new Set(Array.from(slots, (slot) => this.findOwner(slot)?.shard));
+    return [...owners].filter((shard) => shard !== undefined);
   }
 
   /** Returns a node's client address, or undefined if the node is unknown. */

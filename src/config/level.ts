@@ -100,6 +100,10 @@ export const features = {
     summary: 'Redis commands with five or more keys share a coordinator',
   },
   numberedPublishes: { level: 6, summary: 'A node detects that it has missed pub/sub messages' },
+  fences: {
+    level: 6,
+    summary: 'FLUSHALL and FLUSHDB keep transactions out, so that no data escapes them',
+  },
   largeCommits: {
     level: 6,
     summary: 'Large transactions run apart from small ones, and commit in several log entries',

@@ -39,6 +39,7 @@ import { WatchService } from '../watch/watch-service.js';
 import { WatchStarts } from '../watch/watch-starts.js';
 import { rpc } from '../wire/rpc.js';
 import type { JobHost } from '../resp/command.js';
+import { FlushFences } from '../resp/execution/flush-fences.js';
 import { ReplicaWaits } from '../resp/execution/replica-waits.js';
 import { JobRouter } from '../resp/execution/job-router.js';
 import { createCommandMethod } from '../resp/execution/command-service.js';
@@ -192,6 +193,16 @@ export class ClientServices {
       ),
     );
     return mergeSpans(replies.flatMap(({ emptiedSlots }) => emptiedSlots));
+  }
+
+  createFlushFences(): FlushFences {
+    const { components, leaderCalls } = this.options;
+    return new FlushFences({
+      clock: components.clock,
+      node: components.infrastructure.node,
+      listShards: (slots) => components.view.listOwners(slots),
+      call: (request) => leaderCalls.call('fenceShard', request),
+    });
   }
 
   createReplicaWaits(): ReplicaWaits {

@@ -103,6 +103,7 @@ export class RedisPorts {
       accessControl: components.accessControl,
       clusterLevel: () => decodeClusterLevel(components.view.topology.level),
       isFlushEnabled: config.redisFlush,
+      flushFences: services.createFlushFences(),
       flushSlots: (slots, database) => services.flushSlots(slots, database),
       countKeys: (database) => services.keyCounts.countDatabase(database),
       replicaWaits: services.createReplicaWaits(),

@@ -12,6 +12,8 @@ import { metadataGroup } from '../meta/topology/topology.js';
 import type {
   AdvanceRevisionsReply,
   AdvanceRevisionsRequest,
+  FenceShardReply,
+  FenceShardRequest,
   FlushShardReply,
   FlushShardRequest,
   ReplicaHashReply,
@@ -27,6 +29,7 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
+import { FenceStep } from '../../proto/messages.js';
 import type { ReplicaHash } from '../group/group.js';
 import type { HostedGroup } from '../group/host.js';
 import { readError } from '../shard/base/shard-errors.js';
@@ -34,7 +37,9 @@ import { buildShardStats } from '../router/shard-stats.js';
 import { applyStepsAtTarget } from '../router/migration-steps.js';
 import { databaseCount } from '../slots/databases.js';
 import { pinSlotMax, slotCount } from '../slots/slot.js';
-import { mergeSpans } from '../slots/slot-spans.js';
+import { mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
+
+const fenceIdLengthMax = 64;
 
 export class ReplicaAdmin implements LeaderHandlers {
   private readonly components: NodeComponents;
@@ -124,13 +129,33 @@ export class ReplicaAdmin implements LeaderHandlers {
     const { shards, config } = this.components;
     const local = shards.get(groupId(shardId));
     if (local === undefined) throw invalid('only shards have keys: name one, from 1 up');
-    if (slots.some(({ first, last }) => first > last || last >= slotCount))
-      throw invalid(`a flush takes ascending ranges of hash slots, from 0 to ${slotCount - 1}`);
+    checkFlushedSlots(slots);
     if (database >= databaseCount) throw invalid(`the database must be below ${databaseCount}`);
     // Without access control anyone can send this call, so the leader checks its own option. The
     // caller then deletes the keys one by one.
     const emptied = config.redisFlush ? await local.shard.flush(mergeSpans(slots), database) : [];
     return { emptiedSlots: [...emptied] };
+  }
+
+  async fenceShard({ shardId, fenceId, slots, step }: FenceShardRequest): Promise<FenceShardReply> {
+    const shard = this.components.shards.get(groupId(shardId))?.shard;
+    if (shard === undefined) throw invalid('only shards have keys: name one, from 1 up');
+    if (fenceId.length > fenceIdLengthMax)
+      throw invalid(`fence_id has at most ${fenceIdLengthMax} characters`);
+    checkFlushedSlots(slots);
+    const name = `flush ${fenceId}`;
+    switch (step) {
+      case FenceStep.FENCE_RENEW:
+        return { succeeded: shard.fences.renew(name) };
+      case FenceStep.FENCE_DRAIN:
+        return { succeeded: await shard.drainForFlush(name, mergeSpans(slots)) };
+      case FenceStep.FENCE_CLOSE:
+        return { succeeded: await shard.fences.close(name) };
+      case FenceStep.FENCE_RELEASE:
+        return { succeeded: await shard.fences.release(name) };
+      default:
+        throw invalid('step must be a value of FenceStep');
+    }
   }
 
   async advanceRevisions({
@@ -163,6 +188,11 @@ export class ReplicaAdmin implements LeaderHandlers {
     const ids = this.components.infrastructure.host.allGroups().map((each) => each.id);
     throw invalid(`no group ${id} on this node: it has ${ids.join(', ')}`);
   }
+}
+
+function checkFlushedSlots(slots: readonly SlotSpan[]): void {
+  if (slots.some(({ first, last }) => first > last || last >= slotCount))
+    throw invalid(`a flush takes ascending ranges of hash slots, from 0 to ${slotCount - 1}`);
 }
 
 function toHashReply({ appliedIndex, hash, keys }: ReplicaHash): ReplicaHashReply {

@@ -26,6 +26,7 @@ import type { ConfigParameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
 import type { Sentinel } from './sentinel/sentinel.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
+import type { FlushFences } from './execution/flush-fences.js';
 import type { ReplicaWaits } from './execution/replica-waits.js';
 import type { ClientTracking, TrackedConnection } from './tracking/client-tracking.js';
 import type { Tracker } from './tracking/tracker.js';
@@ -160,6 +161,8 @@ export interface CommandContext {
     slots: readonly SlotSpan[],
     database?: number,
   ) => Promise<readonly SlotSpan[]>;
+  /** Keeps transactions away from the slots of a flush. */
+  readonly flushFences?: Pick<FlushFences, 'run'>;
   /** Counts the keys of a database. Rejects with KvError. */
   readonly countKeys: (database: number) => Promise<number>;
 }

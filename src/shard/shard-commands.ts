@@ -20,12 +20,14 @@ import type { PinStep } from './migration/pin-step.js';
 import { isServing } from './migration/slot-state.js';
 import { notBootstrappedError, writeError } from './base/shard-errors.js';
 import type { LockWaits } from './locks/lock-waits.js';
+import type { Fences } from './transactions/participant/fences.js';
 import type { Reservations } from './transactions/participant/reservations.js';
 
 export interface ShardCommandsOptions {
   readonly group: Group<CommandResult>;
   readonly machine: ShardMachine;
   readonly reservations: Reservations;
+  readonly fences: Fences;
   readonly lockWaits: LockWaits;
   /** Returns true once this leader has initialized its log time. */
   readonly isLeading: () => boolean;
@@ -57,7 +59,11 @@ export class ShardCommands {
   proposeMigrationStep(step: MigrationStep): Promise<CommandResult> {
     const encode = (logTimeMs: number): Uint8Array => encodeMigrationStep(step, logTimeMs);
     if (step.kind !== 'freeze') return this.propose(encode);
-    return this.proposeWhenUnlocked(new Set(step.slots.map(({ slot }) => slot)), encode);
+    const fence = `migration ${step.id}`;
+    const slots = new Set(step.slots.map(({ slot }) => slot));
+    return this.proposeWhenUnlocked(fence, slots, encode).finally(() => {
+      this.options.fences.end(fence);
+    });
   }
 
   /**
@@ -65,7 +71,13 @@ export class ShardCommands {
    */
   proposePinStep(step: PinStep): Promise<CommandResult> {
     const slots = new Set([step.pin, this.findHashSlot(step)]);
-    return this.proposeWhenUnlocked(slots, (logTimeMs) => encodePinCommand(step, logTimeMs));
+    const fence = `pin ${step.pin}`;
+    return this.proposeWhenUnlocked(fence, slots, (ms) => encodePinCommand(step, ms)).finally(
+      () => {
+        // The pin's keys are not served until its last step, so no heavy round may get in between.
+        if (step.kind === 'pinned' || step.kind === 'unpinned') this.options.fences.end(fence);
+      },
+    );
   }
 
   private findHashSlot(step: PinStep): Slot {
@@ -77,11 +89,14 @@ export class ShardCommands {
 
   /** Excludes rounds from the slots first, because `apply` ignores a step on a locked slot (T2). */
   private async proposeWhenUnlocked(
+    fence: string,
     slots: ReadonlySet<Slot>,
     encode: (logTimeMs: number) => Uint8Array,
   ): Promise<CommandResult> {
-    const { lockWaits, reservations } = this.options;
+    const { fences, lockWaits, reservations } = this.options;
     const covers = (slot: Slot): boolean => slots.has(slot);
+    // This loop ends, because `drain` rejects if a heavy round takes too long (D293).
+    for (let isDrained = false; !isDrained;) isDrained = await fences.drain(fence, covers);
     // Wait for locks before excluding, so that one stuck lock does not block rounds on the other slots.
     if (this.machine.locks.size > 0) await lockWaits.waitForAll(covers);
     const exclusion = reservations.exclude(covers);

@@ -7,18 +7,19 @@ import type { ShardUsage } from '../../proto/messages.js';
 import { toKvError } from '../wire/status.js';
 import { checkClusterLevel, features } from '../config/level.js';
 import type { KvError } from '../errors.js';
-import type { Group } from '../group/group.js';
+import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Leadership } from '../group/state-machine.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
 import { isPin } from '../slots/pins.js';
-import { slotCount, type Slot } from '../slots/slot.js';
+import { slotCount, slotOf, type Slot } from '../slots/slot.js';
 import { countSlots, iterateSlots, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { encodeCommitsCommand, encodeTimeCommand } from './apply/codecs/command-codec.js';
 import type { CommandResult, CommitResult, Write } from './apply/command.js';
 import { ExpirySweep } from './expiry/expiry-sweep.js';
 import { LeaseTimers } from './expiry/leases/lease-timers.js';
+import { UnloggedRenewals } from './expiry/leases/unlogged-renewals.js';
 import { beginKeyCheck, type KeyCheck } from './reads/key-check.js';
 import { KeyCounter, type ShardKeys } from './reads/key-counter.js';
 import { LogTime } from './base/log-time.js';
@@ -35,12 +36,13 @@ import { SlotLoad } from './base/slot-load.js';
 import type { SlotState } from './migration/slot-state.js';
 import { ReadOnlyExecutor } from './executor/read-only-executor.js';
 import { OptimisticExecutor, type Job, type JobCall } from './executor/optimistic-executor.js';
-import { encodeCommit } from './apply/commands/optimistic-commit.js';
+import { encodeCommit, type OptimisticCommit } from './apply/commands/optimistic-commit.js';
 import { ProposalBatcher } from './base/proposal-batcher.js';
 import type { EventHistory } from './watch/event-history.js';
 import { ShardViews } from './reads/views/shard-view.js';
 import type { ShardTime } from './base/time-scale.js';
 import type { TransactionLink } from './transactions/calls.js';
+import { Fences } from './transactions/participant/fences.js';
 import { Reservations } from './transactions/participant/reservations.js';
 import { noLink, ShardTransactions } from './transactions/shard-transactions.js';
 import { WriteBatcher } from './writes/write-batcher.js';
@@ -79,6 +81,8 @@ export interface ShardOptions {
   readonly isDiskFull?: () => boolean;
 }
 
+const backupFence = 'backup';
+
 export class Shard {
   /** The recent changes of keys, for watchers. */
   readonly history: EventHistory;
@@ -86,6 +90,7 @@ export class Shard {
   readonly views: ShardViews;
   readonly transactions: ShardTransactions;
   readonly reservations: Reservations;
+  readonly fences: Fences;
   private readonly turns: SlotTurns;
   private readonly group: Group<CommandResult>;
   private readonly machine: ShardMachine;
@@ -99,6 +104,7 @@ export class Shard {
   private readonly keyCounter: KeyCounter;
   private readonly expirySweep: ExpirySweep;
   private readonly leaseTimers: LeaseTimers;
+  private readonly renewals: UnloggedRenewals;
   private readonly executor: OptimisticExecutor;
   private readonly readOnlyExecutor: ReadOnlyExecutor;
   private readonly writes: ShardWrites;
@@ -147,7 +153,13 @@ export class Shard {
     this.keyCounter = new KeyCounter({ ...common, nowMs: () => this.nowMs || clock.wallMs() });
     this.exports = new ShardExports(machine, clock, () => this.leadership * (isLeading() ? 1 : -1));
     this.views = new ShardViews({ ...common, gate });
-    this.commands = new ShardCommands({ ...common, initialSlots, lockWaits: gate.lockWaits });
+    const fences = (this.fences = new Fences({ ...common, gate }));
+    this.commands = new ShardCommands({
+      ...common,
+      fences,
+      initialSlots,
+      lockWaits: gate.lockWaits,
+    });
     const proposeBootstrap = this.commands.proposeBootstrap.bind(this.commands);
     this.expirySweep = new ExpirySweep({ ...common, proposeBootstrap });
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
@@ -159,10 +171,12 @@ export class Shard {
     });
     this.executor = new OptimisticExecutor({
       ...common,
-      commit: (run) => commits.add(encodeCommit(run)),
+      commit: (run) => this.deferIfFenced(run) ?? commits.add(encodeCommit(run)),
       drainWrites: () => this.drainWrites(),
     });
     this.writes = new ShardWrites({ ...common, writeBatcher, readGate: gate, slotLoad });
+    const { leaseTimers: timers, writes } = this;
+    this.renewals = new UnloggedRenewals({ ...common, gate, timers, writes });
     this.readOnlyExecutor = new ReadOnlyExecutor({
       ...common,
       gate,
@@ -206,6 +220,7 @@ export class Shard {
     this.expirySweep.setLeading(leading);
     this.leaseTimers.setLeading(leading);
     this.transactions.setLeading(leading);
+    if (!leading) this.fences.onLeadershipLost();
   }
 
   get id(): GroupId {
@@ -270,6 +285,7 @@ export class Shard {
     this.leaseTimers.setLeading(false);
     this.turns.onLeadershipLost();
     this.transactions.setLeading(false);
+    this.fences.onLeadershipLost();
   }
 
   // ---- Writes
@@ -300,9 +316,32 @@ export class Shard {
     return result;
   }
 
+  /**
+   * A flush empties some slots key by key, so a commit on several keys could move data behind its
+   * scan. Such a commit is dropped as a conflict, and its jobs run again after the flush (D292).
+   */
+  private deferIfFenced({
+    readSet,
+  }: OptimisticCommit): Promise<ProposeOutcome<CommitResult>> | undefined {
+    const { fences, machine, group } = this;
+    const second = readSet[1];
+    if (fences.isEmpty || second === undefined) return undefined;
+    const slot = machine.findSlot(second.key);
+    const ended = fences.waitIfClosed(slot);
+    if (ended === undefined) return undefined;
+    // The deletes of the flush must not wait for this batch.
+    this.turns.endExclusive(slot);
+    return ended.then(() => ({
+      kind: 'applied',
+      index: group.appliedIndex,
+      term: group.term,
+      result: 'changed',
+    }));
+  }
+
   /** Waits for a read index, and rejects with KvError if that leadership has ended. */
   private async confirmLeadership(leadershipCount: number): Promise<void> {
-    await this.readOnlyExecutor.whenReadable();
+    await this.gate.waitForReadIndex();
     if (!this.leading || this.leadershipCount !== leadershipCount)
       throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     this.caughtUpLeadership = leadershipCount;
@@ -340,6 +379,7 @@ export class Shard {
 
   /** Proposes the writes in one command. Each write gets its own result. */
   write(writes: readonly Write[], call: ShardCall, done: WriteCallback): void {
+    if (this.turns.hasBlockedSlots && this.renewals.tryRenew({ writes, call, done })) return;
     this.writes.write(writes, call, done);
   }
 
@@ -363,6 +403,16 @@ export class Shard {
     const skipped = this.leaseTimers.findSlotsWithMembers();
     const others = [...iterateSlots(slots)].filter((slot) => !skipped.has(slot));
     return this.commands.flush(slotsToSpans(others), scope);
+  }
+
+  /** Begins the fence of a flush around these hash slots and their pins; see `Fences.drain`. */
+  drainForFlush(name: string, slots: readonly SlotSpan[]): Promise<boolean> {
+    const isCovered = new Uint8Array(slotCount);
+    for (const { first, last } of slots) isCovered.fill(1, first, last + 1);
+    return this.fences.drain(name, (slot) => {
+      const rule = isPin(slot) ? this.machine.live.slotState(slot).pins[0] : undefined;
+      return isCovered[rule === undefined ? slot : slotOf(rule.key)] === 1;
+    });
   }
 
   advanceRevisions(skipped: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
@@ -422,15 +472,22 @@ export class Shard {
 
   /** Counts, linearizably, the slots and decision records that prevent removal (T6). Rejects with KvError. */
   async readUsage(): Promise<ShardUsage> {
-    await this.readOnlyExecutor.whenReadable();
+    await this.gate.waitForReadIndex();
     const { machine } = this;
     const pins = [...machine.servedSlots()].filter(([slot]) => isPin(slot));
     return { slots: machine.ownedSlots + pins.length, decisionRecords: machine.decisions.size };
   }
 
+  /** Stops heavy rounds until the next backup snapshot is open; see `Fences.drain`. */
+  drainForBackup(): Promise<boolean> {
+    return this.fences.drain(backupFence, () => true);
+  }
+
   /** Opens a snapshot for a backup; see `BackupSnapshot.open`. */
   openBackupSnapshot(): Promise<BackupSnapshot> {
     const { group, machine, clock, reservations } = this;
-    return BackupSnapshot.open({ group, machine, clock, reservations });
+    return BackupSnapshot.open({ group, machine, clock, reservations }).finally(() => {
+      this.fences.end(backupFence);
+    });
   }
 }

@@ -83,6 +83,11 @@ export const rpc = {
     // A flush reads the session records of every slot, which can take long on a slow disk.
     timeoutMs: 60_000,
   }),
+  fenceShard: defineRpc('Admin/FenceShard', {
+    permission: 'node',
+    leaderOf: 'shardId',
+    timeoutMs: 10_000,
+  }),
   advanceRevisions: defineRpc('Admin/AdvanceRevisions', {
     permission: 'operate',
     leaderOf: 'shardId',
@@ -99,6 +104,7 @@ export const rpc = {
     timeoutMs: 5000,
   }),
 
+  drainShard: defineRpc('Backup/Drain', { permission: 'backup' }),
   openView: defineRpc('Backup/Open', { permission: 'backup' }),
   releaseView: defineRpc('Backup/Release', { permission: 'backup' }),
   readView: defineRpc('Backup/Read', { permission: 'backup' }),

@@ -3,6 +3,8 @@
  * leads, which `quorate backup create` then reads.
  */
 import type {
+  DrainShardReply,
+  DrainShardRequest,
   OpenViewReply,
   OpenViewRequest,
   ReadChangesRequest,
@@ -86,6 +88,7 @@ export class BackupService {
    */
   get methods(): AdminMethods {
     return {
+      Drain: (request) => this.drainShard(request as DrainShardRequest),
       Open: (request) => this.openView(request as OpenViewRequest),
       Release: (request) => this.releaseWriteBarrier(request as ViewRequest),
       Read: (request) => this.readView(request as ReadViewRequest),
@@ -103,12 +106,21 @@ export class BackupService {
     for (const view of this.views.values()) this.closeView(view);
   }
 
-  private async openView({ shardId }: OpenViewRequest): Promise<OpenViewReply> {
-    const { clock, shard: shardOf, isDiskFull } = this.options;
+  private requireShard(shardId: number): Shard {
+    const { shard: shardOf, isDiskFull } = this.options;
     if (isDiskFull()) throw diskFullError();
     const shard = shardOf(shardId);
     if (shard === undefined) throw invalid(`this node has no replica of shard ${shardId}`);
-    const moment = await shard.openBackupSnapshot();
+    return shard;
+  }
+
+  private async drainShard({ shardId }: DrainShardRequest): Promise<DrainShardReply> {
+    return { drained: await this.requireShard(shardId).drainForBackup() };
+  }
+
+  private async openView({ shardId }: OpenViewRequest): Promise<OpenViewReply> {
+    const { clock } = this.options;
+    const moment = await this.requireShard(shardId).openBackupSnapshot();
     const id = `${this.startedMs}-${++this.viewsOpened}`;
     this.views.set(id, { id, shard: shardId, moment, lastUsedMs: clock.monotonicMs() });
     const shardViews = [...this.views.values()].filter((view) => view.shard === shardId);

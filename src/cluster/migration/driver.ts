@@ -354,6 +354,8 @@ export class MigrationDriver {
     // lost.
     this.freezeTimer.restart();
     await this.proposeAtSource(spec, 'freeze', toEmptyStepArgs(slots));
+    // The step may have waited long for a heavy transaction, which is no stall of the migration.
+    this.lastProgressMs += this.freezeTimer.elapsedMs;
     this.freezeTimer.restart();
     return true;
   }

@@ -53,7 +53,7 @@ export class ReadOnlyExecutor {
    * follower, a job that uses the current time fails with KV_NOT_LEADER (rule D72).
    */
   async execute<T>(job: Job<T>, call?: JobCall): Promise<T> {
-    const { machine, random, now, wallMs, commitLogTime } = this.options;
+    const { machine, gate, random, now, wallMs, commitLogTime } = this.options;
     const { keys, execute } = job;
     const lane = machine.runQueue.reads;
     const pause = lane.createPause(job);
@@ -63,7 +63,7 @@ export class ReadOnlyExecutor {
     };
     for (;;) {
       await yieldIfManyKeys(lane, keys);
-      const lease = await this.whenReadable();
+      const lease = await gate.waitForReadIndex();
       await lane.wait();
       throwIfAbandoned();
       let leaderTime: ShardTime | undefined;
@@ -99,18 +99,14 @@ export class ReadOnlyExecutor {
     }
   }
 
-  /** Resolves when all previously acknowledged writes are applied here. Rejects with KvError. */
-  whenReadable(): Promise<ReadLease> {
-    return new Promise((resolve, reject) => {
-      this.options.gate.whenReadable({ kind: 'linearizable' }, (error, lease) => {
-        if (error === undefined) resolve(lease);
-        else reject(error);
-      });
-    });
+  /** A job that may scan, or read keys that it has not declared, needs its whole slot unlocked. */
+  private mustWait({ keys, loadsKeys = false }: Job<unknown>, slot: Slot): boolean {
+    const { gate } = this.options;
+    return gate.isLocked(slot) && (loadsKeys || keys.some((key) => gate.isKeyLocked(slot, key)));
   }
 
   /**
-   * Reads a snapshot while the job's slot is unlocked (T2). It takes no new read index after a wait,
+   * Reads a snapshot while the job's keys are unlocked (T2). It takes no new read index after a wait,
    * because the next round would lock a busy slot meanwhile.
    */
   private async readUnlocked(
@@ -121,7 +117,7 @@ export class ReadOnlyExecutor {
     const { machine, gate } = this.options;
     for (let wasLocked = false; ; wasLocked = true) {
       const slot = machine.findSlot(job.keys[0] ?? noKey);
-      if (gate.isLocked(slot)) {
+      if (this.mustWait(job, slot)) {
         const error = await gate.waitForUnlock(slot);
         if (error !== undefined) throw error;
         continue;
@@ -131,7 +127,7 @@ export class ReadOnlyExecutor {
       // Hide an expired key only if log time had passed its expiry when it was read. Otherwise a
       // write in flight, or a leader with a slower clock, could show it again (rule D22).
       const { logTimeMs } = machine;
-      if (!gate.isLocked(slot)) return { values, slot, state, logTimeMs, wasLocked };
+      if (!this.mustWait(job, slot)) return { values, slot, state, logTimeMs, wasLocked };
       values.close();
     }
   }

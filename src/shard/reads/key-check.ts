@@ -12,7 +12,7 @@ import type { ReadResult } from './shard-reads.js';
 /** Checks the value at `index`. Call this within the callback of a read on the same replica. */
 export type KeyCheck = (result: ReadResult, index: number) => boolean;
 
-/** Notes the state of a key's slot. Returns undefined if that slot is locked or not served here. */
+/** Notes the state of a key's slot. Returns undefined if the key is locked or not served here. */
 export function beginKeyCheck(
   machine: ShardMachine,
   clock: Clock,
@@ -20,7 +20,7 @@ export function beginKeyCheck(
 ): KeyCheck | undefined {
   const slot = machine.findSlot(key);
   const state = machine.live.slotState(slot);
-  if (!isServing(state) || machine.locks.has(slot)) return undefined;
+  if (!isServing(state) || machine.locks.coversKey(slot, key)) return undefined;
   const { change } = state;
   return ({ values, logTimeMs, positionsAt }, index) => {
     // A migration or a pin replaces the state object. A flush deletes before it counts the change.

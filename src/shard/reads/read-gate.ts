@@ -77,7 +77,25 @@ export class ReadGate {
     });
   }
 
-  /** Returns true if a prepared transaction has locked the slot, so that it must not be read (T2). */
+  /** Resolves when all previously acknowledged writes are applied here. Rejects with KvError. */
+  waitForReadIndex(): Promise<ReadLease> {
+    return new Promise((resolve, reject) => {
+      this.whenReadable({ kind: 'linearizable' }, (error, lease) => {
+        if (error === undefined) resolve(lease);
+        else reject(error);
+      });
+    });
+  }
+
+  /**
+   * Returns true if the key is in the footprint of a lock, which is all that its round has read or
+   * written. The other keys of a locked slot are the same whatever the round decides (D290).
+   */
+  isKeyLocked(slot: Slot, key: Uint8Array): boolean {
+    return this.machine.locks.coversKey(slot, key);
+  }
+
+  /** Returns true if a prepared transaction has locked the slot, so that it must not be scanned (T2). */
   isLocked(slot: Slot): boolean {
     const { locks } = this.machine;
     return locks.size > 0 && locks.has(slot);
@@ -133,7 +151,7 @@ export class ReadGate {
 
   /**
    * Returns true if the token is ahead even after a ReadIndex round. A locked slot does not count: it
-   * may lag because a transaction is acknowledged before its `finish`, and reads of it wait for that.
+   * may lag because a transaction is acknowledged before its `finish`, and reads of its keys wait for that.
    */
   private hasLostSessionWrites(level: ReadLevel): boolean {
     if (level.kind !== 'atLeast') return false;

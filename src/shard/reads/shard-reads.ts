@@ -213,7 +213,7 @@ export class ShardReads {
   }
 
   /**
-   * Fetches the keys whose slots were locked. The other keys keep their values, so a batch ends even
+   * Fetches the keys that were locked. The other keys keep their values, so a batch ends even
    * if its slots are never all unlocked at once.
    */
   private async resumeAfterLocks(read: ActiveRead, loadCount: number): Promise<void> {
@@ -254,7 +254,7 @@ export class ShardReads {
   }
 
   /**
-   * Fetches as many values as `bytesPerTick` allows, and at least one. Keys of locked slots are
+   * Fetches as many values as `bytesPerTick` allows, and at least one. Locked keys are
    * marked as waiting instead. Returns false if the shard had no locks.
    */
   private async fetchValues(due: readonly KeyLookup[]): Promise<boolean> {
@@ -284,7 +284,7 @@ export class ShardReads {
   }
 
   private setAsideIfLocked(lookup: KeyLookup): boolean {
-    if (this.gate.isLocked(lookup.slot)) lookup.lock = 'waiting';
+    if (this.gate.isKeyLocked(lookup.slot, lookup.key)) lookup.lock = 'waiting';
     return isWaitingForLock(lookup);
   }
 

@@ -52,4 +52,43 @@ describe('slots that transactions keep busy', function () {
         expect(await clients[0]?.ask(`INCRBY ${key} 0`)).to.equal(count);
       for (const client of clients) client.close();
     }));
+
+  it('D291: keep no element through a flush, also in a database that shares its slot', () =>
+    withCluster(
+      { shards: 4, redis: true, flags: { ...flags, 'redis-flush': 'true' } },
+      async ({ cluster }) => {
+        const flusher = connect(cluster, 0);
+        const movers = keys.map((_, n) => connect(cluster, n));
+        for (const [database, flush] of [
+          [0, 'FLUSHALL'],
+          [0, 'FLUSHDB'],
+          [1, 'FLUSHDB'],
+        ] as const) {
+          // This key of database 0 lies in the slot of database 1, which is then flushed key by key.
+          await flusher.ask('SET other{redis.db1} kept');
+          for (const client of [flusher, ...movers]) await client.ask(`SELECT ${database}`);
+          const stop = new AbortController();
+          let moveCount = 0;
+          const moving = movers.map(async (client, n) => {
+            while (!stop.signal.aborted) {
+              const reply = await client.ask(`LMOVE ${keys[n]} ${keys[(n + 1) % 5]} LEFT RIGHT`);
+              expect(reply).to.be.oneOf(['x', null]);
+              if (reply === 'x') moveCount++;
+            }
+          });
+          for (let n = 0; n < 5; n++) {
+            moveCount = 0;
+            await flusher.ask('RPUSH a x x x');
+            await cluster.waitFor('elements move', 20_000, () => Promise.resolve(moveCount > 3));
+            expect(await flusher.ask(flush)).to.equal('OK');
+            expect(await flusher.ask(`EXISTS ${keys.join(' ')}`), flush).to.equal(0);
+          }
+          stop.abort();
+          await Promise.all(moving);
+        }
+        await flusher.ask('SELECT 0');
+        expect(await flusher.ask('GET other{redis.db1}')).to.equal('kept');
+        for (const client of [flusher, ...movers]) client.close();
+      },
+    ));
 });

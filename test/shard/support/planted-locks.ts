@@ -37,10 +37,11 @@ export function buildPart(machine: ShardMachine, mutation: Mutation): Part {
 export async function lock(
   replica: Replica,
   mutation: Mutation,
+  readSet: Part['readSet'] = [],
 ): Promise<(decision?: Decision) => Promise<unknown>> {
   const { machine } = replica;
   const round = createRound();
-  const prepare = encodePrepare({ round, parts: [buildPart(machine, mutation)] });
+  const prepare = encodePrepare({ round, parts: [{ ...buildPart(machine, mutation), readSet }] });
   const [result] = await replica.apply([encodePrepareCommand([prepare], machine.logTimeMs)]);
   if (result?.votes?.[0] !== 'valid') throw new Error('the prepare was refused');
   return (decision = 'committed') =>

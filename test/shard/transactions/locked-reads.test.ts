@@ -96,6 +96,54 @@ describe('reads of a slot that a transaction has locked', () => {
     });
   }
 
+  for (const [name, read] of Object.entries(readers).filter(([each]) => /get|job/.test(each))) {
+    it(`D290: ${name} passes a lock on other keys of its slot, also on a follower`, async () => {
+      const served = await lead();
+      await lock(served.replica, store('{a}other', 'new'));
+      expect(await read(served, 'a')).to.equal('old');
+      served.group.stepDown({ kind: 'unknown', reason: 'steppedDown' });
+      expect(await read(served, 'a')).to.equal('old');
+    });
+
+    it(`D290: ${name} waits for a key that the transaction has only read`, async () => {
+      const served = await lead();
+      const readSet = [{ key: bytes('a'), revision: served.replica.change('a') }];
+      const finish = await lock(served.replica, store('{a}other', 'new'), readSet);
+      let isAnswered = false;
+      const reading = read(served, 'a').finally(() => (isAnswered = true));
+      await served.pass(10);
+      expect(isAnswered).to.equal(false);
+      await finish();
+      expect(await reading).to.equal('old');
+    });
+  }
+
+  it('D290: a job that reads undeclared keys waits for the whole slot', async () => {
+    const served = await lead();
+    const finish = await lock(served.replica, store('{a}x', 'new'));
+    const reading = served.shard.executeReadOnly({
+      keys: [bytes('a')],
+      loadsKeys: true,
+      execute: async (keyspace) => {
+        await keyspace.load([bytes('{a}x')]);
+        return keyspace.get(bytes('{a}x'));
+      },
+    });
+    await served.settle();
+    await finish();
+    expect(await reading).to.deep.equal(Buffer.from('new'));
+  });
+
+  it('D290: a token that is ahead of a locked slot, and the check of an MGET, pass for other keys', async () => {
+    const served = await lead();
+    await lock(served.replica, store('{a}other', 'new'));
+    expect(served.shard.beginKeyCheck(bytes('{a}other'))).to.equal(undefined);
+    const check = served.shard.beginKeyCheck(bytes('a'));
+    const level = atLeast('a', served.replica.change('a') + 1);
+    const { result } = await awaitAnswer(served, served.read(['a'], level));
+    expect(check?.(result, 0)).to.equal(true);
+  });
+
   for (const name of ['a get at level linearizable', 'a read-only job'])
     it(`T2: ${name} does not report a key as expired whose slot was locked during the read`, async () => {
       const engine = new HookedEngine();

@@ -1,13 +1,6 @@
 /** The server commands, such as CONFIG, DBSIZE, FLUSHALL and TIME. */
 import { hasFeature } from '../../../config/level.js';
-import { toKvError } from '../../../wire/status.js';
-import {
-  areValidFlushArgs,
-  syntaxError,
-  unknownSubcommandError,
-  toUpperCase,
-  arityError,
-} from '../../protocol/arguments.js';
+import { unknownSubcommandError, toUpperCase, arityError } from '../../protocol/arguments.js';
 import {
   CommandError,
   type Command,
@@ -16,38 +9,22 @@ import {
   type SlotHandler,
 } from '../../command.js';
 import { info, infoInScript } from './server-report.js';
-import {
-  awaitAllParts,
-  partlyAppliedError,
-  callbackToPromise,
-} from '../../execution/partial-failure.js';
 import { array, bulk, error, integer, ok, type Reply } from '../../protocol/reply.js';
 import { Glob } from '../../protocol/glob.js';
-import {
-  databaseCount,
-  getDatabaseSlot,
-  numberedDatabases,
-  toStoredKey,
-} from '../../../slots/databases.js';
-import type { KeyValue, WriteOperation } from '../../../shard/apply/command.js';
-import { slotOf } from '../../../slots/slot.js';
-import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
-import { listSlotsToScan, scanKeyPages } from '../support/key-scan.js';
+import { databaseCount } from '../../../slots/databases.js';
 import { dbsizeInJob } from '../generic/scan-in-job.js';
 import {
   formatNotificationFlags,
   parseNotificationFlags,
 } from '../../pubsub/notification-flags.js';
 import { notificationsParameter, type ParameterPairs } from './config-parameters.js';
+import { flush } from './flush.js';
 import { memoryCommand } from './memory.js';
 import { latencyCommand, slowLogCommand } from './slow-log.js';
 import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('server');
-
-/** FLUSHALL deletes this many keys concurrently in the slots that it must scan. */
-const flushBatchLength = 1000;
 
 /** The cluster setting is stored first, because only that step can fail after the validation. */
 async function setParameters(
@@ -93,80 +70,6 @@ function config(args: readonly Buffer[], context: CommandContext): Reply | Promi
     default:
       throw unknownSubcommandError(subcommand, 'CONFIG GET, SET or RESETSTAT');
   }
-}
-
-/**
- * Handles FLUSHDB, or FLUSHALL if `database` is undefined. Each shard flushes its slots with one log
- * entry. The slots that are left, such as migrating ones and those that two databases share, are
- * scanned and their keys deleted page by page.
- */
-async function flush(
-  args: readonly Buffer[],
-  context: CommandContext,
-  database?: number,
-): Promise<Reply> {
-  const { store, isFlushEnabled } = context;
-  if (!areValidFlushArgs(args)) throw new CommandError(syntaxError);
-  if (!isFlushEnabled)
-    throw new CommandError(
-      'ERR this command deletes all keys, and is off: start each node with --redis-flush true',
-    );
-  const slots = listSlotsToScan(context);
-  const emptied = new Set(iterateSlots(await flushWholeSlots(context, slots, database)));
-  const left = slotsToSpans([...iterateSlots(slots)].filter((slot) => !emptied.has(slot)));
-  if (database !== undefined && database !== 0 && emptied.size > 0) return ok;
-  let hasDeleted = emptied.size > 0;
-  try {
-    for await (const page of scanKeyPages(
-      context,
-      { database, lengthMax: flushBatchLength },
-      left,
-    )) {
-      // A page may reach into emptied slots, whose keys were written after the flush.
-      const removals = page
-        .map((kv) => buildRemoval(toStoredKey(database ?? 0, kv.key), kv))
-        .filter(({ key }) => !emptied.has(slotOf(key)));
-      await awaitAllParts(removals.map((operation) => applyRemoval(store, operation)));
-      hasDeleted ||= removals.length > 0;
-    }
-  } catch (cause) {
-    throw hasDeleted ? partlyAppliedError(toKvError(cause)) : cause;
-  }
-  return ok;
-}
-
-function buildRemoval(key: Uint8Array, { type, revision }: KeyValue): WriteOperation {
-  return type === 'lease'
-    ? { kind: 'revoke', key, revision, ifRenewal: 0 }
-    : { kind: 'delete', key, condition: { kind: 'none' }, returnPrevious: false };
-}
-
-async function applyRemoval(
-  store: CommandContext['store'],
-  removal: WriteOperation,
-): Promise<void> {
-  try {
-    await callbackToPromise((done) => {
-      store.write(removal, done);
-    });
-  } catch (cause) {
-    // Since the scan, the lease has ended, or a new lease has taken the place of the key.
-    const { code } = toKvError(cause);
-    if (code !== 'KV_LEASE_GONE' && code !== 'KV_WRONG_TYPE') throw cause;
-  }
-}
-
-/** Flushes those slots that hold no keys of another database, and returns the emptied ones. */
-async function flushWholeSlots(
-  { flushSlots }: CommandContext,
-  slots: readonly SlotSpan[],
-  database: number | undefined,
-): Promise<readonly SlotSpan[]> {
-  if (flushSlots === undefined) return [];
-  if (database === undefined) return flushSlots(slots);
-  if (database !== 0) return flushSlots(slotsToSpans([getDatabaseSlot(database)]), database);
-  const shared = new Set(numberedDatabases.map(getDatabaseSlot));
-  return flushSlots(slotsToSpans([...iterateSlots(slots)].filter((slot) => !shared.has(slot))));
 }
 
 const flushall: NodeHandler = (args, context) => flush(args, context);

@@ -16,7 +16,7 @@ import { timeSlice } from '../../../observe/time-slice.js';
 import { isPin } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
 import { toKvError } from '../../../wire/status.js';
-import type { CommandResult, Write, WriteResult } from '../../apply/command.js';
+import type { CommandResult, LeaseId, Write, WriteResult } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import type { LeaseChange } from '../../apply/state/working-state.js';
 import { spansSlots } from '../../apply/commands/write-slot.js';
@@ -63,8 +63,9 @@ interface LeaseTimer {
   readonly slot: Slot;
   readonly grant: number;
   readonly renewal: number;
+  readonly ttlMs: number;
   /** The monotonic time at which the lease may expire. */
-  readonly deadlineMs: number;
+  deadlineMs: number;
   /** The number of keys that the expiry may delete, including the lease's own. */
   keyCount: number;
   /** True once `apply` has found that the lease lists a key of another slot. */
@@ -82,6 +83,8 @@ export class LeaseTimers {
   /** The slots whose overdue timers wait for the end of a round. */
   private readonly waitingSlots = new Set<Slot>();
   private readonly overdueInRounds = new Set<LeaseTimer>();
+  /** The number of unanswered expiries by lease key. An expiry can outlive the timer that caused it. */
+  private readonly submittedExpiries = new Map<string, number>();
   private keysInFlight = 0;
   private expiriesInRounds = 0;
   private isProposing = false;
@@ -128,6 +131,29 @@ export class LeaseTimers {
     this.stopTimers(() => true);
     this.unreadSlots.clear();
     if (leading) this.readSlots(Array.from(this.options.machine.servedSlots(), ([slot]) => slot));
+  }
+
+  /**
+   * Gives a lease a full TTL from now, for a renewal that is not logged. Returns false if that cannot
+   * be promised, because such a renewal would not stop an expiry that is already under way (L2).
+   */
+  restart({ key, revision }: LeaseId): boolean {
+    const name = toMapKey(key);
+    if (!this.leading || this.submittedExpiries.has(name)) return false;
+    const timer = this.timers.get(name);
+    // A lease that has no timer yet gets a full TTL when this leader finds it.
+    if (timer?.grant !== revision) return true;
+    timer.cancel();
+    timer.deadlineMs = this.options.clock.monotonicMs() + timer.ttlMs;
+    this.expireAtDeadline(timer);
+    return true;
+  }
+
+  private countSubmittedExpiry({ key }: LeaseTimer, change: 1 | -1): void {
+    const name = toMapKey(key);
+    const count = (this.submittedExpiries.get(name) ?? 0) + change;
+    if (count > 0) this.submittedExpiries.set(name, count);
+    else this.submittedExpiries.delete(name);
   }
 
   private onLeaseChange({ slot, key, lease }: LeaseChange): void {
@@ -209,6 +235,7 @@ export class LeaseTimers {
       slot,
       grant,
       renewal,
+      ttlMs,
       deadlineMs,
       keyCount,
       needsRound: false,
@@ -275,6 +302,7 @@ export class LeaseTimers {
   private proposeExpiry(timer: LeaseTimer): void {
     const { keyCount } = timer;
     this.keysInFlight += keyCount;
+    this.countSubmittedExpiry(timer, 1);
     const call = { deadlineMs: Infinity, mayHaveApplied: false };
     // Any error is transient: a full queue, or a change of leader that will stop this timer.
     this.options.shard.write([buildExpiry(timer)], call, (_error, applied) => {
@@ -288,6 +316,7 @@ export class LeaseTimers {
     const { shard, log } = this.options;
     const call = { deadlineMs: Infinity, mayHaveApplied: false };
     this.expiriesInRounds++;
+    this.countSubmittedExpiry(timer, 1);
     const applied = await writeInRound(shard.transactions, buildExpiry(timer), call).catch(
       (error: unknown) => {
         const { code, message } = toKvError(error);
@@ -303,6 +332,7 @@ export class LeaseTimers {
   private onExpiryAnswered(timer: LeaseTimer, result: WriteResult | undefined): void {
     const { machine } = this.options;
     const { key } = timer;
+    this.countSubmittedExpiry(timer, -1);
     if (result?.kind === 'revoke') keyspaceCounts.expiredLeases++;
     const name = toMapKey(key);
     if (this.timers.get(name) !== timer) return;

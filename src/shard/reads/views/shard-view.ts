@@ -94,12 +94,7 @@ export class ShardViews {
   /** Opens a linearizable view of a non-empty interval. Rejects with KvError. */
   async open(query: ViewQuery): Promise<ShardView> {
     const { group, machine, gate } = this.options;
-    await new Promise<void>((resolve, reject) => {
-      gate.whenReadable({ kind: 'linearizable' }, (error) => {
-        if (error === undefined) resolve();
-        else reject(error);
-      });
-    });
+    await gate.waitForReadIndex();
     const { loadCount } = machine;
     // Only the current locks matter: a round that locks later was not acknowledged before this call.
     if (machine.locks.size > 0) await this.waitForLocks(query.range);

@@ -1,0 +1,80 @@
+/**
+ * Renews leases whose slot takes no writes at the moment, so that a long transaction or script on
+ * other keys of the slot cannot end them.
+ *
+ * Invariant (L2): the leader acknowledges such a renewal only if it has restarted the lease's timer
+ * while no expiry was under way, has then confirmed its term, and has then found the lease outside
+ * the footprint of any lock. No log entry is needed, because every later leader or owner of the slot
+ * starts a full TTL. test/models/renewal.pml checks that each of these steps is necessary.
+ */
+import type { Group } from '../../../group/group.js';
+import { toKvError } from '../../../wire/status.js';
+import { decodeValue } from '../../apply/codecs/value-codec.js';
+import type { LeaseId } from '../../apply/command.js';
+import { findLeaseIn } from '../../apply/leases/lease-applier.js';
+import type { ShardMachine } from '../../apply/shard-machine.js';
+import type { SlotTurns } from '../../locks/slot-turns.js';
+import type { ReadGate } from '../../reads/read-gate.js';
+import { checkOwnershipAfterRead } from '../../reads/shard-reads.js';
+import type { ShardWrites } from '../../writes/shard-writes.js';
+import type { WriteRequest } from '../../writes/write-request.js';
+import type { LeaseTimers } from './lease-timers.js';
+
+export interface UnloggedRenewalsOptions {
+  readonly group: Group<unknown>;
+  readonly machine: ShardMachine;
+  readonly gate: ReadGate;
+  readonly turns: SlotTurns;
+  readonly timers: LeaseTimers;
+  readonly writes: ShardWrites;
+  readonly nowMs: () => number;
+}
+
+export class UnloggedRenewals {
+  private readonly options: UnloggedRenewalsOptions;
+
+  constructor(options: UnloggedRenewalsOptions) {
+    this.options = options;
+  }
+
+  /** Takes over the request and returns true if it is a renewal that would have to wait for its slot. */
+  tryRenew(request: WriteRequest): boolean {
+    const { machine, turns, timers } = this.options;
+    const operation = request.writes[0]?.operation;
+    if (operation?.kind !== 'renew' || request.writes.length > 1) return false;
+    if (!turns.mustWriteWait(machine.findSlot(operation.key))) return false;
+    if (!timers.restart(operation)) return false;
+    this.answer(operation, request).catch((error: unknown) => {
+      request.done(toKvError(error), undefined);
+    });
+    return true;
+  }
+
+  private async answer(lease: LeaseId, { writes, call, done }: WriteRequest): Promise<void> {
+    const { machine, gate, nowMs } = this.options;
+    const ttlMs = await this.readTtl(lease);
+    if (ttlMs !== undefined)
+      done(undefined, {
+        logTimeMs: nowMs(),
+        results: [{ kind: 'renew', ttlMs }],
+        getPositions: (key) => gate.getPositions(machine.findSlot(key), 0),
+      });
+    // The log decides all other cases, and the write path knows their errors.
+    else if (call.ended !== true) this.options.writes.write(writes, call, done);
+  }
+
+  /** Returns the lease's TTL if the lease certainly exists, and this replica still leads in its term. */
+  private async readTtl({ key, revision }: LeaseId): Promise<number | undefined> {
+    const { group, machine, gate } = this.options;
+    const { term } = group;
+    await gate.waitForReadIndex();
+    const slot = machine.findSlot(key);
+    if (gate.isKeyLocked(slot, key)) return undefined;
+    const state = machine.live.slotState(slot);
+    const [stored] = await machine.engine.getMany([machine.valueKey(slot, key, state)]);
+    // A read index also succeeds on a deposed leader, through the new one.
+    if (!group.isLeader || group.term !== term) return undefined;
+    if (checkOwnershipAfterRead(machine, { key, slot, state }) !== undefined) return undefined;
+    return findLeaseIn(stored && decodeValue(stored), revision)?.ttlMs;
+  }
+}
