@@ -187,8 +187,8 @@ export const largeShardMutants: readonly Mutant[] = [
     section: 'storage',
     breaks: 'The rewrite of a sparse collection makes a transaction fail (D235)',
     file: 'src/shard/values/sparse-collections.ts',
-    find: 'changedElementsMax / 2',
-    replace: 'changedElementsMax * 2',
+    find: '[5000,',
+    replace: '[20_000,',
     checks: [tests('resp/commands/sparse-collections', 'D235')],
   },
 ];

@@ -59,7 +59,10 @@ import { waitingJobsMax } from '../../src/shard/transactions/coordinator/coordin
 import { readBytesMax } from '../../src/shard/transactions/coordinator/coordinator-reader.js';
 import { preparedBytesMax } from '../../src/shard/transactions/participant/participant.js';
 import { copiedBytesMax, storedBytesMax } from '../../src/shard/values/keyspace.js';
-import { readBytesPerJobMax } from '../../src/shard/values/stored-elements.js';
+import {
+  readBytesPerJobMax,
+  readBytesPerWritingJobMax,
+} from '../../src/shard/values/stored-elements.js';
 import { databaseCount } from '../../src/slots/databases.js';
 import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
 import { keyWatchersMax } from '../../src/watch/watch-service.js';
@@ -108,7 +111,7 @@ const requests: readonly Row[] = [
   ],
   [
     'operations in a batch or transaction',
-    count(config.batchLengthMax),
+    count(defaultLimits.batchLengthMax),
     tooLarge,
     '--batch-length-max',
   ],
@@ -207,7 +210,18 @@ const coordination: readonly Row[] = [
 ];
 
 const redis: readonly Row[] = [
-  ['arguments of a command', count(config.batchLengthMax), '`ERR`', '--batch-length-max'],
+  [
+    'arguments of a command that lists keys or elements, such as DEL, ZADD or EVAL',
+    count(defaultLimits.redisArgumentsMax),
+    '`ERR`',
+    '--batch-length-max',
+  ],
+  [
+    'arguments of other commands, including blocking and pub/sub commands, XADD and XREAD',
+    count(defaultLimits.batchLengthMax),
+    '`ERR`',
+    '--batch-length-max',
+  ],
   [
     'databases',
     count(databaseCount),
@@ -216,7 +230,7 @@ const redis: readonly Row[] = [
   ['pattern', size(patternBytesMax), '`ERR`'],
   [
     'data that a command reads from large collections',
-    size(readBytesPerJobMax),
+    `${size(readBytesPerJobMax)}, or ${size(readBytesPerWritingJobMax)} if it writes`,
     '`ERR`: use HSCAN, SSCAN, ZSCAN or ranges',
   ],
   ['reply of KEYS', size(keysReplyBytesMax), '`ERR`: use SCAN'],

@@ -246,8 +246,10 @@ const configSchema = z
       .default(4 * MiB)
       .describe('maximum request size, in bytes; use the same value on all nodes'),
     batchLengthMax: integerOption(1, 1_000_000)
-      .default(10_000)
-      .describe('maximum number of operations in a batch or transaction'),
+      .optional()
+      .describe(
+        'maximum number of operations in a batch or transaction, and of arguments of a Redis command (default: 10000, and 250000 for a Redis command that lists keys or elements)',
+      ),
     uncommittedMib: integerOption(1, 4096)
       .optional()
       .describe(

@@ -1,4 +1,5 @@
 import { MiB } from '../bytes.js';
+import { jobBudget } from './job-budget.js';
 
 /**
  * Limits on client requests and connections. The error for an oversized request names the limit and
@@ -11,6 +12,8 @@ export interface ApiLimits {
   readonly requestBytesMax: number;
   /** The maximum number of operations in a batch or transaction. */
   readonly batchLengthMax: number;
+  /** The maximum number of arguments of a Redis command that lists keys or elements. */
+  readonly redisArgumentsMax: number;
   /**
    * The maximum size of an RPC that carries migration steps, and of the resulting entry in the
    * target's log.
@@ -70,6 +73,7 @@ export const defaultLimits: ApiLimits = {
   valueBytesMax: 1024 * 1024,
   requestBytesMax: 4 * MiB,
   batchLengthMax: 10_000,
+  redisArgumentsMax: jobBudget.records,
   stepBytesMax: stepBytesMax(4 * MiB, 10_000),
   unfinishedBytesMax: 256 * MiB,
   unreadBytesMax: 8 * MiB,

@@ -322,7 +322,12 @@ function createCallMemory({ config, clock, log }: NodeComponents): CallMemory {
 }
 
 function buildApiLimits(config: Config): ApiLimits {
-  const { keyBytesMax, valueBytesMax, requestBytesMax, batchLengthMax } = config;
+  const {
+    keyBytesMax,
+    valueBytesMax,
+    requestBytesMax,
+    batchLengthMax = defaultLimits.batchLengthMax,
+  } = config;
   const { grpcInputBytes, watchOutputBytes } = divideMemory(config);
   return {
     ...defaultLimits,
@@ -332,6 +337,7 @@ function buildApiLimits(config: Config): ApiLimits {
     valueBytesMax,
     requestBytesMax,
     batchLengthMax,
+    redisArgumentsMax: config.batchLengthMax ?? defaultLimits.redisArgumentsMax,
     stepBytesMax: stepBytesMax(requestBytesMax, batchLengthMax),
   };
 }

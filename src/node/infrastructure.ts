@@ -14,7 +14,7 @@ import { ClusterIdentity } from './cluster-identity.js';
 import { rememberFounders, resolveMembership, type Membership } from './join.js';
 import { emptySeedRecord } from './seeds/report.js';
 import { readSeedRecord } from './seeds/seed-file.js';
-import { stepBytesMax } from '../config/limits.js';
+import { stepBytesMax, defaultLimits } from '../config/limits.js';
 import { divideMemory } from '../config/memory-budget.js';
 import { NodeLink } from '../router/node-link.js';
 import { sampleGroupMetrics } from '../cluster/group-metrics.js';
@@ -271,7 +271,10 @@ function buildRaftSettings(config: Config): RaftSettings {
     leaseTicks: config.leases ? Math.floor((electionTicks * config.leasePercent) / 100) : 0,
     preVote: true,
     checkQuorum: true,
-    entryBytesMax: stepBytesMax(config.requestBytesMax, config.batchLengthMax),
+    entryBytesMax: stepBytesMax(
+      config.requestBytesMax,
+      config.batchLengthMax ?? defaultLimits.batchLengthMax,
+    ),
     messageBytesMax: MiB,
     inflightMessagesMax: 256,
     inflightBytesMax: 16 * MiB,

@@ -275,7 +275,7 @@ export class RedisPorts {
       limits: {
         argumentBytesMax: limits.valueBytesMax,
         commandBytesMax: limits.requestBytesMax + commandOverheadBytes,
-        argumentsMax: limits.batchLengthMax,
+        argumentsMax: limits.redisArgumentsMax,
         keysInFlightMax: commandsInFlightMax,
         unreadBytesMax: unreadReplyBytesPerClientMax,
       },

@@ -56,8 +56,8 @@ export function findCommand(name: Buffer | undefined): Command | undefined {
  * match on the prefix.
  */
 export function formatUnknownCommandError(argv: readonly Buffer[]): string {
-  const [name = '', ...rest] = argv.map((arg) => arg.toString('latin1').slice(0, 128));
-  const quoted = rest.slice(0, 10).map((arg) => `'${arg}' `);
+  const [name = '', ...rest] = argv.slice(0, 11).map((arg) => arg.toString('latin1', 0, 128));
+  const quoted = rest.map((arg) => `'${arg}' `);
   return `ERR unknown command '${name}', with args beginning with: ${quoted.join('')}(COMMAND LIST has all)`;
 }
 

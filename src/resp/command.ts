@@ -342,6 +342,11 @@ export interface SlotCommand extends CommandDefinition {
   readonly execute: SlotHandler;
   /** True if the command can grow the stored data, and so is rejected while a disk is nearly full. */
   readonly needsDiskSpace: boolean;
+  /**
+   * True if the command takes a list of keys or elements, and yields while it works through them.
+   * Only such a command may have as many arguments as the job budget allows.
+   */
+  readonly isBulk: boolean;
   /** True if the handler may load other keys, and so must check permissions itself. */
   readonly loadsKeys: boolean;
   /** True if the handler needs neither the old values of its keys nor their types, as with DEL and MSET. */

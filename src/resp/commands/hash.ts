@@ -17,6 +17,8 @@ import { createElementScanHandler } from './support/element-scan.js';
 import { LongDouble } from './support/long-double.js';
 import { sampleElements } from './support/random-sample.js';
 import { createCommandBuilder } from './support/command-builder.js';
+import { arrayReply } from './support/array-replies.js';
+import { lightUnits } from '../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('hash');
 
@@ -25,7 +27,7 @@ const define = createCommandBuilder('hash');
  * callers may only read or delete fields.
  */
 function findHashOrEmpty(keyspace: TransactionKeyspace, key = noBytes): HashValue {
-  return keyspace.find(key, 'hash') ?? newCollection('hash');
+  return keyspace.find(key, 'hash') ?? newCollection('hash', keyspace.work);
 }
 
 /** Sets the field-value pairs of HSET or HMSET. Returns the number of fields that were added. */
@@ -111,6 +113,8 @@ async function hmget(
   return array(values);
 }
 
+const toFieldReplies = ([name, value]: Field): readonly [Reply, Reply] => [bulk(name), bulk(value)];
+
 async function hrandfield(
   [key, arg, ...options]: readonly Buffer[],
   keyspace: TransactionKeyspace,
@@ -130,10 +134,10 @@ async function hrandfield(
     pickElement: (randomValue: number) => hash.pickRandom(randomValue),
     listAll: () => hash.entries(),
   };
-  const fields = await sampleElements(source, count, random);
+  const fields = await sampleElements(source, count, keyspace);
   return withValues
-    ? { kind: 'pairs', entries: fields.map(([name, value]) => [bulk(name), bulk(value)]) }
-    : array(fields.map(([name]) => bulk(name)));
+    ? { kind: 'pairs', entries: await keyspace.work.map(fields, toFieldReplies, lightUnits) }
+    : arrayReply(keyspace.work, fields, ([name]) => bulk(name));
 }
 
 const hget: SlotHandler = async ([key, field = noBytes], keyspace) =>
@@ -148,23 +152,23 @@ const hstrlen: SlotHandler = async ([key, field = noBytes], keyspace) =>
 const hlen: SlotHandler = ([key], keyspace) => integer(findHashOrEmpty(keyspace, key).size);
 
 const hkeys: SlotHandler = async ([key], keyspace) =>
-  array((await findHashOrEmpty(keyspace, key).entries()).map(([name]) => bulk(name)));
+  arrayReply(keyspace.work, await findHashOrEmpty(keyspace, key).entries(), ([name]) => bulk(name));
 
 const hvals: SlotHandler = async ([key], keyspace) =>
-  array((await findHashOrEmpty(keyspace, key).entries()).map(([, value]) => bulk(value)));
+  arrayReply(keyspace.work, await findHashOrEmpty(keyspace, key).entries(), ([, value]) =>
+    bulk(value),
+  );
 
 const hgetall: SlotHandler = async ([key], keyspace) => ({
   kind: 'map',
-  entries: (await findHashOrEmpty(keyspace, key).entries()).map(([name, value]) => [
-    bulk(name),
-    bulk(value),
-  ]),
+  entries: await keyspace.work.map(
+    await findHashOrEmpty(keyspace, key).entries(),
+    toFieldReplies,
+    lightUnits,
+  ),
 });
 
-const hscan = createElementScanHandler('hash', async (hash, cursor, count) => {
-  const { elements, next } = await hash.scan(cursor, count);
-  return { elements: elements.map(({ name, content }) => [name, content]), next };
-});
+const hscan = createElementScanHandler('hash', ({ content }) => content);
 
 const hset: SlotHandler = async (args, keyspace) =>
   integer(await setFields('hset', args, keyspace));
@@ -176,7 +180,7 @@ const hmset: SlotHandler = async (args, keyspace) => {
 
 export const hashCommands: readonly SlotCommand[] = [
   define.read('hget', 3, hget),
-  define.read('hmget', -3, hmget),
+  define.read('hmget', -3, hmget, { isBulk: true }),
   define.read('hexists', 3, hexists),
   define.read('hstrlen', 3, hstrlen),
   define.read('hlen', 2, hlen),
@@ -185,10 +189,10 @@ export const hashCommands: readonly SlotCommand[] = [
   define.read('hgetall', 2, hgetall),
   define.read('hrandfield', -2, hrandfield),
   define.read('hscan', -3, hscan),
-  define.write('hset', -4, hset, { permission: 'write' }),
-  define.write('hmset', -4, hmset, { permission: 'write' }),
+  define.write('hset', -4, hset, { permission: 'write', isBulk: true }),
+  define.write('hmset', -4, hmset, { permission: 'write', isBulk: true }),
   define.write('hsetnx', 4, hsetnx),
-  define.write('hdel', -3, hdel, { permission: 'write', needsDiskSpace: false }),
+  define.write('hdel', -3, hdel, { permission: 'write', needsDiskSpace: false, isBulk: true }),
   define.write('hincrby', 4, hincrby),
   define.write('hincrbyfloat', 4, hincrbyfloat),
 ];

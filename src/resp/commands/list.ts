@@ -1,7 +1,7 @@
 /** The list commands, including the blocking ones such as BLPOP and BLMOVE. */
 import { noBytes } from '../../bytes.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
-import type { ListValue } from '../../shard/values/list-value.js';
+import { type ListValue, skimLength } from '../../shard/values/list-value.js';
 import {
   parseCountArg,
   parseIntegerArg,
@@ -18,8 +18,19 @@ import {
   type SlotCommand,
   type SlotHandler,
 } from '../command.js';
-import { array, bulk, integer, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
+import {
+  array,
+  bulk,
+  bulkOrNil,
+  integer,
+  nil,
+  nilArray,
+  ok,
+  type Reply,
+} from '../protocol/reply.js';
 import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
+import { arrayReply, bulksReply } from './support/array-replies.js';
+import { lightUnits } from '../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('list');
 
@@ -28,8 +39,8 @@ type ListEnd = 'LEFT' | 'RIGHT';
 const pushEvents = { LEFT: 'lpush', RIGHT: 'rpush' } as const;
 const popEvents = { LEFT: 'lpop', RIGHT: 'rpop' } as const;
 
-/** A search reads this many elements at a time, because the first match may come early. */
-const searchPageLength = 100;
+/** The estimated memory of one match of a search, until the reply is sent. */
+const matchBytes = 64;
 
 function parseListEnd(arg: Buffer | undefined): ListEnd {
   const end = toUpperCase(arg);
@@ -98,15 +109,17 @@ async function* findIndexes(
 ): AsyncGenerator<number> {
   const { size } = list;
   const end = Math.min(size, lengthMax);
-  for (let seen = 0; seen < end; seen += searchPageLength) {
-    const length = Math.min(searchPageLength, end - seen);
+  for (let seen = 0; seen < end; seen += skimLength) {
+    const length = Math.min(skimLength, end - seen);
     const start = from === 'LEFT' ? seen : size - seen - length;
-    const page = await list.slice(start, start + length);
+    const page = await list.skim(start, start + length);
     const indexes: number[] = [];
     // Comparing the last byte first avoids most calls into native code.
     const last = wanted.length - 1;
     for (const [offset, element] of page.entries())
       if (element[last] === wanted[last] && element.equals(wanted)) indexes.push(start + offset);
+    list.stored?.chargeRetained(indexes.length * matchBytes);
+    list.work.charge(indexes.length);
     yield* from === 'LEFT' ? indexes : indexes.reverse();
   }
 }
@@ -132,9 +145,9 @@ async function executePop(
       : parseCountArg(arg, 0, 'ERR value is out of range, must be positive');
   const list = keyspace.find(key, 'list');
   if (list === undefined) return count === undefined ? nil : nilArray;
-  const popped = (await popElements(list, end, count ?? 1)).map(bulk);
+  const popped = await popElements(list, end, count ?? 1);
   if (popped.length > 0) keyspace.notify(popEvents[end], key);
-  return count === undefined ? (popped[0] ?? nil) : array(popped);
+  return count === undefined ? bulkOrNil(popped[0]) : bulksReply(keyspace.work, popped);
 }
 
 /**
@@ -184,11 +197,12 @@ async function popFromFirstKey(
   keyspace: TransactionKeyspace,
 ): Promise<readonly [key: Reply, elements: readonly Reply[]] | undefined> {
   for (const key of names) {
+    if (keyspace.work.charge()) await keyspace.work.pause();
     const list = keyspace.find(key, 'list');
     if (list === undefined) continue;
     const popped = await popElements(list, end, count);
     keyspace.notify(popEvents[end], key);
-    return [bulk(key), popped.map(bulk)];
+    return [bulk(key), await keyspace.work.map(popped, bulk, lightUnits)];
   }
   return undefined;
 }
@@ -245,8 +259,9 @@ async function lpos(
           findIndexes(list, element, { from: rank < 0 ? 'RIGHT' : 'LEFT', lengthMax }),
           skipped + (count === 0 ? Infinity : (count ?? 1)),
         );
-  const indexes = found.slice(skipped).map(integer);
-  return count === undefined ? (indexes[0] ?? nil) : array(indexes);
+  if (count !== undefined) return arrayReply(keyspace.work, found.slice(skipped), integer);
+  const index = found[skipped];
+  return index === undefined ? nil : integer(index);
 }
 
 async function linsert(
@@ -280,28 +295,10 @@ async function lrem(
   // Each half of the list is spliced separately, so that the elements between matches near the two
   // ends need not move.
   const middle = list.size / 2;
-  await removeIndexes(
-    list,
-    indexes.filter((index) => index >= middle),
-  );
-  await removeIndexes(
-    list,
-    indexes.filter((index) => index < middle),
-  );
+  await list.removeIndexes(indexes.filter((index) => index >= middle));
+  await list.removeIndexes(indexes.filter((index) => index < middle));
   if (indexes.length > 0) keyspace.notify('lrem', key);
   return integer(indexes.length);
-}
-
-/**
- * Removes the elements at the given ascending indexes in one splice, so that the elements between
- * them move only once.
- */
-async function removeIndexes(list: ListValue, indexes: readonly number[]): Promise<void> {
-  const [first = 0, last = first - 1] = [indexes[0], indexes.at(-1)];
-  const between = await list.slice(first, last + 1);
-  const removed = new Set(indexes);
-  const kept = between.filter((_, offset) => !removed.has(first + offset));
-  await list.splice(first, between.length, kept);
 }
 
 async function lindex(
@@ -334,9 +331,8 @@ async function lrange(
 ): Promise<Reply> {
   const wanted = [parseIntegerArg(first), parseIntegerArg(last)] as const;
   const list = keyspace.find(key, 'list');
-  return array(
-    list === undefined ? [] : (await list.slice(...clampRange(list.size, ...wanted))).map(bulk),
-  );
+  if (list === undefined) return array([]);
+  return bulksReply(keyspace.work, await list.slice(...clampRange(list.size, ...wanted)));
 }
 
 async function ltrim(
@@ -422,10 +418,10 @@ const blockingMoveOptions: CommandOptions<SlotCommand> = {
 };
 
 export const listCommands: readonly SlotCommand[] = [
-  define.write('lpush', -3, createPushHandler('LEFT'), { permission: 'write' }),
-  define.write('rpush', -3, createPushHandler('RIGHT'), { permission: 'write' }),
-  define.write('lpushx', -3, createPushxHandler('LEFT')),
-  define.write('rpushx', -3, createPushxHandler('RIGHT')),
+  define.write('lpush', -3, createPushHandler('LEFT'), { permission: 'write', isBulk: true }),
+  define.write('rpush', -3, createPushHandler('RIGHT'), { permission: 'write', isBulk: true }),
+  define.write('lpushx', -3, createPushxHandler('LEFT'), { isBulk: true }),
+  define.write('rpushx', -3, createPushxHandler('RIGHT'), { isBulk: true }),
   define.write('lpop', -2, lpop, { needsDiskSpace: false }),
   define.write('rpop', -2, rpop, { needsDiskSpace: false }),
   define.read('llen', 2, llen),
@@ -442,6 +438,7 @@ export const listCommands: readonly SlotCommand[] = [
     keys: noKeys,
     findKeys: findKeysAfterCount(1),
     needsDiskSpace: false,
+    isBulk: true,
   }),
   define.write('blmpop', -5, blmpop, {
     keys: noKeys,

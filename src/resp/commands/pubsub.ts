@@ -16,6 +16,8 @@ import { isSentinelTopic } from '../sentinel/topics.js';
 import { checkPatternLength, compileGlob } from './support/scan-options.js';
 import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
 import { listSubcommands } from './support/subcommands.js';
+import { WorkMeter } from '../../shard/values/work-meter.js';
+import { bulksReply } from './support/array-replies.js';
 
 const define = createCommandBuilder('pubsub');
 
@@ -36,7 +38,10 @@ function createUnsubscribeHandler(kind: SubscriptionKind): NodeHandler {
   });
 }
 
-function pubsub([subcommand, ...names]: readonly Buffer[], { broker }: CommandContext): Reply {
+function pubsub(
+  [subcommand, ...names]: readonly Buffer[],
+  { broker, store }: CommandContext,
+): Reply | Promise<Reply> {
   const name = toUpperCase(subcommand);
   const kind = name.startsWith('SHARD') ? 'shard' : 'channel';
   switch (name) {
@@ -44,12 +49,9 @@ function pubsub([subcommand, ...names]: readonly Buffer[], { broker }: CommandCo
     case 'SHARDCHANNELS': {
       if (names.length > 1) throw arityError(`pubsub|${name.toLowerCase()}`);
       const glob = compileGlob(names[0] ?? Buffer.from('*'));
-      return array(
-        broker
-          .listTopics(kind)
-          .filter((channel) => glob.matches(channel))
-          .map(bulk),
-      );
+      const work = new WorkMeter(() => store.waitForTurn());
+      const matching = glob.filter(broker.listTopics(kind), (channel) => channel, work);
+      return matching.then((channels) => bulksReply(work, channels));
     }
     case 'NUMSUB':
     case 'SHARDNUMSUB':

@@ -241,6 +241,7 @@ export function createScriptingCommands(
     keys: noKeys,
     findKeys: findOptionalKeysAfterCount(2),
     loadsKeys: true,
+    isBulk: true,
     leavesSlot: createLeavingTest(normalizeHash),
     forbiddenInScripts: true,
   };

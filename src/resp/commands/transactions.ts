@@ -1,7 +1,8 @@
 /** MULTI, EXEC, DISCARD, WATCH and UNWATCH. The connection's `Transaction` holds their state and executes the queued commands. */
 import { allKeys, type Command, type NodeHandler, type SlotHandler } from '../command.js';
-import { array, error, integer, ok } from '../protocol/reply.js';
+import { error, integer, ok } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
+import { arrayReply } from './support/array-replies.js';
 
 const define = createCommandBuilder('transactions');
 
@@ -14,7 +15,7 @@ const discard: NodeHandler = (_, { client }) => client.transaction.discard();
 
 /** Returns the revision of each key. EXEC repeats this command to find out whether a watched key has changed. */
 const watch: SlotHandler = (keys, keyspace) =>
-  array(keys.map((key) => integer(keyspace.getRevision(key))));
+  arrayReply(keyspace.work, keys, (key) => integer(keyspace.getRevision(key)), 1);
 
 const unwatch: NodeHandler = (_, { client }) => {
   client.transaction.unwatch();
@@ -36,6 +37,7 @@ export const transactionCommands: readonly Command[] = [
     ignoresValues: true,
     bypassesMulti: true,
     forbiddenInScripts: true,
+    isBulk: true,
   }),
   define.node('unwatch', 1, unwatch, { permission: 'user', forbiddenInScripts: true }),
 ];

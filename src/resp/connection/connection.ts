@@ -48,6 +48,7 @@ import { Subscriptions } from '../pubsub/subscriptions.js';
 import { encodeReply, error, getErrorCode, noReply, type Reply } from '../protocol/reply.js';
 import { listOrderedSlots, PerSlotCommandOrder } from './slot-order.js';
 import { Transaction } from './transaction.js';
+import { findArgumentCountError } from '../protocol/argument-count.js';
 
 /**
  * An HTTP request parses as commands with these names. Such a command closes the connection, so
@@ -355,7 +356,10 @@ export class RespConnection implements ConnectedClient {
         `ERR Can't execute '${name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context`,
       );
     else {
-      const denial = findPermissionDenial(command, argv, this) ?? this.findLevelDenial(command);
+      const denial =
+        findArgumentCountError(command, argv, this.context) ??
+        findPermissionDenial(command, argv, this) ??
+        this.findLevelDenial(command);
       if (denial !== undefined) {
         if (this.login.hasCertificateExpired) this.isClosing = true;
         this.rejectCommand(name, denial);

@@ -36,8 +36,10 @@ import {
 import { findCommand } from '../command-table.js';
 import {
   bulk,
+  encodeLargeReply,
   encodeReply,
   error,
+  isAggregate,
   isNil,
   estimateReplyBytes,
   type Reply,
@@ -284,6 +286,7 @@ export function buildJobRequest(
 function checkKeyCount(count: number, limits: ApiLimits, host: JobHost | undefined): void {
   requireWithinBudget('keys', count);
   if (count <= limits.batchLengthMax) return;
+  checkSize('number of keys', count, limits.redisArgumentsMax, '--batch-length-max');
   if (!hasFeature(host?.clusterLevel?.() ?? 0, 'largeCommits'))
     throw overLimitError(
       'number of keys',
@@ -480,7 +483,6 @@ async function executeJobCommands(
     if (expectedReply !== undefined && !encodeReply(reply, version).equals(expectedReply)) break;
     const position = watchedAt[index] ?? '';
     if (position !== '' && (await wasCreatedAndDeleted(step, run.keyspace, position))) break;
-    replies.push(reply);
     // The total size is limited, because a transaction could repeat one large value ten thousand
     // times in its replies.
     bytes += estimateReplyBytes(reply);
@@ -491,9 +493,18 @@ async function executeJobCommands(
       estimateReplyBytes(reply, wireElementBytes),
       wireBytesMax,
     );
+    if (bytes <= unencodedBytesMax || !isAggregate(reply)) replies.push(reply);
+    else
+      replies.push({
+        kind: 'encoded',
+        bytes: await encodeLargeReply(reply, version, run.keyspace.work),
+      });
   }
   return replies;
 }
+
+/** A job encodes its replies beyond this size itself, because it can yield meanwhile. */
+const unencodedBytesMax = MiB / 4;
 
 /** The approximate RESP framing of one element: its length prefix and line endings. */
 const wireElementBytes = 8;
@@ -512,7 +523,10 @@ async function executeHandler(
 ): Promise<Reply> {
   try {
     keyspace.useTimeOf?.(extractKeys(command, argv)[0], command.group === 'stream');
-    if (command.flags.includes('write')) keyspace.rejectLeases(() => extractKeys(command, argv));
+    if (command.flags.includes('write')) {
+      keyspace.raiseReadLimit();
+      keyspace.rejectLeases(() => extractKeys(command, argv));
+    }
     return await execute(argv.slice(1), keyspace, job);
   } catch (cause) {
     // A command that throws one of these errors has changed nothing, so the job's other commands

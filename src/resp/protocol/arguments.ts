@@ -65,7 +65,7 @@ export function parseFloatArg(arg: Buffer | undefined, errorMessage = notFloatEr
   if (infinite !== null) return infinite[1] === '-' ? -Infinity : Infinity;
   const value = Number(text);
   // `Number()` alone is too lenient, because it also accepts whitespace and literals such as 0b1.
-  if (!/^[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?$/.test(text) || !Number.isFinite(value))
+  if (!/^[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?$/.test(text) || !Number.isFinite(value))
     throw new CommandError(errorMessage);
   return value;
 }

@@ -1,62 +1,127 @@
 /**
  * Redis' glob patterns, as in KEYS, SCAN and PSUBSCRIBE: `*`, `?`, `[a-c]`, `[^a]`, and `\` to
  * escape a special character.
+ *
+ * Matching uses the bit-parallel Shift-And algorithm, which never backtracks. Bit n of the state is
+ * set if the text so far can match the first n positions of the pattern. A star is no position: it
+ * keeps its bit set. For example, after `ab` the pattern `a*bc` has the bits 1 and 2.
  */
-
-interface ByteMatcher {
-  /** The byte values that match at this position, or undefined if any byte matches. */
-  readonly bytes: ReadonlySet<number> | undefined;
-}
+import { lightUnits, moveUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 
 const [star, question, open, close, caret, dash, escape] = Buffer.from('*?[]^-\\');
+
+/** The rows of a glob's table that follow those of the 256 byte values. */
+const [invertedRow, starRow, rowCount] = [256, 257, 258];
+/** `filter` may yield after this many bytes of a text. */
+const sliceBytes = 1024;
 
 export class Glob {
   /** Every key that matches the pattern starts with these bytes. */
   readonly prefix: Uint8Array;
-  private readonly matchers: readonly (ByteMatcher | '*')[];
+  /**
+   * Each row has one bit per position. A byte's row marks the positions that list it, `invertedRow`
+   * those that match the bytes they do not list, and `starRow` those that follow a star.
+   */
+  private readonly table: Int32Array;
+  private readonly wordsPerRow: number;
+  private positions = 0;
 
   constructor(pattern: Buffer) {
-    const parts: (ByteMatcher | '*')[] = [];
-    for (let offset = 0; offset < pattern.byteLength; offset++) {
+    this.wordsPerRow = (pattern.length >> 5) + 1;
+    this.table = new Int32Array(rowCount * this.wordsPerRow);
+    this.prefix = Buffer.from(findLiteralPrefix(pattern));
+    for (let offset = 0; offset < pattern.length; offset++) {
       const byte = pattern[offset] ?? 0;
-      if (byte === star) {
-        if (parts.at(-1) !== '*') parts.push('*');
-      } else if (byte === question) parts.push({ bytes: undefined });
-      else if (byte === open) {
-        const set = parseCharacterClass(pattern, offset + 1);
-        parts.push({ bytes: set.bytes });
-        offset = set.end;
-      } else if (byte === escape && offset + 1 < pattern.byteLength)
-        parts.push({ bytes: new Set([pattern[++offset] ?? 0]) });
-      else parts.push({ bytes: new Set([byte]) });
+      if (byte === star) this.mark(starRow);
+      else if (byte === question) this.mark(invertedRow);
+      else if (byte === open) offset = this.markCharacterClass(pattern, offset + 1);
+      else this.mark(byte === escape ? (pattern[++offset] ?? byte) : byte);
+      if (byte !== star) this.positions++;
     }
-    this.matchers = parts;
-    this.prefix = extractPrefix(parts);
   }
 
-  /**
-   * Tests the text in O(text length * pattern length) time, because a mismatch backtracks only to
-   * the last star.
-   */
+  /** Tests the text in O(text length * pattern length / 32) time. */
   matches(text: Uint8Array): boolean {
-    const { matchers } = this;
-    let [offset, part] = [0, 0];
-    let [starPart, starOffset] = [-1, 0];
-    while (offset < text.byteLength) {
-      const current = matchers[part];
-      if (current === '*') {
-        [starPart, starOffset] = [part, offset];
-        part++;
-      } else if (current !== undefined && current.bytes?.has(text[offset] ?? 0) !== false) {
-        offset++;
-        part++;
-      } else if (starPart >= 0) {
-        part = starPart + 1;
-        offset = ++starOffset;
-      } else return false;
+    const state = this.createState();
+    return this.advance(state, text, 0, text.length) === true;
+  }
+
+  /** Returns the items whose text matches, and yields to the event loop as needed. */
+  async filter<T>(
+    items: readonly T[],
+    getText: (item: T) => Uint8Array,
+    work: WorkMeter,
+  ): Promise<T[]> {
+    const found: T[] = [];
+    for (const item of items) {
+      const [text, state] = [getText(item), this.createState()];
+      let isMatch: boolean | undefined;
+      for (let from = 0; isMatch === undefined; from += sliceBytes) {
+        const to = Math.min(text.length, from + sliceBytes);
+        isMatch = this.advance(state, text, from, to);
+        if (work.charge(lightUnits + (to - from) * this.wordsPerRow * moveUnits))
+          await work.pause();
+      }
+      if (isMatch) found.push(item);
     }
-    while (matchers[part] === '*') part++;
-    return part === matchers.length;
+    return found;
+  }
+
+  /** Words that no bit has reached yet are left out. */
+  private createState(): number[] {
+    return [1];
+  }
+
+  /** Consumes the bytes [from, to). Returns whether the text matches, or undefined if that is open. */
+  private advance(
+    state: number[],
+    text: Uint8Array,
+    from: number,
+    to: number,
+  ): boolean | undefined {
+    const { table, wordsPerRow, positions } = this;
+    if (text.length < positions) return false;
+    const lastWord = positions >> 5;
+    const lastBit = 1 << (positions & 31);
+    const trailingStar = (table[starRow * wordsPerRow + lastWord] ?? 0) & lastBit;
+    for (let offset = from; offset < to; offset++) {
+      if (((state[lastWord] ?? 0) & trailingStar) !== 0) return true;
+      const row = (text[offset] ?? 0) * wordsPerRow;
+      let carry = 0;
+      let alive = 0;
+      for (let word = 0; word < state.length || carry !== 0; word++) {
+        const bits = state[word] ?? 0;
+        const matched =
+          bits & ((table[row + word] ?? 0) ^ (table[invertedRow * wordsPerRow + word] ?? 0));
+        const next = (matched << 1) | carry | (bits & (table[starRow * wordsPerRow + word] ?? 0));
+        state[word] = next;
+        alive |= next;
+        carry = matched >>> 31;
+      }
+      if (alive === 0) return false;
+    }
+    return to < text.length ? undefined : ((state[lastWord] ?? 0) & lastBit) !== 0;
+  }
+
+  /** Sets the bit of the next position in a row. */
+  private mark(row: number): void {
+    const at = row * this.wordsPerRow + (this.positions >> 5);
+    this.table[at] = (this.table[at] ?? 0) | (1 << (this.positions & 31));
+  }
+
+  /** Parses a class such as `[a-c]`. Returns the offset of its closing bracket, or the pattern's length. */
+  private markCharacterClass(pattern: Buffer, begin: number): number {
+    const isInverted = pattern[begin] === caret;
+    if (isInverted) this.mark(invertedRow);
+    let offset = isInverted ? begin + 1 : begin;
+    for (; offset < pattern.length && pattern[offset] !== close; offset++) {
+      if (pattern[offset] === escape && offset + 1 < pattern.length) offset++;
+      const first = pattern[offset] ?? 0;
+      if (pattern[offset + 1] === dash && offset + 2 < pattern.length) offset += 2;
+      const last = pattern[offset] ?? 0;
+      for (let byte = Math.min(first, last); byte <= Math.max(first, last); byte++) this.mark(byte);
+    }
+    return offset;
   }
 }
 
@@ -74,42 +139,4 @@ export function findLiteralPrefix(pattern: Buffer): Uint8Array {
     prefix[length++] = pattern[offset] ?? 0;
   }
   return prefix.subarray(0, length);
-}
-
-/**
- * Parses a character class such as `[a-c]`. `end` is the offset of the closing bracket, or the
- * pattern's length if there is none.
- */
-function parseCharacterClass(
-  pattern: Buffer,
-  begin: number,
-): { bytes: ReadonlySet<number>; end: number } {
-  const isInverted = pattern[begin] === caret;
-  const members = new Set<number>();
-  let offset = isInverted ? begin + 1 : begin;
-  for (; offset < pattern.byteLength && pattern[offset] !== close; offset++) {
-    if (pattern[offset] === escape && offset + 1 < pattern.byteLength) offset++;
-    const first = pattern[offset] ?? 0;
-    if (pattern[offset + 1] !== dash || offset + 2 >= pattern.byteLength) members.add(first);
-    else {
-      const last = pattern[offset + 2] ?? 0;
-      for (let byte = Math.min(first, last); byte <= Math.max(first, last); byte++)
-        members.add(byte);
-      offset += 2;
-    }
-  }
-  if (!isInverted) return { bytes: members, end: offset };
-  const others = Array.from({ length: 256 }, (_, byte) => byte).filter(
-    (byte) => !members.has(byte),
-  );
-  return { bytes: new Set(others), end: offset };
-}
-
-function extractPrefix(parts: readonly (ByteMatcher | '*')[]): Uint8Array {
-  const bytes: number[] = [];
-  for (const part of parts) {
-    if (part === '*' || part.bytes?.size !== 1) break;
-    bytes.push(...part.bytes);
-  }
-  return Buffer.from(bytes);
 }

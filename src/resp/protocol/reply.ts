@@ -1,5 +1,7 @@
 /** The replies to Redis clients, and their encoding in RESP2 and RESP3. */
 import { encodeAscii } from '../../bytes.js';
+import { bytesPerUnit, lightUnits, type WorkMeter } from '../../shard/values/work-meter.js';
+import { ReplyWriter } from './reply-writer.js';
 
 export type Reply =
   | { readonly kind: 'status'; readonly text: string }
@@ -63,6 +65,10 @@ export function isNil(reply: Reply): boolean {
   return text === '*-1\r\n' || text === '$-1\r\n' || text === '_\r\n';
 }
 
+export function isAggregate({ kind }: Reply): boolean {
+  return kind === 'array' || kind === 'set' || kind === 'map' || kind === 'pairs';
+}
+
 /** Formats a double as Redis does: with up to 17 significant digits, and without trailing zeros. */
 export function formatDouble(value: number, digitsMax = 17): string {
   if (!Number.isFinite(value)) return value > 0 ? 'inf' : value < 0 ? '-inf' : 'nan';
@@ -120,17 +126,22 @@ const elementOverheadBytes = 64;
  * is the size in memory. Callers pass a smaller overhead to estimate the size on the wire.
  */
 export function estimateReplyBytes(reply: Reply, overheadBytes = elementOverheadBytes): number {
-  const sumSizes = (items: readonly Reply[]): number =>
-    items.reduce((sum, item) => sum + estimateReplyBytes(item, overheadBytes), 0);
+  let bytes = 0;
   switch (reply.kind) {
     case 'bulk':
       return overheadBytes + reply.value.length;
     case 'array':
     case 'set':
-      return sumSizes(reply.items);
+      for (const item of reply.items) bytes += estimateReplyBytes(item, overheadBytes);
+      return bytes;
     case 'map':
     case 'pairs':
-      return reply.entries.reduce((sum, entry) => sum + sumSizes(entry), 0);
+      for (const entry of reply.entries)
+        bytes +=
+          estimateReplyBytes(entry[0], overheadBytes) + estimateReplyBytes(entry[1], overheadBytes);
+      return bytes;
+    case 'encoded':
+      return overheadBytes + reply.bytes.length;
     default:
       return overheadBytes;
   }
@@ -147,9 +158,34 @@ export function encodeReply(reply: Reply, version: RespVersion): Buffer {
   if (reply === nil) return nilBytes[version];
   if (reply.kind === 'bulk') return encodeBulk(reply.value);
   if (reply.kind === 'integer') return encodeAscii(`:${reply.value}\r\n`);
-  const chunks: Uint8Array[] = [];
-  appendReply(chunks, reply, version);
-  return Buffer.concat(chunks);
+  if (reply.kind === 'encoded') return Buffer.from(reply.bytes);
+  const writer = new ReplyWriter();
+  writeReply(writer, reply, version);
+  return writer.finish();
+}
+
+/** Works like `encodeReply` for a reply of any size, and yields to the event loop as needed. */
+export async function encodeLargeReply(
+  reply: Reply,
+  version: RespVersion,
+  work: WorkMeter,
+): Promise<Buffer> {
+  const writer = new ReplyWriter();
+  const open: Iterator<Reply>[] = [[reply].values()];
+  for (let items = open.at(-1); items !== undefined; items = open.at(-1)) {
+    const next = items.next();
+    if (next.done === true) {
+      open.pop();
+      continue;
+    }
+    const item = next.value;
+    const children = writeHead(writer, item, version);
+    if (children !== undefined) open.push(children[Symbol.iterator]());
+    const units =
+      item.kind === 'bulk' ? lightUnits + item.value.length / bytesPerUnit : 4 * lightUnits;
+    if (work.charge(units)) await work.pause();
+  }
+  return writer.finish();
 }
 
 function encodeBulk(value: Uint8Array): Buffer {
@@ -160,71 +196,78 @@ function encodeBulk(value: Uint8Array): Buffer {
   return bytes;
 }
 
-function appendReply(chunks: Uint8Array[], reply: Reply, version: RespVersion): void {
-  const line = (text: string): void => {
-    chunks.push(Buffer.from(`${text}\r\n`));
-  };
+function writeReply(writer: ReplyWriter, reply: Reply, version: RespVersion): void {
+  const children = writeHead(writer, reply, version);
+  if (children !== undefined) for (const child of children) writeReply(writer, child, version);
+}
+
+/** Writes a simple reply, or the header of an aggregate, whose items it then returns. */
+function writeHead(
+  writer: ReplyWriter,
+  reply: Reply,
+  version: RespVersion,
+): Iterable<Reply> | undefined {
+  const isResp3 = version === 3;
   switch (reply.kind) {
     case 'status':
-      line(`+${toSingleLine(reply.text)}`);
-      break;
     case 'error':
-      line(`-${toSingleLine(reply.text)}`);
-      break;
+      writer.writeBytes(
+        Buffer.from(`${reply.kind === 'error' ? '-' : '+'}${toSingleLine(reply.text)}\r\n`),
+      );
+      return undefined;
     case 'integer':
-      line(`:${reply.value}`);
-      break;
+      writer.writeLine(`:${reply.value}`);
+      return undefined;
     case 'boolean':
-      if (version === 3) line(reply.value ? '#t' : '#f');
-      else line(reply.value ? ':1' : ':0');
-      break;
-    case 'double':
-      if (version === 3) line(`,${reply.text ?? formatDouble(reply.value)}`);
-      else appendReply(chunks, bulk(reply.text ?? formatDouble(reply.value)), version);
-      break;
+      if (isResp3) writer.writeLine(reply.value ? '#t' : '#f');
+      else writer.writeLine(reply.value ? ':1' : ':0');
+      return undefined;
+    case 'double': {
+      const text = reply.text ?? formatDouble(reply.value);
+      writer.writeLine(isResp3 ? `,${text}` : `$${text.length}\r\n${text}`);
+      return undefined;
+    }
     case 'encoded':
-      chunks.push(reply.bytes);
-      break;
+      writer.writeBytes(reply.bytes);
+      return undefined;
     case 'nil':
-      line(version === 3 ? '_' : '$-1');
-      break;
+      writer.writeLine(isResp3 ? '_' : '$-1');
+      return undefined;
     case 'nilArray':
-      line(version === 3 ? '_' : '*-1');
-      break;
+      writer.writeLine(isResp3 ? '_' : '*-1');
+      return undefined;
     case 'bulk':
-      line(`$${reply.value.length}`);
-      chunks.push(reply.value, lineEnd);
-      break;
+      writer.writeLine(`$${reply.value.length}`);
+      writer.writeBytes(reply.value);
+      writer.writeLine('');
+      return undefined;
     case 'array':
-      line(`*${reply.items.length}`);
-      for (const item of reply.items) appendReply(chunks, item, version);
-      break;
     case 'set':
-      line(`${version === 3 ? '~' : '*'}${reply.items.length}`);
-      for (const item of reply.items) appendReply(chunks, item, version);
-      break;
     case 'push':
-      line(`${version === 3 ? '>' : '*'}${reply.items.length}`);
-      for (const item of reply.items) appendReply(chunks, item, version);
-      break;
+      writer.writeLine(`${isResp3 ? resp3Markers[reply.kind] : '*'}${reply.items.length}`);
+      return reply.items;
     case 'several':
-      for (const each of reply.replies) appendReply(chunks, each, version);
-      break;
+      return reply.replies;
     case 'pairs':
-      line(`*${version === 3 ? reply.entries.length : 2 * reply.entries.length}`);
-      for (const entry of reply.entries) {
-        if (version === 3) line('*2');
-        for (const item of entry) appendReply(chunks, item, version);
-      }
-      break;
-    case 'map':
-      if (version === 2 && reply.isNested) {
-        appendReply(chunks, array(reply.entries.map(array)), version);
-        break;
-      }
-      line(version === 3 ? `%${reply.entries.length}` : `*${2 * reply.entries.length}`);
-      for (const entry of reply.entries)
-        for (const item of entry) appendReply(chunks, item, version);
-      break;
+    case 'map': {
+      const { length } = reply.entries;
+      const isNested = reply.kind === 'pairs' ? isResp3 : !isResp3 && reply.isNested === true;
+      writer.writeLine(isNested ? `*${length}` : isResp3 ? `%${length}` : `*${2 * length}`);
+      return listEntryItems(reply.entries, isNested);
+    }
   }
+}
+
+const resp3Markers = { array: '*', set: '~', push: '>' } as const;
+
+function* listEntryItems(
+  entries: readonly (readonly [Reply, Reply])[],
+  isNested: boolean,
+): Generator<Reply> {
+  for (const entry of entries)
+    if (isNested) yield array(entry);
+    else {
+      yield entry[0];
+      yield entry[1];
+    }
 }

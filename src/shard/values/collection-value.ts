@@ -6,9 +6,12 @@
 import { KvError } from '../../errors.js';
 import type { CollectionType } from './collection-type.js';
 import type { ElementId, StoredElements } from './stored-elements.js';
+import type { WorkMeter } from './work-meter.js';
 
 export interface CollectionValue {
   readonly type: CollectionType;
+  /** The meter of the job that holds the collection. The asynchronous methods yield through it. */
+  work: WorkMeter;
   /** The number of elements. */
   readonly size: number;
   /** The size of all elements in the packed encoding. */
@@ -30,9 +33,6 @@ export interface CollectionValue {
   /** Lists the elements that differ from `stored`, or all elements if `stored` is undefined. */
   elementChanges(): Iterable<ElementChange>;
 }
-
-/** The number of element records that one job may change. Each costs about 30 us to apply. */
-export const changedElementsMax = 10_000;
 
 export function writeSetTooLargeError(
   unit: 'bytes' | 'elements',

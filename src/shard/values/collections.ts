@@ -20,6 +20,7 @@ import { SortedSetValue } from './sorted-set-value.js';
 import type { ElementOpener } from './stored-elements.js';
 import { StreamValue } from './stream/stream-value.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
+import { idleMeter } from './work-meter.js';
 
 const metadataBytes = collectionIdBytes + 24;
 
@@ -31,9 +32,11 @@ const classByType = {
   stream: StreamValue,
 } as const;
 
-export function newCollection<T extends CollectionType>(type: T): Values[T] {
+export function newCollection<T extends CollectionType>(type: T, work = idleMeter): Values[T] {
   // The compiler cannot infer that `classes[type]` constructs a `Values[T]`.
-  return new classByType[type]() as Values[T];
+  const value = new classByType[type]() as Values[T];
+  value.work = work;
+  return value;
 }
 
 /** Decodes a packed collection. Throws RangeError for malformed bytes. */
@@ -76,28 +79,27 @@ function decodeScoreBounds(bytes: Buffer): ScoreBounds {
   return { first: bytes.subarray(1, end), last: bytes.subarray(end) };
 }
 
-/** Returns the collection with all elements in memory. Rejects with KvError if it is too large. */
-export async function loadIntoMemory(value: Collection): Promise<Collection> {
+/** Returns a copy with all elements in memory. Rejects with KvError if it is too large. */
+export async function copyCollection(value: Collection): Promise<Collection> {
   if (value.type === 'stream') return value.copy();
-  if (value.stored === undefined) return value;
   switch (value.type) {
     case 'hash': {
-      const hash = new HashValue();
+      const hash = newCollection('hash', value.work);
       for (const [name, content] of await value.entries()) await hash.set(name, content);
       return hash;
     }
     case 'set': {
-      const set = new SetValue();
+      const set = newCollection('set', value.work);
       for (const member of await value.members()) await set.add(member);
       return set;
     }
     case 'list': {
-      const list = new ListValue();
+      const list = newCollection('list', value.work);
       await list.splice(0, 0, await value.slice(0, value.size));
       return list;
     }
     case 'zset': {
-      const sorted = new SortedSetValue();
+      const sorted = newCollection('zset', value.work);
       for (const { member, score } of await value.select({})) await sorted.set(member, score);
       return sorted;
     }

@@ -2,6 +2,7 @@
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import type { CollectionValue, CollectionMetadata } from './collection-value.js';
+import { lightUnits } from './work-meter.js';
 
 export type Field = readonly [name: Buffer, value: Buffer];
 
@@ -22,7 +23,7 @@ export class HashValue extends NamedElements implements CollectionValue {
 
   encode(): Buffer {
     const writer = new PackedWriter();
-    for (const { name, content } of this.listInMemory()) {
+    for (const { name, content } of this.listPacked()) {
       writer.writeElement(name);
       writer.writeElement(content);
     }
@@ -47,7 +48,7 @@ export class HashValue extends NamedElements implements CollectionValue {
   }
 
   async entries(): Promise<readonly Field[]> {
-    return (await this.listAll()).map(toField);
+    return this.work.map(await this.listAll(), toField, lightUnits);
   }
 
   protected override measureElement({ name, content }: NamedElement): number {

@@ -29,7 +29,8 @@ import {
   type Values,
   type ValueType,
 } from './value.js';
-import { createIdleMeter, type WorkMeter } from './work-meter.js';
+import { bytesPerUnit, idleMeter, lightUnits, type WorkMeter } from './work-meter.js';
+import { ElementBudget } from './stored-elements.js';
 
 export type { KeyEntry } from './key-source.js';
 
@@ -176,7 +177,7 @@ export class TransactionKeyspace {
   private bytesStoredByAllJobs = 0;
 
   constructor({ nowMs, found, source, random, readBudget, history, work }: KeyspaceOptions) {
-    this.work = work ?? createIdleMeter();
+    this.work = work ?? idleMeter;
     this.history = history;
     this.wallClockMs = nowMs;
     this.source = source;
@@ -187,6 +188,7 @@ export class TransactionKeyspace {
 
   protected addKey([key, entry, expiredRevision = 0]: FoundKey): void {
     const changesBefore = entry === undefined ? 0 : getChangeCount(entry.value);
+    if (entry !== undefined && !Buffer.isBuffer(entry.value)) entry.value.work = this.work;
     this.hasLeases ||= entry?.isLease === true;
     this.keyStates.set(toMapKey(key), {
       key,
@@ -263,6 +265,7 @@ export class TransactionKeyspace {
     listed: readonly ScannedKey[],
     isInPage: (name: string, key: Uint8Array) => boolean,
   ): ScannedKey[] {
+    this.work.charge(this.keyStates.size * lightUnits);
     const keys = listed.filter(({ key }) => !this.keyStates.has(toMapKey(key)));
     for (const [name, { key, entry }] of this.keyStates)
       if (entry !== undefined && !isEmpty(entry.value) && isInPage(name, key))
@@ -284,6 +287,11 @@ export class TransactionKeyspace {
     if (this.storedBytesByKey.size > 0) this.storedBytesByKey.clear();
     this.storedBytes = 0;
     this.copiedBytes = 0;
+  }
+
+  /** Lets the current job also read the elements that it may move or remove. Called before a write. */
+  raiseReadLimit(): void {
+    if (this.work instanceof ElementBudget) this.work.raiseReadLimit();
   }
 
   /** Whether so much was read or stored that the next job should use a new keyspace. */
@@ -351,6 +359,8 @@ export class TransactionKeyspace {
     const value = this.get(key);
     if (value === undefined) return undefined;
     if (getValueType(value) !== type) throw new WrongTypeError();
+    // Most commands copy or parse the string that they ask for.
+    if (Buffer.isBuffer(value)) this.work.charge(value.length / bytesPerUnit);
     // The cast is safe because the type was checked above.
     return value as Values[T];
   }
@@ -361,7 +371,7 @@ export class TransactionKeyspace {
   getOrCreate<T extends CollectionType>(key: Uint8Array, type: T): Values[T] {
     const known = this.find(key, type);
     if (known !== undefined) return known;
-    const value = newCollection(type);
+    const value = newCollection(type, this.work);
     this.set(key, value);
     return value;
   }
@@ -370,6 +380,7 @@ export class TransactionKeyspace {
   set(key: Uint8Array, value: Value, expiresAtMs = 0): void {
     const entry = this.touchKey(key);
     const bytes = bytesInMemory(value);
+    if (Buffer.isBuffer(value)) this.work.charge(bytes / bytesPerUnit);
     this.storedBytes += bytes - (this.storedBytesByKey.get(entry) ?? 0);
     this.storedBytesByKey.set(entry, bytes);
     this.copiedBytes += bytes;

@@ -3,15 +3,11 @@
  * push or pop at either end changes no other record. For example, LPUSH on a list numbered 10 to 12
  * writes only record 9. An insertion in the middle renumbers all elements up to the nearer end.
  */
-import { KvError } from '../../errors.js';
-import {
-  changedElementsMax,
-  type CollectionValue,
-  type ElementChange,
-  type CollectionMetadata,
-} from './collection-value.js';
+import { jobBudget, requireWithinBudget } from '../../config/job-budget.js';
+import type { CollectionValue, ElementChange, CollectionMetadata } from './collection-value.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import { entryOverheadBytes, type ElementId, type StoredElements } from './stored-elements.js';
+import { idleMeter, lightUnits, moveUnits } from './work-meter.js';
 
 /**
  * The first sequence number of a new list. It lies in the middle of the safe integers, so the list
@@ -20,6 +16,10 @@ import { entryOverheadBytes, type ElementId, type StoredElements } from './store
 const initialSequence = 0x10_80_80_80_80_80_80;
 const idBytes = 7;
 const pageLength = 500;
+/** The number of elements to `skim` at a time. They are in memory together, and may be large. */
+export const skimLength = 100;
+/** More removals than this exceed one log entry, so it may be cheaper to rewrite what remains. */
+const cheapRemovalsMax = 10_000;
 
 /** A half-open range of sequence numbers, [from, to). */
 interface SequenceRange {
@@ -27,12 +27,15 @@ interface SequenceRange {
   readonly to: number;
 }
 
+type PageMethod = 'page' | 'skimPage';
+
 const emptyRange: SequenceRange = { from: initialSequence, to: initialSequence };
 
 export class ListValue implements CollectionValue {
   readonly type = 'list';
   /** A counter that increases with every modification. */
   changes = 0;
+  work = idleMeter;
   byteLength = 0;
   /** The element records in the engine, or undefined if all elements are in memory. */
   stored: StoredElements | undefined;
@@ -72,7 +75,7 @@ export class ListValue implements CollectionValue {
 
   *elementChanges(): Generator<ElementChange> {
     const { first, keptRange, storedRange, head, tail } = this;
-    if (this.removedLength > changedElementsMax) throw tooManyElementsError(this.removedLength);
+    requireWithinBudget('records', this.removedLength);
     const end = first + this.size;
     for (let sequence = storedRange.from; sequence < first; sequence++) yield toRemoval(sequence);
     for (let sequence = end; sequence < storedRange.to; sequence++) yield toRemoval(sequence);
@@ -94,10 +97,20 @@ export class ListValue implements CollectionValue {
   }
 
   /** Returns the elements at indexes [from, to). Both indexes must be non-negative. */
-  async slice(from: number, to: number): Promise<Buffer[]> {
+  slice(from: number, to: number): Promise<Buffer[]> {
+    return this.read(from, to, 'page');
+  }
+
+  /** Works like `slice` for a few elements that the caller does not keep, outside of the read limit. */
+  skim(from: number, to: number): Promise<Buffer[]> {
+    return this.read(from, to, 'skimPage');
+  }
+
+  private async read(from: number, to: number, method: PageMethod): Promise<Buffer[]> {
+    if (this.work.charge(Math.max(1, to - from) * lightUnits)) await this.work.pause();
     const { first, keptRange, head, tail } = this;
     const [tailFrom, tailTo] = [from, to].map((index) => Math.max(0, first + index - keptRange.to));
-    const stored = await this.readRange(this.findKeptRange(from, to));
+    const stored = await this.readRange(this.findKeptRange(from, to), method);
     return head.slice(from, to).concat(stored, tail.slice(tailFrom, tailTo));
   }
 
@@ -117,20 +130,63 @@ export class ListValue implements CollectionValue {
         : await this.spliceAtNearerEnd(at, length, added);
     this.byteLength += sumPackedBytes(added) - sumPackedBytes(removed);
     if (removed.length + added.length > 0) this.changes++;
-    if (this.removedLength > changedElementsMax && this.size <= changedElementsMax)
+    if (this.work.charge((1 + removed.length + added.length) * lightUnits)) await this.work.pause();
+    if (this.isRewriteCheaper(this.removedLength, this.size))
       await this.rebuildFromRange(0, this.size);
     return removed;
   }
 
-  /** Keeps only the indexes [from, to). If few elements remain, any number may be removed. */
+  /** Removes the elements at these ascending indexes. Those between them are read and moved once. */
+  async removeIndexes(indexes: readonly number[]): Promise<void> {
+    const [first, last] = [indexes[0], indexes.at(-1)];
+    if (first === undefined || last === undefined) return;
+    await this.loadNearerEnd(first, last + 1 - first, this.size - indexes.length);
+    const between = await this.slice(first, last + 1);
+    const kept: Buffer[] = [];
+    const keepUnlessListed = (element: Buffer, offset: number): void => {
+      if (indexes[offset - kept.length] !== first + offset) kept.push(element);
+    };
+    await this.work.forEach(between, keepUnlessListed, lightUnits);
+    await this.splice(first, between.length, kept);
+  }
+
+  /** Keeps only the indexes [from, to). Either the removed or the kept ones must fit the job's budget. */
   async trim(from: number, to: number): Promise<void> {
+    const { size, head, tail, keptRange } = this;
     const length = to - from;
-    const removed = this.size - length;
+    const removed = size - length;
+    if (removed === 0) return;
     // Rewriting a few remaining elements is cheaper than reading all the removed ones.
-    const isRewriteCheaper = removed > changedElementsMax || 10 * length < removed;
-    if (isRewriteCheaper && length <= changedElementsMax) return this.rebuildFromRange(from, to);
-    await this.splice(to, this.size - to);
-    await this.splice(0, from);
+    const isRestShort = 10 * length < removed && removed <= cheapRemovalsMax;
+    if (isRestShort || this.isRewriteCheaper(this.removedLength + removed, length))
+      return this.rebuildFromRange(from, to);
+    requireWithinBudget('records', removed);
+    this.byteLength -= (await this.measureRange(0, from)) + (await this.measureRange(to, size));
+    const [keptStart, keptLength] = [head.length, getRangeLength(keptRange)];
+    const toSequence = (index: number): number =>
+      keptRange.from + Math.min(keptLength, Math.max(0, index - keptStart));
+    const toTailIndex = (index: number): number => Math.max(0, index - keptStart - keptLength);
+    this.work.charge((head.length + tail.length) * moveUnits);
+    this.head = head.slice(from, to);
+    this.keptRange = { from: toSequence(from), to: toSequence(to) };
+    this.tail = tail.slice(toTailIndex(from), toTailIndex(to));
+    this.changes++;
+  }
+
+  /** Returns whether to store `length` elements as a new list instead of deleting `removed` records. */
+  private isRewriteCheaper(removed: number, length: number): boolean {
+    if (removed <= cheapRemovalsMax || length > Math.min(removed, jobBudget.records)) return false;
+    // Removals write no data, so large elements stay in place if the budget allows that.
+    const bytes = (length * this.byteLength) / Math.max(1, this.size);
+    return bytes <= jobBudget.bytes / 2 || removed > jobBudget.records;
+  }
+
+  /** Returns the packed size of the indexes [from, to). */
+  private async measureRange(from: number, to: number): Promise<number> {
+    let bytes = 0;
+    for (let at = from; at < to; at += skimLength)
+      bytes += sumPackedBytes(await this.skim(at, Math.min(to, at + skimLength)));
+    return bytes;
   }
 
   private async replace(at: number, added: readonly Buffer[]): Promise<readonly Buffer[]> {
@@ -151,17 +207,27 @@ export class ListValue implements CollectionValue {
     added: readonly Buffer[],
   ): Promise<readonly Buffer[]> {
     const { size, head, tail } = this;
-    const isInHead = at < size - at - length;
-    const [from, to] = isInHead ? [0, at + length] : [at, size];
-    const changed = getRangeLength(this.findKeptRange(from, to));
-    if (changed > changedElementsMax && size - length > changedElementsMax)
-      throw tooManyElementsError(changed);
-    if (isInHead) await this.extendHead(to);
-    else await this.extendTail(size - from);
+    const isInHead = await this.loadNearerEnd(at, length, size - length);
     const [part, index] = isInHead ? [head, at] : [tail, tail.length - (size - at)];
+    this.work.charge((part.length - index) * moveUnits);
     const removed = part.splice(index, length);
     insertAll(part, index, added);
     return removed;
+  }
+
+  /**
+   * Loads `length` elements at index `at` into memory, with all up to the nearer end, and returns whether
+   * that is the head. Throws KvError if the job can neither move them nor rewrite the `remaining` ones.
+   */
+  private async loadNearerEnd(at: number, length: number, remaining: number): Promise<boolean> {
+    const { size } = this;
+    const isInHead = at < size - at - length;
+    const [from, to] = isInHead ? [0, at + length] : [at, size];
+    const changed = getRangeLength(this.findKeptRange(from, to));
+    requireWithinBudget('records', Math.min(changed, remaining));
+    if (isInHead) await this.extendHead(to);
+    else await this.extendTail(size - from);
+    return isInHead;
   }
 
   /** Loads elements into memory until `head` has the given length. */
@@ -170,6 +236,7 @@ export class ListValue implements CollectionValue {
     const missing = await this.slice(head.length, length);
     const stored = Math.min(missing.length, getRangeLength(keptRange));
     this.keptRange = { from: keptRange.from + stored, to: keptRange.to };
+    if (missing.length > stored) this.work.charge(tail.length * moveUnits);
     tail.splice(0, missing.length - stored);
     insertAll(head, head.length, missing);
   }
@@ -180,6 +247,7 @@ export class ListValue implements CollectionValue {
     const stored = Math.min(missing.length, getRangeLength(keptRange));
     this.keptRange = { from: keptRange.from, to: keptRange.to - stored };
     head.length -= missing.length - stored;
+    if (missing.length > 0) this.work.charge(tail.length * moveUnits);
     insertAll(tail, 0, missing);
   }
 
@@ -209,11 +277,14 @@ export class ListValue implements CollectionValue {
     return { from: Math.max(keptRange.from, first + from), to: Math.min(keptRange.to, first + to) };
   }
 
-  private async readRange({ from, to }: SequenceRange): Promise<readonly Buffer[]> {
+  private async readRange(
+    { from, to }: SequenceRange,
+    method: PageMethod,
+  ): Promise<readonly Buffer[]> {
     this.stored?.requireRoom((to - from) * entryOverheadBytes);
     const elements: Buffer[] = [];
     for (let next = from; next < to; next = from + elements.length) {
-      const page = await this.readPage({ from: next, to });
+      const page = await this.readPage({ from: next, to }, method);
       elements.push(
         ...page.map((content, at) => this.overwrittenElements.get(next + at) ?? content),
       );
@@ -222,7 +293,10 @@ export class ListValue implements CollectionValue {
   }
 
   /** Reads the first page of a range, which has at least one element. */
-  private async readPage({ from, to }: SequenceRange): Promise<readonly Buffer[]> {
+  private async readPage(
+    { from, to }: SequenceRange,
+    method: PageMethod,
+  ): Promise<readonly Buffer[]> {
     const id = encodeElementId(from);
     if (to - from === 1) {
       await this.stored?.prepareGet(() => id);
@@ -231,7 +305,7 @@ export class ListValue implements CollectionValue {
     }
     const lengthMax = Math.min(to - from, pageLength);
     const range = { from: id, to: encodeElementId(from + lengthMax), lengthMax, mayOmitIds: true };
-    const page = (await this.stored?.page(range)) ?? [];
+    const page = (await this.stored?.[method](range)) ?? [];
     // Records are sorted, so none is missing if the page is full or the last has the expected number.
     if (
       page.length < lengthMax &&
@@ -265,11 +339,4 @@ function encodeElementId(sequence: number): ElementId {
 
 function toRemoval(sequence: number): ElementChange {
   return { id: encodeElementId(sequence), content: undefined };
-}
-
-function tooManyElementsError(size: number): KvError {
-  return new KvError(
-    `${size} elements of a list would be moved or removed, the limit is ${changedElementsMax}: remove fewer at once, and insert closer to an end`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: changedElementsMax, size },
-  );
 }

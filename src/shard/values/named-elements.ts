@@ -9,7 +9,7 @@
  */
 import { crc32 } from 'node:zlib';
 import { KiB, MiB } from '../../bytes.js';
-import type { Awaitable } from './awaitable.js';
+import { type Awaitable, mapAwaitable } from './awaitable.js';
 import { toMapKey } from './packed.js';
 import { mixHash } from './mix-hash.js';
 import {
@@ -20,6 +20,8 @@ import {
   type StoredElements,
 } from './stored-elements.js';
 import type { ElementChange, CollectionMetadata } from './collection-value.js';
+import { bytesPerUnit, idleMeter, lightUnits } from './work-meter.js';
+import { IndexedSet } from './indexed-set.js';
 
 /** A hash field with its value, a set member, or a sorted set member with its score. */
 export interface NamedElement {
@@ -36,6 +38,8 @@ export interface ElementScan {
 const hashBytes = 4;
 const hashSpaceSize = 2 ** 32;
 const pageLength = 500;
+/** The work of finding and changing an element in memory. */
+const lookupUnits = 0.5;
 /**
  * Hashes are unevenly spaced, so a random pick chooses among this many neighbours to reduce bias.
  */
@@ -54,6 +58,7 @@ export abstract class NamedElements {
   readonly first = 0;
   /** A counter that increases with every modification. */
   changes = 0;
+  work = idleMeter;
   size = 0;
   byteLength = 0;
   /** The element records in the engine, or undefined if all elements are in memory. */
@@ -62,6 +67,8 @@ export abstract class NamedElements {
   removedCount: number;
   /** The elements in memory, by name. An undefined value marks a removed element. */
   private readonly inMemoryElements = new Map<string, NamedElement | undefined>();
+  /** The names of the elements that exist in memory. The first random pick builds this set. */
+  private pickableNames: IndexedSet | undefined;
   /** Caches the last element read from the engine, because an update looks it up again. */
   private lastRead: { readonly key: string; readonly content: Buffer | undefined } | undefined;
 
@@ -98,8 +105,14 @@ export abstract class NamedElements {
     return old === undefined;
   }
 
-  /** Waits for a slow disk, or yields to the event loop after many reads. Await this before each `find`. */
+  /** Waits for a slow disk, or yields to the event loop if that is due. Await this before each `find`. */
   protected prepareFind(name: Buffer): Promise<void> | undefined {
+    return this.work.charge(lookupUnits + name.length / bytesPerUnit)
+      ? this.work.pause().then(() => this.prepareRead(name))
+      : this.prepareRead(name);
+  }
+
+  private prepareRead(name: Buffer): Promise<void> | undefined {
     if (this.stored === undefined) return undefined;
     const key = toMapKey(name);
     if (this.lastRead?.key === key) return undefined;
@@ -126,7 +139,9 @@ export abstract class NamedElements {
 
   /** Stores `element`. `old` must be the current element of that name, if there is one. */
   protected replace(old: NamedElement | undefined, element: NamedElement): void {
-    this.inMemoryElements.set(toMapKey(element.name), element);
+    const key = toMapKey(element.name);
+    this.inMemoryElements.set(key, element);
+    this.pickableNames?.add(key);
     this.byteLength +=
       this.measureElement(element) - (old === undefined ? 0 : this.measureElement(old));
     this.size += old === undefined ? 1 : 0;
@@ -134,9 +149,11 @@ export abstract class NamedElements {
   }
 
   protected remove(old: NamedElement): void {
-    if (this.stored === undefined) this.inMemoryElements.delete(toMapKey(old.name));
+    const key = toMapKey(old.name);
+    this.pickableNames?.delete(key);
+    if (this.stored === undefined) this.inMemoryElements.delete(key);
     else {
-      this.inMemoryElements.set(toMapKey(old.name), undefined);
+      this.inMemoryElements.set(key, undefined);
       this.removedCount++;
     }
     this.byteLength -= this.measureElement(old);
@@ -144,8 +161,19 @@ export abstract class NamedElements {
     this.changes++;
   }
 
-  protected listInMemory(): NamedElement[] {
+  /** Lists the elements of a collection that is small enough to be packed. */
+  protected listPacked(): NamedElement[] {
     return [...this.inMemoryElements.values()].filter((element) => element !== undefined);
+  }
+
+  private listInMemory(): Awaitable<NamedElement[]> {
+    const elements: NamedElement[] = [];
+    const listing = this.work.forEach(
+      this.inMemoryElements.values(),
+      (element) => element && elements.push(element),
+      lightUnits,
+    );
+    return mapAwaitable(listing, () => elements);
   }
 
   protected listAll(): Awaitable<readonly NamedElement[]> {
@@ -153,8 +181,9 @@ export abstract class NamedElements {
   }
 
   private async readAll(stored: StoredElements): Promise<readonly NamedElement[]> {
-    const elements = this.listInMemory();
-    stored.requireRoom((this.size - elements.length) * entryOverheadBytes);
+    const elements = await this.listInMemory();
+    const storedBytes = elements.length === 0 ? this.byteLength : 0;
+    stored.requireRoom(storedBytes + (this.size - elements.length) * entryOverheadBytes);
     for await (const page of iteratePages(stored, {}, pageLength))
       for (const element of this.filterUnchanged(page)) elements.push(element);
     return elements;
@@ -177,25 +206,45 @@ export abstract class NamedElements {
     );
     const unchanged: NamedElement[] = [];
     // The job did not ask for these elements, so they do not count against its read limit.
-    const uncharged: Pick<StoredElements, 'page'> = { page: (range) => stored.skimPage(range) };
-    for await (const page of iteratePages(uncharged, {}, Math.min(lengthMax, pageLength))) {
+    for await (const page of iteratePages(skim(stored), {}, Math.min(lengthMax, pageLength))) {
       unchanged.push(...this.filterUnchanged(page));
       stored.countSkipped(tombstonesPerPage);
     }
-    for (const element of unchanged) this.replace(element, element);
-    for (const [key, element] of this.inMemoryElements)
-      if (element === undefined) this.inMemoryElements.delete(key);
+    await this.work.forEach(unchanged, (element) => this.replace(element, element));
+    await this.work.forEach(
+      this.inMemoryElements,
+      ([key, element]) => element ?? this.inMemoryElements.delete(key),
+      lightUnits,
+    );
     this.stored = undefined;
     this.removedCount = 0;
   }
 
   /** Picks an element using `random` in [0, 1). Returns undefined if the collection is empty. */
-  protected pickElement(random: number): Awaitable<NamedElement | undefined> {
+  protected async pickElement(random: number): Promise<NamedElement | undefined> {
+    if (this.work.charge()) await this.work.pause();
     const position = random * this.size;
-    const own = this.listInMemory();
-    if (this.stored === undefined || position < own.length) return own[Math.floor(position)];
-    const rest = (position - own.length) / (this.size - own.length);
-    return this.pickStored(this.stored, rest * hashSpaceSize);
+    const own = (this.pickableNames ??= await this.indexNames());
+    if (this.stored === undefined || position < own.size)
+      return this.inMemoryElements.get(own.at(Math.floor(position)) ?? '');
+    const rest = (position - own.size) / (this.size - own.size);
+    const picked = await this.pickStored(this.stored, rest * hashSpaceSize);
+    if (picked === undefined) return undefined;
+    this.stored.chargeRetained(this.measureElement(picked), 1);
+    // The element is copied, so that it does not keep its whole page in memory.
+    return { name: Buffer.from(picked.name), content: Buffer.from(picked.content) };
+  }
+
+  private async indexNames(): Promise<IndexedSet> {
+    const names = new IndexedSet();
+    await this.work.forEach(
+      this.inMemoryElements,
+      ([key, element]) => {
+        if (element !== undefined) names.add(key);
+      },
+      lightUnits,
+    );
+    return names;
   }
 
   private async pickStored(
@@ -205,7 +254,7 @@ export abstract class NamedElements {
     const start = encodeHashPrefix(Math.floor(position));
     // Wrap around to the start if no element follows the chosen hash.
     for (const range of [{ from: start }, { to: start }])
-      for await (const page of iteratePages(stored, range, randomPickCandidates)) {
+      for await (const page of iteratePages(skim(stored), range, randomPickCandidates)) {
         const found = this.filterUnchanged(page);
         if (found.length > 0) return found[Math.floor((position % 1) * found.length)];
       }
@@ -214,7 +263,8 @@ export abstract class NamedElements {
 
   /** Returns about `count` elements starting at `cursor`. Cursor 0 starts a new scan. */
   scan(cursor: number, count: number): Awaitable<ElementScan> {
-    if (this.stored === undefined) return { elements: this.listInMemory(), next: 0 };
+    if (this.stored === undefined)
+      return mapAwaitable(this.listInMemory(), (elements) => ({ elements, next: 0 }));
     if (cursor >= hashSpaceSize) return { elements: [], next: 0 };
     return this.scanStored(this.stored, cursor, Math.min(count, scanLengthMax));
   }
@@ -226,7 +276,8 @@ export abstract class NamedElements {
   ): Promise<ElementScan> {
     const { records, end } = await readScanPage(stored, cursor, count);
     const elements = [...this.filterUnchanged(records)];
-    for (const element of this.listInMemory()) {
+    for (const element of await this.listInMemory()) {
+      if (this.work.charge(lookupUnits)) await this.work.pause();
       const hash = hashName(element.name);
       if (hash >= cursor && hash < end) elements.push(element);
     }
@@ -268,6 +319,11 @@ async function readScanPage(
       end = hash + 1;
     }
   return { records, end: hashSpaceSize };
+}
+
+/** Returns a source of pages that do not count against the job's read limit. */
+function skim(stored: StoredElements): Pick<StoredElements, 'page'> {
+  return { page: (range) => stored.skimPage(range) };
 }
 
 /** Iterates over a range of stored elements, page by page. */

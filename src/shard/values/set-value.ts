@@ -3,6 +3,7 @@ import { noBytes } from '../../bytes.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import type { CollectionValue, CollectionMetadata } from './collection-value.js';
+import { lightUnits } from './work-meter.js';
 
 export class SetValue extends NamedElements implements CollectionValue {
   readonly type = 'set';
@@ -21,7 +22,7 @@ export class SetValue extends NamedElements implements CollectionValue {
 
   encode(): Buffer {
     const writer = new PackedWriter();
-    for (const { name } of this.listInMemory()) writer.writeElement(name);
+    for (const { name } of this.listPacked()) writer.writeElement(name);
     return writer.finish();
   }
 
@@ -42,7 +43,7 @@ export class SetValue extends NamedElements implements CollectionValue {
   }
 
   async members(): Promise<readonly Buffer[]> {
-    return (await this.listAll()).map(({ name }) => name);
+    return this.work.map(await this.listAll(), ({ name }) => name, lightUnits);
   }
 
   protected override measureElement({ name }: NamedElement): number {

@@ -13,20 +13,17 @@ import {
   type Selection,
 } from './score-order.js';
 import { encodeScoreBound, memberOverheadBytes, StoredScores } from './stored-scores.js';
-import {
-  changedElementsMax,
-  writeSetTooLargeError,
-  type CollectionValue,
-  type ScoreBounds,
-  type CollectionMetadata,
-} from './collection-value.js';
+import type { CollectionValue, ScoreBounds, CollectionMetadata } from './collection-value.js';
+import { SortedList } from './sorted-list.js';
+import { jobBudget, requireWithinBudget } from '../../config/job-budget.js';
+import { bytesPerUnit, lightUnits } from './work-meter.js';
 
 const scoreBytes = 8;
 
 export class SortedSetValue extends NamedElements implements CollectionValue {
   readonly type = 'zset';
   /** The in-memory members, in sorted order. */
-  private readonly sortedMembers: ScoredMember[] = [];
+  private readonly sortedMembers = new SortedList<ScoredMember>();
   /** The stored score index, or undefined if all members are in memory. */
   private scoreIndex: StoredScores | undefined;
 
@@ -38,6 +35,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
         metadata.elements,
         {
           has: (member) => this.hasChanged(member),
+          count: (range) => this.countInMemory(range),
           select: (selection) => this.selectInMemory(selection),
         },
         metadata.scoreBounds,
@@ -60,7 +58,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
 
   encode(): Buffer {
     const writer = new PackedWriter();
-    for (const { score, member } of this.sortedMembers) {
+    for (const { score, member } of this.sortedMembers.slice()) {
       writer.writeScore(score);
       writer.writeElement(member);
     }
@@ -69,7 +67,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
 
   /** Returns the score bounds including the job's changes, or undefined if the set is empty. */
   findScoreBounds(): ScoreBounds | undefined {
-    const changed = [this.sortedMembers[0], this.sortedMembers.at(-1)].map(
+    const changed = [this.sortedMembers.first, this.sortedMembers.last].map(
       (each) => each && encodeScoreBound(each),
     );
     const ids = [
@@ -112,12 +110,13 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   /** Counts the members in a range. */
   count({ from = lowestBound, to = highestBound }: ScoreRange): Awaitable<number> {
     if (isSameBound(from, lowestBound) && isSameBound(to, highestBound)) return this.size;
-    if (this.scoreIndex === undefined) return this.selectInMemory({ from, to }).length;
+    if (this.scoreIndex === undefined) return this.countInMemory({ from, to });
     return this.scoreIndex.count({ from, to });
   }
 
   /** Returns the selected members in the requested order. */
   async select(selection: Selection): Promise<readonly ScoredMember[]> {
+    if (this.work.charge(lightUnits)) await this.work.pause();
     if (this.scoreIndex === undefined) return this.selectInMemory(selection);
     const { from, to, isReversed = false, offset = 0 } = selection;
     const left = Math.max(0, this.size - offset);
@@ -126,24 +125,39 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     if (from === undefined && to === undefined)
       this.stored?.requireRoom(count * memberOverheadBytes);
     if (from !== undefined || to !== undefined || offset <= offsetFromEnd)
-      return this.scoreIndex.select({ ...selection, count });
+      return this.scoreIndex.select({ ...selection, count }, this.work);
     // The selection is closer to the opposite end, so scan from there and reverse the result.
-    const found = await this.scoreIndex.select({
-      isReversed: !isReversed,
-      offset: offsetFromEnd,
-      count,
-    });
+    const found = await this.scoreIndex.select(
+      {
+        isReversed: !isReversed,
+        offset: offsetFromEnd,
+        count,
+      },
+      this.work,
+    );
     return found.toReversed();
+  }
+
+  /** Works like `select`, but rejects with KvError as soon as one job could not change that many. */
+  async selectWithinBudget(selection: Selection): Promise<readonly ScoredMember[]> {
+    const { from, to, offset = 0 } = selection;
+    const wanted = Math.min(selection.count ?? Infinity, Math.max(0, this.size - offset));
+    if (from === undefined && to === undefined) requireWithinBudget('records', wanted);
+    const found = await this.select({
+      ...selection,
+      count: Math.min(wanted, jobBudget.records + 1),
+    });
+    requireWithinBudget('records', found.length);
+    return found;
   }
 
   /** Removes and returns the selected members. Rejects with KvError if too many records change. */
   async removeRange(selection: Selection): Promise<readonly ScoredMember[]> {
-    const countMax = this.stored === undefined ? Infinity : changedElementsMax;
-    const count = Math.min(selection.count ?? Infinity, countMax + 1);
-    const removed = await this.select({ ...selection, count });
-    if (removed.length > countMax)
-      throw writeSetTooLargeError('elements', removed.length, countMax);
-    for (const scored of removed) this.remove(toElement(scored));
+    const removed = await this.selectWithinBudget(selection);
+    for (const scored of removed) {
+      if (this.work.charge(1 + scored.member.length / bytesPerUnit)) await this.work.pause();
+      this.remove(toElement(scored));
+    }
     return removed;
   }
 
@@ -165,7 +179,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   protected override replace(old: NamedElement | undefined, element: NamedElement): void {
     if (old !== undefined) this.removeFromSorted(old);
     const scored = toScoredMember(element);
-    this.sortedMembers.splice(this.findIndex(boundBefore(scored)), 0, scored);
+    this.sortedMembers.insert(this.findIndex(boundBefore(scored)), scored);
     super.replace(old, element);
   }
 
@@ -176,7 +190,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
 
   private removeFromSorted(element: NamedElement): void {
     if (this.hasChanged(element.name))
-      this.sortedMembers.splice(this.findIndex(boundBefore(toScoredMember(element))), 1);
+      this.sortedMembers.remove(this.findIndex(boundBefore(toScoredMember(element))));
   }
 
   private findScore(member: Buffer): number | undefined {
@@ -190,25 +204,31 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     offset = 0,
     count = Infinity,
   }: Selection): readonly ScoredMember[] {
-    const found = this.sortedMembers.slice(this.findIndex(from), this.findIndex(to));
-    return (isReversed ? found.reverse() : found).slice(offset, offset + count);
+    const [start, end] = [this.findIndex(from), this.findIndex(to)];
+    const length = Math.min(count, end - start - offset);
+    if (length <= 0) return [];
+    this.work.charge(length * lightUnits);
+    return isReversed
+      ? this.sortedMembers.slice(end - offset - length, end - offset).reverse()
+      : this.sortedMembers.slice(start + offset, start + offset + length);
+  }
+
+  private countInMemory({ from = lowestBound, to = highestBound }: ScoreRange): number {
+    return Math.max(0, this.findIndex(to) - this.findIndex(from));
   }
 
   private findIndex(bound: RangeBound): number {
-    let [low, high] = [0, this.sortedMembers.length];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      const each = this.sortedMembers[middle];
-      if (each !== undefined && isBefore(each, bound)) low = middle + 1;
-      else high = middle;
-    }
-    return low;
+    return this.sortedMembers.findIndex((each) => isBefore(each, bound));
   }
 }
 
 const isSameBound = (one: RangeBound, other: RangeBound): boolean =>
   encodeBound(one).equals(encodeBound(other));
-const boundBefore = (scored: ScoredMember): RangeBound => ({ ...scored, isAfter: false });
+const boundBefore = ({ score, member }: ScoredMember): RangeBound => ({
+  score,
+  member,
+  isAfter: false,
+});
 
 function toElement({ member, score }: ScoredMember): NamedElement {
   const content = Buffer.allocUnsafe(scoreBytes);

@@ -7,13 +7,12 @@
  * Invariant: a rewrite never takes a commit over its limits (rule D235).
  */
 import { MiB } from '../../bytes.js';
-import { changedElementsMax } from './collection-value.js';
 import type { TransactionKeyspace } from './keyspace.js';
 import { NamedElements } from './named-elements.js';
 import type { Value } from './value.js';
 
-/** Rewrites may fill a commit up to half of its limits. */
-const [commitRecordsMax, commitBytesMax] = [changedElementsMax / 2, 2 * MiB];
+/** Rewrites may fill a commit up to half of what one log entry holds. */
+const [commitRecordsMax, commitBytesMax] = [5000, 2 * MiB];
 
 /** Called at the end of a job. Returns a promise only if the job has changed a sparse collection. */
 export function rewriteSparseCollections(keyspace: TransactionKeyspace): Promise<void> | undefined {
@@ -31,13 +30,16 @@ async function rewriteWithinLimits(
 ): Promise<void> {
   let [records, bytes] = [0, 0];
   for (const change of keyspace.changes()) {
+    if (keyspace.work.charge()) await keyspace.work.pause();
     // A change of an expiry also rewrites its value, unless that is an expanded collection.
-    const size = measureChanges(change.kind === 'remove' ? undefined : keyspace.peek(change.key));
+    const size = await measureChanges(
+      change.kind === 'remove' ? undefined : keyspace.peek(change.key),
+    );
     records += size.records;
     bytes += size.bytes;
   }
   for (const collection of collections) {
-    const replaced = measureChanges(collection);
+    const replaced = await measureChanges(collection);
     records += collection.size - replaced.records;
     bytes += collection.byteLength - replaced.bytes;
     if (records > commitRecordsMax || bytes > commitBytesMax) return;
@@ -45,11 +47,14 @@ async function rewriteWithinLimits(
   }
 }
 
-function measureChanges(value: Value | undefined): { records: number; bytes: number } {
+async function measureChanges(
+  value: Value | undefined,
+): Promise<{ records: number; bytes: number }> {
   if (value === undefined || Buffer.isBuffer(value))
     return { records: 0, bytes: value?.length ?? 0 };
   const size = { records: 0, bytes: 0 };
   for (const { id, content } of value.elementChanges()) {
+    if (value.work.charge()) await value.work.pause();
     size.records++;
     if (content !== undefined) size.bytes += id.length + content.length;
   }

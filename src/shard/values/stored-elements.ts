@@ -17,10 +17,13 @@ import {
 import { asBuffer, MiB, noBytes } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { collectionIdBytes, decodeElementContent } from './element-codec.js';
-import { WorkMeter } from './work-meter.js';
+import { WorkMeter, bytesPerUnit } from './work-meter.js';
+import { jobBudget } from '../../config/job-budget.js';
 
 /** The bytes that one job may read from expanded collections, which bounds its memory use. */
 export const readBytesPerJobMax = 40 * MiB;
+/** A job that writes may also read all that its budget lets it move or remove (rule D281). */
+export const readBytesPerWritingJobMax = readBytesPerJobMax + jobBudget.bytes;
 /** The estimated memory of one engine entry in addition to its bytes. */
 export const entryOverheadBytes = 100;
 
@@ -50,11 +53,17 @@ export class ElementBudget extends WorkMeter {
   readonly cleanup: CleanupBudget = { records: cleanupRecordsMax };
   private currentJobBytes = 0;
   private earlierJobsBytes = 0;
+  private bytesMax = readBytesPerJobMax;
 
   /** Starts the accounting for the next job. */
   beginJob(): void {
     this.earlierJobsBytes += this.currentJobBytes;
     this.currentJobBytes = 0;
+    this.bytesMax = readBytesPerJobMax;
+  }
+
+  raiseReadLimit(): void {
+    this.bytesMax = readBytesPerWritingJobMax;
   }
 
   /**
@@ -72,17 +81,17 @@ export class ElementBudget extends WorkMeter {
 
   /** Charges a read to the job's budget. Throws KvError if the budget is exceeded. */
   chargeRead(entries: number, bytes: number): void {
-    this.countSkipped(entries);
+    this.charge(entries + bytes / bytesPerUnit);
     this.currentJobBytes += bytes + entries * entryOverheadBytes;
     this.requireRoom(0);
   }
 
   /** Throws KvError if the job cannot read this many more bytes. */
   requireRoom(bytes: number): void {
-    if (this.currentJobBytes + bytes > readBytesPerJobMax)
+    if (this.currentJobBytes + bytes > this.bytesMax)
       throw new KvError(
-        `the elements that are read together have more than ${readBytesPerJobMax} bytes: read fewer at once, for example with SCAN`,
-        { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: readBytesPerJobMax },
+        `the elements that are read together have more than ${this.bytesMax} bytes: read fewer at once, for example with SCAN`,
+        { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: this.bytesMax },
       );
   }
 }
@@ -260,7 +269,7 @@ class EngineElements implements StoredElements {
       return { id: asBuffer(id), content };
     });
     if (isRetained) this.reader.chargeRead(found.length, bytes);
-    else this.reader.countSkipped(found.length);
+    else this.reader.charge(found.length + bytes / bytesPerUnit);
     return elements;
   }
 }

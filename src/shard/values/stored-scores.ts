@@ -20,11 +20,14 @@ import {
 } from './score-order.js';
 import type { ScoreBounds } from './collection-value.js';
 import type { ElementId, ElementRange, StoredElements } from './stored-elements.js';
+import type { WorkMeter } from './work-meter.js';
 
 /** The members that the job has set or removed. */
 export interface ChangedScores {
   /** Returns whether the job has set or removed this member. */
   readonly has: (member: Buffer) => boolean;
+  /** Counts the changed members in a range that still exist. */
+  readonly count: (range: ScoreRange) => number;
   /** Returns the changed members in a range that still exist, in the requested order. */
   readonly select: (range: Selection) => readonly ScoredMember[];
 }
@@ -108,13 +111,13 @@ export class StoredScores {
     return undefined;
   }
 
-  async select(selection: Selection): Promise<readonly ScoredMember[]> {
+  async select(selection: Selection, work: WorkMeter): Promise<readonly ScoredMember[]> {
     const { from = lowestBound, to = highestBound, isReversed = false } = selection;
     const { offset = 0, count = Infinity } = selection;
     const end = offset + count;
     const found: ScoredMember[] = [];
     let passed = 0;
-    for await (const page of this.iterateMerged({ from, to, isReversed, length: end })) {
+    for await (const page of this.iterateMerged({ from, to, isReversed, length: end }, work)) {
       const wanted = page.slice(Math.max(0, offset - passed), Math.max(0, end - passed));
       for (const each of wanted) found.push(each);
       this.elements.chargeRetained(
@@ -127,7 +130,7 @@ export class StoredScores {
   }
 
   async count({ from = lowestBound, to = highestBound }: ScoreRange): Promise<number> {
-    let count = this.changedMembers.select({ from, to }).length;
+    let count = this.changedMembers.count({ from, to });
     const scan = { from, to, isReversed: false, length: Infinity };
     for (const { range, readPage } of this.iterateUnchanged(scan)) {
       await this.elements.prepareScorePage(range);
@@ -136,9 +139,15 @@ export class StoredScores {
     return count;
   }
 
-  /** Merges the unchanged members of the index with those that the job has set, in scan order. */
-  private async *iterateMerged(scan: IndexScan): AsyncGenerator<readonly ScoredMember[]> {
-    const { from, to, isReversed } = scan;
+  /**
+   * Merges the unchanged members of the index with those that the job has set, in scan order.
+   * Only the first `scan.length` members are valid.
+   */
+  private async *iterateMerged(
+    scan: IndexScan,
+    work: WorkMeter,
+  ): AsyncGenerator<readonly ScoredMember[]> {
+    const { from, to, isReversed, length: count } = scan;
     const [near, far] = isReversed ? (['to', 'from'] as const) : (['from', 'to'] as const);
     const unchangedRange = { from, to };
     for (const { range, readPage } of this.iterateUnchanged(scan)) {
@@ -147,16 +156,21 @@ export class StoredScores {
       const last = page.at(-1);
       if (last === undefined) continue;
       const cut = { ...last, isAfter: !isReversed };
-      const all = [
-        ...page,
-        ...this.changedMembers.select({ ...unchangedRange, [far]: cut, isReversed }),
-      ];
-      yield all.sort(
-        isReversed ? (left, right) => compareScoredMembers(right, left) : compareScoredMembers,
-      );
+      const changed = this.changedMembers.select({
+        ...unchangedRange,
+        [far]: cut,
+        isReversed,
+        count,
+      });
+      yield changed.length === 0
+        ? page
+        : await work.sort(
+            page.concat(changed),
+            isReversed ? (left, right) => compareScoredMembers(right, left) : compareScoredMembers,
+          );
       unchangedRange[near] = cut;
     }
-    yield this.changedMembers.select({ ...unchangedRange, isReversed });
+    yield this.changedMembers.select({ ...unchangedRange, isReversed, count });
   }
 
   /** Iterates over the members of the index that the job has not changed, page by page. */

@@ -17,8 +17,11 @@ export const unitsPerTurn = 2000;
 export const bytesPerUnit = 2048;
 /** The cost of a step that only compares or wraps an element. */
 export const lightUnits = 1 / 8;
+/** The cost of one step of a tight loop, such as moving an item within an array. */
+export const moveUnits = 1 / 512;
 /** The length of the runs that `sort` sorts without yielding. */
 const runLength = 512;
+const sliceLength = 65_536;
 
 export class WorkMeter {
   private unitsSinceYield = 0;
@@ -75,6 +78,19 @@ export class WorkMeter {
     return visiting?.then(() => results) ?? results;
   }
 
+  /** Visits the range [from, to) in slices, for a tight loop over bytes or cells of a few nanoseconds each. */
+  async forSlices(
+    from: number,
+    to: number,
+    visit: (from: number, to: number) => void,
+  ): Promise<void> {
+    for (let start = from; start < to; start += sliceLength) {
+      const end = Math.min(to, start + sliceLength);
+      visit(start, end);
+      if (this.charge((end - start) * moveUnits)) await this.pause();
+    }
+  }
+
   /** Returns a sorted copy, using a stable merge sort. */
   async sort<T extends object>(
     items: readonly T[],
@@ -102,7 +118,11 @@ export class WorkMeter {
   }
 }
 
-/** Creates a meter that never yields to the event loop, for values that no job owns. */
-export function createIdleMeter(): WorkMeter {
-  return new WorkMeter(() => Promise.resolve());
+class IdleMeter extends WorkMeter {
+  override charge(): boolean {
+    return false;
+  }
 }
+
+/** The meter of values that no job owns. It never yields. */
+export const idleMeter: WorkMeter = new IdleMeter(() => Promise.resolve());

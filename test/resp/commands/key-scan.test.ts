@@ -51,7 +51,12 @@ class Port {
     const command = commands.get(name.toLowerCase());
     if (command === undefined) throw new Error(`there is no ${name}`);
     const context = {
-      store: { scan: this.scan, write: this.write, monotonicMs: () => this.nowMs },
+      store: {
+        scan: this.scan,
+        write: this.write,
+        monotonicMs: () => this.nowMs,
+        waitForTurn: () => Promise.resolve(),
+      },
       cluster: { listOwnSlots: () => this.slots },
       client: { database: 0 },
       scanCursors: this.cursors,

@@ -4,6 +4,7 @@ import {
   sampleElements,
   type SampleSource,
 } from '../../../src/resp/commands/support/random-sample.js';
+import { idleMeter } from '../../../src/shard/values/work-meter.js';
 
 describe('random sampling of a Redis collection (as in SRANDMEMBER)', () => {
   const all = ['a', 'b', 'c', 'd'];
@@ -17,7 +18,7 @@ describe('random sampling of a Redis collection (as in SRANDMEMBER)', () => {
     getName: (element) => Buffer.from(element),
   });
   const choose = (count: number, elements = all): Promise<readonly string[]> =>
-    sampleElements(from(elements), count, random);
+    sampleElements(from(elements), count, { random, work: idleMeter });
 
   for (const count of [0, 1, 2, 3, 4, 5])
     it(`returns distinct, uniformly distributed elements for a count of ${count}`, async () => {
@@ -43,11 +44,14 @@ describe('random sampling of a Redis collection (as in SRANDMEMBER)', () => {
   it('picks 1,000 of 5,000 elements without listing the whole collection', async () => {
     const many = Array.from({ length: 5000 }, (_, n) => `e${n}`);
     const all = (): never => expect.fail('all were read');
-    const chosen = await sampleElements({ ...from(many), listAll: all }, 1000, random);
+    const chosen = await sampleElements({ ...from(many), listAll: all }, 1000, {
+      random,
+      work: idleMeter,
+    });
     expect(new Set(chosen)).to.have.property('size', 1000);
-    expect(await sampleElements({ ...from(many), listAll: all }, -1000, random)).to.have.length(
-      1000,
-    );
+    expect(
+      await sampleElements({ ...from(many), listAll: all }, -1000, { random, work: idleMeter }),
+    ).to.have.length(1000);
   });
 
   it('rejects a count that would exhaust memory', async () => {

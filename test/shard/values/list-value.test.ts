@@ -112,19 +112,12 @@ describe('the value of a list', () => {
     expect((await popped.value.slice(0, 1)).map(String)).to.deep.equal(['11000']);
   });
 
-  it('rejects an insert or removal that would rewrite over 10,000 stored elements', async () => {
-    const { value } = await storedList(numbersTo(23_000));
-    const tooLarge = { code: 'KV_TOO_LARGE', outcome: 'notApplied' };
-    const refusal = (work: Promise<unknown>): Promise<unknown> =>
-      work.then(
-        () => 'done',
-        (error: unknown) => error,
-      );
-    expect(await refusal(value.splice(10_001, 0, bytesOf(['x'])))).to.include(tooLarge);
-    expect(await refusal(value.splice(0, 10_001))).to.include(tooLarge);
-    expect(await refusal(value.trim(10_001, 23_000))).to.include(tooLarge);
-    expect(value).to.include({ size: 23_000, changes: 0 });
-    await value.trim(6000, 17_000);
-    expect(() => [...value.elementChanges()]).to.throw(/12000 elements .* the limit is 10000/);
+  it('trims and moves more elements than one log entry holds', async () => {
+    const list = await storedList(numbersTo(33_000));
+    await list.value.trim(6000, 27_000);
+    expect(await list.store()).to.equal(12_000);
+    await list.value.removeIndexes([10_200]);
+    expect(await list.store()).to.equal(10_201);
+    expect((await list.value.slice(10_199, 10_201)).map(String)).to.deep.equal(['16199', '16201']);
   });
 });

@@ -2,7 +2,6 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import type { RangeBound, ScoredMember, Selection } from '../../../src/shard/values/score-order.js';
 import { SortedSetValue } from '../../../src/shard/values/sorted-set-value.js';
-import { changedElementsMax } from '../../../src/shard/values/collection-value.js';
 import { StoredCollection } from './stored-collection.js';
 
 const scores = fc.constantFrom(-Infinity, -1.5, -0, 0, 0.1, 2, Infinity);
@@ -155,17 +154,6 @@ describe('a sorted set', () => {
       }
     });
     expect(taken).to.be.below(10_000);
-  });
-
-  it('rejects a removal of more members than one command may change', async () => {
-    const set = new StoredCollection(SortedSetValue);
-    for (let n = 0; n <= changedElementsMax; n++) await set.value.set(Buffer.from(String(n)), n);
-    await set.store();
-    const error = await set.value.removeRange({}).catch((reason: unknown) => reason);
-    expect(String(error)).to.include('the limit is 10000');
-    expect(await set.value.removeRange({ count: changedElementsMax })).to.have.length(
-      changedElementsMax,
-    );
   });
 
   it('can pick any member at random', async () => {

@@ -9,6 +9,7 @@ import { array, integer, nil, type Reply } from '../../protocol/reply.js';
 import { readBit, parseBitOffset, writeBit } from './bits.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
+import type { WorkMeter } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('bitmap');
 
@@ -31,10 +32,17 @@ interface FieldOperation {
 
 const operationArities = { GET: 3, SET: 4, INCRBY: 4, OVERFLOW: 2 } as const;
 
-function parseOperations(args: readonly Buffer[]): readonly FieldOperation[] {
+/** The work of one operation, which reads and writes its field bit by bit. */
+const operationUnits = 4;
+
+async function parseOperations(
+  args: readonly Buffer[],
+  work: WorkMeter,
+): Promise<readonly FieldOperation[]> {
   const operations: FieldOperation[] = [];
   let overflow: OverflowPolicy = 'WRAP';
   for (let index = 0; index < args.length;) {
+    if (work.charge()) await work.pause();
     const kind = toUpperCase(args[index]);
     if (!isOperationName(kind) || index + operationArities[kind] > args.length)
       throw new CommandError(syntaxError);
@@ -112,36 +120,40 @@ function applyOperation(value: Buffer, { kind, field, operand, overflow }: Field
   return integer(kind === 'SET' ? old : result);
 }
 
-function bitfield(
+async function bitfield(
   [key = noBytes, ...args]: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): Reply {
-  const operations = parseOperations(args);
+): Promise<Reply> {
+  const { work } = keyspace;
+  const operations = await parseOperations(args, work);
   const written = operations.filter(({ kind }) => kind !== 'GET').map(({ field }) => field);
   const old = keyspace.find(key, 'string') ?? noBytes;
   if (written.length === 0)
-    return array(operations.map((operation) => applyOperation(old, operation)));
-  const bits = Math.max(...written.map(({ bitOffset: at, bits }) => at + bits));
+    return array(
+      await work.map(operations, (operation) => applyOperation(old, operation), operationUnits),
+    );
+  const bits = written.reduce((end, field) => Math.max(end, field.bitOffset + field.bits), 0);
   const value = copyWithPadding(old, Math.ceil(bits / 8));
   // As in Redis, a change counts even if a later operation undoes it.
   let changes = value.length - old.length;
-  const replies = operations.map((operation) => {
+  const applyAndCount = (operation: FieldOperation): Reply => {
     const before = readField(value, operation.field);
     const reply = applyOperation(value, operation);
     if (readField(value, operation.field) !== before) changes++;
     return reply;
-  });
+  };
+  const replies = await work.map(operations, applyAndCount, operationUnits);
   if (changes > 0) setKeepingExpiry(keyspace, key, value, 'setbit');
   return array(replies);
 }
 
-function bitfieldRo(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
-  if (parseOperations(args.slice(1)).some(({ kind }) => kind !== 'GET'))
+async function bitfieldRo(args: readonly Buffer[], keyspace: TransactionKeyspace): Promise<Reply> {
+  if ((await parseOperations(args.slice(1), keyspace.work)).some(({ kind }) => kind !== 'GET'))
     throw new CommandError('ERR BITFIELD_RO only supports the GET subcommand');
   return bitfield(args, keyspace);
 }
 
 export const bitFieldCommands: readonly SlotCommand[] = [
-  define.write('bitfield', -2, bitfield),
-  define.read('bitfield_ro', -2, bitfieldRo),
+  define.write('bitfield', -2, bitfield, { isBulk: true }),
+  define.read('bitfield_ro', -2, bitfieldRo, { isBulk: true }),
 ];

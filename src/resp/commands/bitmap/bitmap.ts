@@ -12,6 +12,7 @@ import { readBit, parseBitOffset, writeBit } from './bits.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
 import { storeResult } from '../support/key-changes.js';
+import { moveUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('bitmap');
 
@@ -74,17 +75,31 @@ function countOnes(value: Buffer, { from, to }: BitRange): number {
   return ones;
 }
 
-function bitcount(
+const bitsPerSlice = 2 ** 19;
+
+/** Divides a range into slices, and yields to the event loop between them if that is due. */
+async function* sliceRange(range: BitRange, work: WorkMeter): AsyncGenerator<BitRange> {
+  for (let { from } = range; from < range.to; from += bitsPerSlice) {
+    const to = Math.min(range.to, from + bitsPerSlice);
+    if (work.charge(((to - from) / 8) * moveUnits)) await work.pause();
+    yield { from, to };
+  }
+}
+
+async function bitcount(
   [key = noBytes, ...range]: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): Reply {
+): Promise<Reply> {
   const value = keyspace.find(key, 'string');
   if (value === undefined) return integer(0);
-  if (range.length === 0) return integer(countOnes(value, toBitRange(value, 0, -1, 'BYTE')));
   if (range.length === 1 || range.length > 3) throw new CommandError(syntaxError);
-  const [first, last] = [parseIntegerArg(range[0]), parseIntegerArg(range[1])];
+  const [first, last] =
+    range.length === 0 ? [0, -1] : [parseIntegerArg(range[0]), parseIntegerArg(range[1])];
   if (first < 0 && last < 0 && first > last) return integer(0);
-  return integer(countOnes(value, toBitRange(value, first, last, parseRangeUnit(range[2]))));
+  const bits = toBitRange(value, first, last, parseRangeUnit(range[2]));
+  let ones = 0;
+  for await (const slice of sliceRange(bits, keyspace.work)) ones += countOnes(value, slice);
+  return integer(ones);
 }
 
 /**
@@ -101,10 +116,10 @@ function findFirstBit(value: Buffer, bit: number, { from, to }: BitRange): numbe
   return undefined;
 }
 
-function bitpos(
+async function bitpos(
   [key = noBytes, arg, ...range]: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): Reply {
+): Promise<Reply> {
   const bit = parseIntegerArg(arg);
   if (bit !== 0 && bit !== 1) throw new CommandError('ERR The bit argument must be 1 or 0.');
   const value = keyspace.find(key, 'string');
@@ -114,9 +129,13 @@ function bitpos(
   const unit = parseRangeUnit(range[2]);
   const last = range[1] === undefined ? -1 : parseIntegerArg(range[1]);
   const bits = toBitRange(value, first, last, unit);
+  for await (const slice of sliceRange(bits, keyspace.work)) {
+    const offset = findFirstBit(value, bit, slice);
+    if (offset !== undefined) return integer(offset);
+  }
   // Unless the client gave an end offset, the string is treated as if zero bits followed it.
   const isOpenEnded = bit === 0 && range.length < 2 && bits.from < bits.to;
-  return integer(findFirstBit(value, bit, bits) ?? (isOpenEnded ? bits.to : -1));
+  return integer(isOpenEnded ? bits.to : -1);
 }
 
 const bitwiseOperations: Readonly<Record<string, (left: number, right: number) => number>> = {
@@ -126,21 +145,26 @@ const bitwiseOperations: Readonly<Record<string, (left: number, right: number) =
   NOT: (left) => ~left,
 };
 
-function bitop(
+async function bitop(
   [name, to = noBytes, ...from]: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): Reply {
+): Promise<Reply> {
   const operation = bitwiseOperations[toUpperCase(name)];
   if (operation === undefined) throw new CommandError(syntaxError);
   if (toUpperCase(name) === 'NOT' && from.length > 1)
     throw new CommandError('ERR BITOP NOT must be called with a single source key.');
-  const values = from.map((key) => keyspace.find(key, 'string') ?? noBytes);
-  const length = Math.max(...values.map(({ byteLength }) => byteLength));
+  const { work } = keyspace;
+  const values = await work.map(from, (key) => keyspace.find(key, 'string') ?? noBytes);
+  const length = values.reduce((longest, value) => Math.max(longest, value.length), 0);
   const [first = noBytes, ...others] = values;
   const result = copyWithPadding(first, length);
-  for (const other of toUpperCase(name) === 'NOT' ? [noBytes] : others)
-    for (let offset = 0; offset < length; offset++)
-      result[offset] = operation(result[offset] ?? 0, other[offset] ?? 0);
+  for (const other of toUpperCase(name) === 'NOT' ? [noBytes] : others) {
+    if (work.charge()) await work.pause();
+    await work.forSlices(0, length, (start, end) => {
+      for (let offset = start; offset < end; offset++)
+        result[offset] = operation(result[offset] ?? 0, other[offset] ?? 0);
+    });
+  }
   storeResult(keyspace, to, length > 0 ? result : undefined, 'set');
   return integer(length);
 }
@@ -155,6 +179,6 @@ export const bitmapCommands: readonly SlotCommand[] = [
   define.read('getbit', 3, getbit),
   define.read('bitcount', -2, bitcount),
   define.read('bitpos', -3, bitpos),
-  define.write('bitop', -4, bitop, { keys: [2, -1, 1], permission: 'store' }),
+  define.write('bitop', -4, bitop, { keys: [2, -1, 1], permission: 'store', isBulk: true }),
   ...bitFieldCommands,
 ];

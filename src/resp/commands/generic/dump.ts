@@ -6,15 +6,15 @@
  */
 import { crc32 } from 'node:zlib';
 import { noBytes } from '../../../bytes.js';
-import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
-import { getValueType, type Collection, type Value } from '../../../shard/values/value.js';
+import { getValueType, type Value } from '../../../shard/values/value.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { bulk, nil, ok, type Reply } from '../../protocol/reply.js';
 import { isValidStream } from '../stream/support.js';
 import { createCommandBuilder } from '../support/command-builder.js';
+import { packCollection, unpackCollection } from './dump-codec.js';
+import { bytesPerUnit, type WorkMeter } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('generic');
 
@@ -23,8 +23,9 @@ const spaceByte = 0x20;
 const corruptPayloadError = 'ERR DUMP payload version or checksum are wrong';
 const redisPayloadError = `${corruptPayloadError}: Quorate cannot read what Redis has dumped; copy keys with quorate redis import`;
 
-async function encodePayload(value: Value): Promise<Buffer> {
-  const content = Buffer.isBuffer(value) ? value : (await loadIntoMemory(value)).encode();
+async function encodePayload(value: Value, work: WorkMeter): Promise<Buffer> {
+  const content = Buffer.isBuffer(value) ? value : await packCollection(value);
+  await work.yieldIfDue(content.length / bytesPerUnit);
   const body = Buffer.concat([Buffer.from(`${getValueType(value)} `), content]);
   const checksum = Buffer.alloc(checksumBytes);
   checksum.writeUInt32BE(crc32(body));
@@ -41,7 +42,7 @@ function isFromRedis(payload: Buffer): boolean {
 }
 
 /** Decodes and validates a DUMP payload. Rejects with CommandError if the payload is invalid. */
-async function decodePayload(payload: Buffer): Promise<Value> {
+async function decodePayload(payload: Buffer, work: WorkMeter): Promise<Value> {
   const body = payload.subarray(0, -checksumBytes);
   const hasValidChecksum =
     payload.byteLength > checksumBytes && payload.readUInt32BE(body.byteLength) === crc32(body);
@@ -51,35 +52,18 @@ async function decodePayload(payload: Buffer): Promise<Value> {
   if (!hasValidChecksum)
     throw new CommandError(isFromRedis(payload) ? redisPayloadError : corruptPayloadError);
   if (type === 'string') return Buffer.from(content);
-  if (type === 'stream') return decodeStream(content);
-  if (type !== 'hash' && type !== 'list' && type !== 'set' && type !== 'zset')
+  if (type !== 'hash' && type !== 'list' && type !== 'set' && type !== 'zset' && type !== 'stream')
     throw new CommandError(corruptPayloadError);
-  const value = decodeCollection(type, content);
-  if (value.size === 0 || !(await rebuildCollection(value)).encode().equals(content))
-    throw new CommandError(corruptPayloadError);
-  return value;
-}
-
-/** Decodes a stream and accepts it only if it equals its own copy, because payloads can be forged. */
-async function decodeStream(content: Buffer): Promise<Value> {
   try {
-    const stream = await decodeCollection('stream', content).copy();
-    if (stream.encode().equals(content) && (await isValidStream(stream))) return stream;
+    // A payload can be forged, so it must equal the dump of the collection that it describes.
+    const value = await unpackCollection(type, content, work);
+    const isCanonical = (await packCollection(value)).equals(content);
+    if (isCanonical && (value.type === 'stream' ? await isValidStream(value) : value.size > 0))
+      return value;
   } catch (cause) {
     if (!(cause instanceof RangeError)) throw cause;
   }
   throw new CommandError(corruptPayloadError);
-}
-
-/**
- * Rebuilds a sorted set member by member, because a forged payload may contain duplicate or
- * unsorted members.
- */
-async function rebuildCollection(value: Collection): Promise<Collection> {
-  if (value.type !== 'zset') return value;
-  const sorted = new SortedSetValue();
-  for (const { member, score } of await value.select({})) await sorted.set(member, score);
-  return sorted;
 }
 
 async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): Promise<Reply> {
@@ -95,7 +79,7 @@ async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): 
   if (ttlMs < 0) throw new CommandError('ERR Invalid TTL value, must be >= 0');
   if (!optionNames.has('REPLACE') && keyspace.get(key) !== undefined)
     throw new CommandError('BUSYKEY Target key name already exists.');
-  const value = await decodePayload(payload);
+  const value = await decodePayload(payload, keyspace.work);
   const existed = keyspace.delete(key);
   keyspace.set(key, value);
   if (ttlMs > 0)
@@ -107,7 +91,7 @@ async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): 
 
 const dump: SlotHandler = async ([key = noBytes], keyspace) => {
   const value = keyspace.get(key);
-  return value === undefined ? nil : bulk(await encodePayload(value));
+  return value === undefined ? nil : bulk(await encodePayload(value, keyspace.work));
 };
 
 export const dumpCommands: readonly SlotCommand[] = [

@@ -11,16 +11,25 @@ import { createCommandBuilder } from '../support/command-builder.js';
 import { sortCommands } from './sort.js';
 import { transferCommands } from './transfer.js';
 import { deleteKey } from '../support/key-changes.js';
+import { mapAwaitable, type Awaitable } from '../../../shard/values/awaitable.js';
 
 const define = createCommandBuilder('generic');
 
+const countReply = ({ length }: readonly Buffer[]): Reply => integer(length);
+
 /** Counts the keys that exist. As in Redis, a key that is named twice counts twice. */
-function existsCommand(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
-  return integer(args.filter((key) => keyspace.getType(key) !== undefined).length);
+function existsCommand(args: readonly Buffer[], keyspace: TransactionKeyspace): Awaitable<Reply> {
+  return mapAwaitable(
+    keyspace.work.filter(args, (key) => keyspace.getType(key) !== undefined),
+    countReply,
+  );
 }
 
-function del(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
-  return integer(args.filter((key) => deleteKey(keyspace, key)).length);
+function del(args: readonly Buffer[], keyspace: TransactionKeyspace): Awaitable<Reply> {
+  return mapAwaitable(
+    keyspace.work.filter(args, (key) => deleteKey(keyspace, key)),
+    countReply,
+  );
 }
 
 const typeCommand: SlotHandler = ([key = noBytes], keyspace) => {
@@ -32,7 +41,7 @@ const sumReplies: ReplyMerger = (parts) =>
     parts.reduce((sum, { reply }) => sum + (reply.kind === 'integer' ? Number(reply.value) : 0), 0),
   );
 
-const countOptions = { keys: allKeys, mergeReplies: sumReplies, ignoresValues: true };
+const countOptions = { keys: allKeys, mergeReplies: sumReplies, ignoresValues: true, isBulk: true };
 const deleteOptions = { ...countOptions, permission: 'write', needsDiskSpace: false } as const;
 
 export const genericCommands: readonly Command[] = [

@@ -12,6 +12,7 @@ import { entryOverheadBytes } from '../../../shard/values/stored-elements.js';
 import { CommandError, type JobContext, type SlotHandler } from '../../command.js';
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
+import { bulksReply, arrayReply } from '../support/array-replies.js';
 
 const keysPerPage = 1000;
 /** KEYS returns all matches in one reply, so their size is limited. */
@@ -54,6 +55,7 @@ async function* scanPages(
   let after: Uint8Array | undefined;
   do {
     const { keys, last } = await keyspace.scan({ prefix, after, lengthMax: keysPerPage });
+    await keyspace.work.yieldIfDue();
     yield keys;
     after = last;
   } while (after !== undefined);
@@ -65,13 +67,12 @@ export const keysInJob: SlotHandler = async ([pattern = noBytes], keyspace, job)
   const found: Uint8Array[] = [];
   let bytes = 0;
   for await (const page of scanPages(keyspace, glob.prefix))
-    for (const { key } of page) {
-      if (!glob.matches(key)) continue;
+    for (const { key } of await glob.filter(page, (each) => each.key, keyspace.work)) {
       found.push(key);
       bytes += key.length + entryOverheadBytes;
       checkKeysReplySize(bytes);
     }
-  return array(found.map(bulk));
+  return bulksReply(keyspace.work, found);
 };
 
 export const dbsizeInJob: SlotHandler = async (_, keyspace, job) => {
@@ -109,8 +110,8 @@ export const scanInJob: SlotHandler = async ([cursorArg = noBytes, ...options], 
   const next = isLast ? '0' : String(1 + Math.floor(keyspace.random() * 2 ** 46));
   if (!isLast)
     pageEndByCursor.set(`${keyspace.database}:${next}`, Buffer.from(page.last ?? noBytes));
-  const found = keys.filter(
-    (each) => glob.matches(each.key) && (type === undefined || type === each.type),
-  );
-  return array([bulk(next), array(found.map(({ key }) => bulk(key)))]);
+  const { work } = keyspace;
+  const ofType = keys.filter((each) => type === undefined || type === each.type);
+  const found = await glob.filter(ofType, ({ key }) => key, work);
+  return array([bulk(next), await arrayReply(work, found, ({ key }) => bulk(key))]);
 };

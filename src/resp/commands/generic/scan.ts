@@ -21,6 +21,7 @@ import { createCursorEncoder, decodeCursorSlot, type ScanState } from './scan-cu
 import { checkKeysReplySize, keysInJob, randomkeyInJob, scanInJob } from './scan-in-job.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 import { createCommandBuilder } from '../support/command-builder.js';
+import { WorkMeter } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('generic');
 
@@ -30,6 +31,9 @@ const [scanMsMax, scanBytesMax] = [500, MiB];
 /** RANDOMKEY reads this many consecutive keys, and picks one of them at random. */
 const randomKeyCandidates = 32;
 const numberedDatabaseCandidates = 1000;
+
+const createMeter = ({ store }: CommandContext): WorkMeter =>
+  new WorkMeter(() => store.waitForTurn());
 
 async function scan(args: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const [cursorArg = noBytes, ...options] = args;
@@ -43,9 +47,8 @@ async function scan(args: readonly Buffer[], context: CommandContext): Promise<R
   const lengthMax = Math.min(count, keysPerPageMax);
   const page = await fillPage(context, { slots, database, prefix, cursor, lengthMax });
   const next = page.next === undefined ? 0 : scanCursors.issueCursor(page.next, slots);
-  const found = page.kvs.filter(
-    (kv) => glob.matches(kv.key) && (type === undefined || type === (kv.type || 'string')),
-  );
+  const ofType = page.kvs.filter((kv) => type === undefined || type === (kv.type || 'string'));
+  const found = await glob.filter(ofType, ({ key }) => key, createMeter(context));
   return array([bulk(String(next)), array(found.map(({ key }) => bulk(key)))]);
 }
 
@@ -120,6 +123,7 @@ async function resolveCursor(
 /** Handles KEYS. It encodes page by page, because a million keys at once would stall the node. */
 async function keys([pattern]: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const glob = compileGlob(pattern ?? Buffer.alloc(0));
+  const work = createMeter(context);
   const encodedPages: Buffer[] = [];
   let [count, bytes] = [0, 0];
   for await (const page of scanKeyPages(context, {
@@ -127,7 +131,7 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
     prefix: glob.prefix,
     lengthMax: keysPerPageMax,
   })) {
-    const found = page.filter(({ key }) => glob.matches(key));
+    const found = await glob.filter(page, ({ key }) => key, work);
     const encoded = encodeReply(array(found.map(({ key }) => bulk(key))), 2);
     // Only the elements are kept, which are the same in RESP2 and RESP3.
     encodedPages.push(encoded.subarray(encoded.indexOf('\n') + 1));

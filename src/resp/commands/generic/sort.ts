@@ -6,7 +6,7 @@ import { noBytes } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { getValueType, type Value } from '../../../shard/values/value.js';
+import { getValueType, type Values } from '../../../shard/values/value.js';
 import {
   parseFloatArg,
   parseIntegerArg,
@@ -20,10 +20,13 @@ import {
   type SlotCommand,
   type SlotHandler,
 } from '../../command.js';
-import { array, bulk, integer, nil } from '../../protocol/reply.js';
+import { integer } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { loadKeys, permissionsUnknownError, rethrowForClient } from '../support/undeclared-keys.js';
 import { storeResult } from '../support/key-changes.js';
+import { bulksReply } from '../support/array-replies.js';
+import { bytesPerUnit, lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
 
 const define = createCommandBuilder('generic');
 
@@ -112,23 +115,25 @@ async function loadSortedElements(
 ): Promise<readonly Buffer[]> {
   const value = keyspace.get(key);
   if (value === undefined) return [];
+  if (Buffer.isBuffer(value) || value.type === 'hash' || value.type === 'stream')
+    throw new WrongTypeError();
+  checkResultLength(value.size, order);
+  const { work } = keyspace;
   const elements = await listElements(value);
   if (!order.skipsSorting) {
-    if (order.by === undefined) return sortElements(elements, elements, order);
-    return sortElements(elements, await lookUp(order.by, elements, keyspace, job), order);
+    if (order.by === undefined) return sortElements(work, elements, elements, order);
+    return sortElements(work, elements, await lookUp(order.by, elements, keyspace, job), order);
   }
   // A set has no defined order. As in Redis, its members are sorted as text for STORE and scripts.
   if (getValueType(value) === 'set' && (order.store !== undefined || job?.isInScript === true))
-    return sortElements(elements, elements, { ...order, isAlpha: true });
+    return sortElements(work, elements, elements, { ...order, isAlpha: true });
   return order.isDescending ? elements.toReversed() : elements;
 }
 
-async function listElements(value: Value): Promise<readonly Buffer[]> {
-  if (Buffer.isBuffer(value) || value.type === 'hash' || value.type === 'stream')
-    throw new WrongTypeError();
+async function listElements(value: Values['list' | 'set' | 'zset']): Promise<readonly Buffer[]> {
   if (value.type === 'list') return value.slice(0, value.size);
   if (value.type === 'set') return value.members();
-  return (await value.select({})).map(({ member }) => member);
+  return value.work.map(await value.select({}), ({ member }) => member, lightUnits);
 }
 
 /**
@@ -144,7 +149,7 @@ async function lookUp(
 ): Promise<readonly (Buffer | undefined)[]> {
   if (pattern.length === 1 && pattern.includes('#')) return elements;
   const star = pattern.indexOf('*');
-  if (star < 0 || elements.length === 0) return elements.map(() => undefined);
+  if (star < 0 || elements.length === 0) return [];
   if (job?.permissions === undefined) throw permissionsUnknownError('SORT on other keys');
   const { permissions, limits } = job;
   const arrow = pattern.indexOf('->', star + 1);
@@ -152,6 +157,7 @@ async function lookUp(
   const suffix = pattern.subarray(star + 1, field.length > 0 ? arrow : undefined);
   const toKey = (element: Buffer): Buffer | undefined => {
     const key = Buffer.concat([pattern.subarray(0, star), element, suffix]);
+    keyspace.work.charge(key.length / bytesPerUnit);
     const storedKey = keyspace.toStoredKey(key);
     try {
       permissions.requireKey('read', storedKey);
@@ -167,7 +173,7 @@ async function lookUp(
   };
   const values: (Buffer | undefined)[] = [];
   for (let at = 0; at < elements.length; at += keysPerLoad) {
-    const keys = elements.slice(at, at + keysPerLoad).map(toKey);
+    const keys = await keyspace.work.map(elements.slice(at, at + keysPerLoad), toKey, 2);
     await loadKeys(
       keys.filter((key) => key !== undefined),
       keyspace,
@@ -182,11 +188,12 @@ async function lookUp(
  * Sorts elements by their weights: numerically, or bytewise for ALPHA. Elements with equal numbers
  * are ordered bytewise. A missing weight counts as 0, and for ALPHA comes first.
  */
-function sortElements(
+async function sortElements(
+  work: WorkMeter,
   elements: readonly Buffer[],
   weights: readonly (Buffer | undefined)[],
   { isAlpha, isDescending }: SortOptions,
-): readonly Buffer[] {
+): Promise<readonly Buffer[]> {
   const toSortScore = (weight: Buffer | undefined): number => {
     if (isAlpha) return weight === undefined ? 0 : 1;
     return weight === undefined || weight.length === 0
@@ -194,20 +201,21 @@ function sortElements(
       : parseFloatArg(weight, notSortableError);
   };
   const direction = isDescending ? -1 : 1;
-  return elements
-    .map((element, index) => {
-      const weight = weights[index];
-      return {
-        element,
-        number: toSortScore(weight),
-        text: isAlpha ? (weight ?? noBytes) : element,
-      };
-    })
-    .sort((left, right) => {
-      if (left.number !== right.number) return left.number < right.number ? -direction : direction;
-      return direction * Buffer.compare(left.text, right.text);
-    })
-    .map(({ element }) => element);
+  const weighted = await work.map(elements, (element, index) => {
+    const weight = weights[index];
+    work.charge((weight?.length ?? 0) / bytesPerUnit);
+    return {
+      element,
+      number: toSortScore(weight),
+      text: isAlpha ? (weight ?? noBytes) : element,
+    };
+  });
+  const sorted = await work.sort(weighted, (left, right) => {
+    if (left.number !== right.number) return left.number < right.number ? -direction : direction;
+    work.charge(left.text.length / bytesPerUnit);
+    return direction * Buffer.compare(left.text, right.text);
+  });
+  return work.map(sorted, ({ element }) => element, lightUnits);
 }
 
 /**
@@ -216,24 +224,31 @@ function sortElements(
  */
 export const resultElementsMax = 1_000_000;
 
+/** Throws if the result for a collection of this size is too long to return or to store. */
+function checkResultLength(size: number, { offset, count, gets, store }: SortOptions): void {
+  const length = Math.min(size - offset, count < 0 ? size : count) * Math.max(1, gets.length);
+  if (length > resultElementsMax)
+    throw new CommandError(`ERR SORT has more than ${resultElementsMax} elements: use LIMIT`);
+  if (store !== undefined) requireWithinBudget('records', length);
+}
+
 const sort: SlotHandler = async ([key = noBytes, ...args], keyspace, job) => {
   const order = parseSortOptions(args);
   const { offset, count, gets, store } = order;
   const all = await loadSortedElements(key, order, keyspace, job);
   const selected = all.slice(offset, count < 0 ? undefined : offset + count);
-  if (selected.length * Math.max(1, gets.length) > resultElementsMax)
-    throw new CommandError(`ERR SORT has more than ${resultElementsMax} elements: use LIMIT`);
+  const { work } = keyspace;
   const columns: (readonly (Buffer | undefined)[])[] = [];
   for (const pattern of gets) columns.push(await lookUp(pattern, selected, keyspace, job));
-  const values =
-    gets.length === 0 ? selected : selected.flatMap((_, at) => columns.map((column) => column[at]));
-  if (store === undefined) return array(values.map((value) => (value ? bulk(value) : nil)));
-  const list = newCollection('list');
-  await list.splice(
-    0,
-    0,
-    values.map((value) => value ?? noBytes),
-  );
+  if (gets.length === 0) columns.push(selected);
+  const values: (Buffer | undefined)[] = [];
+  const addRow = (_: Buffer, at: number): void => {
+    for (const column of columns) values.push(column[at]);
+  };
+  await work.forEach(selected, addRow, columns.length * lightUnits);
+  if (store === undefined) return bulksReply(work, values);
+  const list = newCollection('list', work);
+  await list.splice(0, 0, await work.map(values, (value) => value ?? noBytes, lightUnits));
   storeResult(keyspace, store, list.size > 0 ? list : undefined, 'sortstore');
   return integer(values.length);
 };

@@ -1,9 +1,8 @@
 /** RENAME, COPY and MOVE, which move or copy a value to another key or database. */
 import { noBytes } from '../../../bytes.js';
-import { KvError } from '../../../errors.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
 import { checkKey } from '../../../router/convert.js';
-import { changedElementsMax } from '../../../shard/values/collection-value.js';
-import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
+import { copyCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { Collection, Value } from '../../../shard/values/value.js';
@@ -70,13 +69,10 @@ function notify(keyspace: TransactionKeyspace, event: KeyspaceEvent, target: Tar
  * Rejects with KvError if one job cannot write that many.
  */
 function loadElements(value: Collection): Promise<Collection> {
-  const length = value.type === 'stream' ? value.head.length : value.size;
-  if (length > changedElementsMax && value.stored !== undefined)
-    throw new KvError(
-      `the collection to be copied has ${length} elements, the limit is ${changedElementsMax}: only RENAME between keys with the same {tag} needs no copy`,
-      { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: changedElementsMax, size: length },
-    );
-  return loadIntoMemory(value);
+  // The size of a stream includes its garbage, which is not copied.
+  requireWithinBudget('records', value.type === 'stream' ? value.head.length : value.size);
+  if (value.type !== 'stream') requireWithinBudget('bytes', value.byteLength);
+  return copyCollection(value);
 }
 
 /**
@@ -188,9 +184,7 @@ const copy: SlotHandler = async ([from = noBytes, key = noBytes, ...options], ke
   const found = keyspace.get(from);
   if (found === undefined || (!shouldReplace && exists(keyspace, target))) return integer(0);
   // Collections are modified in place, so two keys must never share one.
-  const value = Buffer.isBuffer(found)
-    ? found
-    : decodeCollection(found.type, (await loadElements(found)).encode());
+  const value = Buffer.isBuffer(found) ? found : await loadElements(found);
   store(keyspace, target, { value, expiresAtMs: keyspace.getExpiry(from) });
   notify(keyspace, 'copy_to', target);
   return integer(1);

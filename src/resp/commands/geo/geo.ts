@@ -35,11 +35,14 @@ import {
 import { storeSortedSet } from '../support/scored-members.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { zadd } from '../zset/members.js';
+import { arrayReply } from '../support/array-replies.js';
 
 const define = createCommandBuilder('geo');
 
 /** A search reads this many members at a time. */
 const membersPerPage = 500;
+/** The work of encoding or decoding one geohash. */
+const geohashUnits = 2;
 
 interface GeoMatch extends ScoredMember {
   readonly point: GeoPoint;
@@ -47,23 +50,25 @@ interface GeoMatch extends ScoredMember {
   readonly distance: number;
 }
 
-const geoadd: SlotHandler = (args, keyspace) => {
-  const [key = noBytes, ...rest] = args;
-  const isFlag = (arg: Buffer): boolean => ['NX', 'XX', 'CH'].includes(toUpperCase(arg));
-  const firstPointIndex = rest.findIndex((arg) => !isFlag(arg));
-  const [flags, triples] =
-    firstPointIndex < 0
-      ? [rest, []]
-      : [rest.slice(0, firstPointIndex), rest.slice(firstPointIndex)];
-  const hasNxAndXx = ['NX', 'XX'].every((name) => flags.some((flag) => toUpperCase(flag) === name));
+const geoadd: SlotHandler = async ([key = noBytes, ...rest], keyspace) => {
+  const { work } = keyspace;
+  const flags = new Set<string>();
+  let flagsEnd = 0;
+  for (; ['NX', 'XX', 'CH'].includes(toUpperCase(rest[flagsEnd])); flagsEnd++) {
+    if (work.charge()) await work.pause();
+    flags.add(toUpperCase(rest[flagsEnd]));
+  }
+  const triples = rest.slice(flagsEnd);
+  const hasNxAndXx = flags.has('NX') && flags.has('XX');
   if (triples.length === 0 || triples.length % 3 !== 0 || hasNxAndXx)
     throw new CommandError(syntaxError);
   const scored: Buffer[] = [];
   for (let index = 0; index < triples.length; index += 3) {
+    if (work.charge(geohashUnits)) await work.pause();
     const score = encodeGeohash(parsePoint(triples[index], triples[index + 1]));
     scored.push(Buffer.from(String(score)), triples[index + 2] ?? noBytes);
   }
-  return zadd([key, ...flags, ...scored], keyspace);
+  return zadd([key].concat(rest.slice(0, flagsEnd), scored), keyspace);
 };
 
 async function findMemberPoints(
@@ -74,6 +79,7 @@ async function findMemberPoints(
   set?.expect(members);
   const points: (GeoPoint | undefined)[] = [];
   for (const member of members) {
+    if (keyspace.work.charge(geohashUnits)) await keyspace.work.pause();
     const score = await set?.score(member);
     points.push(score === undefined ? undefined : decodeGeohash(score));
   }
@@ -147,6 +153,7 @@ async function findMatches(
   const found: GeoMatch[] = [];
   for await (const page of scanCandidates(set, shape, center)) {
     for (const { member, score } of page) {
+      if (keyspace.work.charge(geohashUnits)) await keyspace.work.pause();
       const point = decodeGeohash(score);
       const distanceAway =
         point === undefined ? undefined : measureDistanceIfInside(shape, center, point);
@@ -157,9 +164,10 @@ async function findMatches(
   }
   if (isAny) found.splice(count);
   const order = search.order ?? (count === Infinity || isAny ? undefined : 'ASC');
-  if (order !== undefined)
-    found.sort((a, b) => (order === 'ASC' ? 1 : -1) * (a.distance - b.distance));
-  return found.slice(0, count);
+  if (order === undefined) return found;
+  const direction = order === 'ASC' ? 1 : -1;
+  const sorted = await keyspace.work.sort(found, (a, b) => direction * (a.distance - b.distance));
+  return sorted.slice(0, count);
 }
 
 function matchReply(
@@ -203,13 +211,17 @@ async function executeSearch(
   if (search.isAny && search.count === undefined)
     throw new CommandError('ERR the ANY argument requires COUNT argument');
   const found = await findMatches(key, search, keyspace);
-  if (target === undefined) return array(found.map((match) => matchReply(match, replyOptions)));
+  if (target === undefined)
+    return arrayReply(keyspace.work, found, (match) => matchReply(match, replyOptions), 1);
   const getStoredScore = (match: GeoMatch): number =>
     storesDistance ? match.distance : match.score;
   return storeSortedSet(
     keyspace,
     target,
-    found.map((match) => ({ member: match.member, score: getStoredScore(match) })),
+    await keyspace.work.map(found, (match) => ({
+      member: match.member,
+      score: getStoredScore(match),
+    })),
     ownTarget === undefined ? 'georadiusstore' : 'geosearchstore',
   );
 }
@@ -250,17 +262,19 @@ function defineRadiusCommands(
 }
 
 const geopos: SlotHandler = async (args, keyspace) =>
-  array(
-    (await findMemberPoints(args, keyspace)).map((point) =>
-      point === undefined ? nilArray : pointReply(point),
-    ),
+  arrayReply(
+    keyspace.work,
+    await findMemberPoints(args, keyspace),
+    (point) => (point === undefined ? nilArray : pointReply(point)),
+    1,
   );
 
 const geohash: SlotHandler = async (args, keyspace) =>
-  array(
-    (await findMemberPoints(args, keyspace)).map((point) =>
-      point === undefined ? nil : bulk(formatGeohash(point)),
-    ),
+  arrayReply(
+    keyspace.work,
+    await findMemberPoints(args, keyspace),
+    (point) => (point === undefined ? nil : bulk(formatGeohash(point))),
+    geohashUnits,
   );
 
 const geosearch: SlotHandler = (args, keyspace) =>
@@ -270,9 +284,9 @@ const geosearchstore: SlotHandler = ([target = noBytes, ...args], keyspace) =>
   executeSearch(args, keyspace, { name: 'geosearchstore', storeMode: 'always', target });
 
 export const geoCommands: readonly SlotCommand[] = [
-  define.write('geoadd', -5, geoadd),
-  define.read('geopos', -2, geopos),
-  define.read('geohash', -2, geohash),
+  define.write('geoadd', -5, geoadd, { isBulk: true }),
+  define.read('geopos', -2, geopos, { isBulk: true }),
+  define.read('geohash', -2, geohash, { isBulk: true }),
   define.read('geodist', -4, geodist),
   define.read('geosearch', -7, geosearch),
   define.write('geosearchstore', -8, geosearchstore, { keys: firstTwoKeys, permission: 'store' }),

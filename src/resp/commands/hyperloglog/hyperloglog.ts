@@ -12,9 +12,13 @@ import { setKeepingExpiry } from '../support/strings.js';
 
 const define = createCommandBuilder('hyperloglog');
 
+/** The work of one pass over a sketch's registers. */
+const sketchUnits = 50;
+
 function findSketch(key: Buffer, keyspace: TransactionKeyspace): HyperLogLog | undefined {
   const value = keyspace.find(key, 'string');
   if (value === undefined) return undefined;
+  keyspace.work.charge(sketchUnits);
   const found = decodeSketch(value);
   if (found === undefined)
     throw new CommandError('WRONGTYPE Key is not a valid HyperLogLog string value.');
@@ -31,34 +35,47 @@ function decodeSketch(value: Buffer): HyperLogLog | undefined {
   }
 }
 
-function pfadd(
+async function pfadd(
   [key = noBytes, ...elements]: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): Reply {
+): Promise<Reply> {
   const old = findSketch(key, keyspace);
   const sketch = old ?? new HyperLogLog();
-  const changes = elements.filter((element) => sketch.add(element)).length;
-  if (old !== undefined && changes === 0) return integer(0);
+  keyspace.work.charge(sketchUnits);
+  const hasChanged = await sketch.addAll(elements, keyspace.work);
+  if (old !== undefined && !hasChanged) return integer(0);
   setKeepingExpiry(keyspace, key, sketch.encode(), 'pfadd');
   return integer(1);
 }
 
-function mergeSketches(args: readonly Buffer[], keyspace: TransactionKeyspace): HyperLogLog {
+async function mergeSketches(
+  args: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Promise<HyperLogLog> {
   const union = new HyperLogLog();
-  for (const sketch of args.map((key) => findSketch(key, keyspace)))
+  keyspace.work.charge(sketchUnits);
+  await keyspace.work.forEach(args, (key) => {
+    const sketch = findSketch(key, keyspace);
     if (sketch !== undefined) union.merge(sketch);
+  });
   return union;
 }
 
-const pfcount: SlotHandler = (args, keyspace) => integer(mergeSketches(args, keyspace).count());
+const pfcount: SlotHandler = async (args, keyspace) =>
+  integer((await mergeSketches(args, keyspace)).count());
 
-const pfmerge: SlotHandler = (args, keyspace) => {
-  setKeepingExpiry(keyspace, args[0] ?? noBytes, mergeSketches(args, keyspace).encode(), 'pfadd');
+const pfmerge: SlotHandler = async (args, keyspace) => {
+  setKeepingExpiry(
+    keyspace,
+    args[0] ?? noBytes,
+    (await mergeSketches(args, keyspace)).encode(),
+    'pfadd',
+  );
   return ok;
 };
 
 export const hyperLogLogCommands: readonly SlotCommand[] = [
-  define.write('pfadd', -2, pfadd),
-  define.read('pfcount', -2, pfcount, { keys: allKeys }),
-  define.write('pfmerge', -2, pfmerge, { keys: allKeys, permission: 'store' }),
+  define.write('pfadd', -2, pfadd, { isBulk: true }),
+  define.read('pfcount', -2, pfcount, { keys: allKeys, isBulk: true }),
+  define.write('pfmerge', -2, pfmerge, { keys: allKeys, permission: 'store', isBulk: true }),
 ];

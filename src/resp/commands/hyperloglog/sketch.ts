@@ -5,6 +5,8 @@
  * An element's hash selects a register, which keeps the longest run of zero bits seen so far. The
  * dense and sparse encodings match those of Redis, so values can be copied from Redis.
  */
+import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+
 const registerCount = 16_384;
 const registerIndexBits = 14n;
 /** The number of hash bits in which a run of zeros is counted. */
@@ -52,9 +54,15 @@ export class HyperLogLog {
     return Buffer.concat([header, sparse ?? encodeDense(this.registers)]);
   }
 
-  /** Adds an element to the sketch. Returns whether the estimated cardinality may have changed. */
-  add(element: Buffer): boolean {
-    const hash = murmur64(element);
+  /** Adds elements to the sketch. Returns whether the estimated cardinality may have changed. */
+  async addAll(elements: readonly Buffer[], work: WorkMeter): Promise<boolean> {
+    let hasChanged = false;
+    for (const element of elements)
+      if (this.addHash(await murmur64(element, work))) hasChanged = true;
+    return hasChanged;
+  }
+
+  private addHash(hash: bigint): boolean {
     const index = Number(hash % BigInt(registerCount));
     let run = 1;
     for (
@@ -67,7 +75,8 @@ export class HyperLogLog {
   }
 
   merge(other: HyperLogLog): void {
-    for (const [index, run] of other.registers.entries()) this.raiseRegister(index, run);
+    for (let index = 0; index < registerCount; index++)
+      this.raiseRegister(index, other.registers[index] ?? 0);
   }
 
   /**
@@ -121,10 +130,12 @@ function sigma(fraction: number): number {
 
 /** Decodes the dense encoding, which packs 6 bits per register, least significant bits first. */
 function decodeDense(bytes: Buffer): Uint8Array {
-  return Uint8Array.from({ length: registerCount }, (_, index) => {
-    const [at, shift] = [Math.floor((index * 6) / 8), (index * 6) % 8];
-    return (((bytes[at] ?? 0) | ((bytes[at + 1] ?? 0) << 8)) >> shift) & 63;
-  });
+  const registers = new Uint8Array(registerCount);
+  for (let index = 0; index < registerCount; index++) {
+    const at = (index * 6) >> 3;
+    registers[index] = (((bytes[at] ?? 0) | ((bytes[at + 1] ?? 0) << 8)) >> ((index * 6) % 8)) & 63;
+  }
+  return registers;
 }
 
 function encodeDense(registers: Uint8Array): Buffer {
@@ -150,7 +161,7 @@ function encodeDense(registers: Uint8Array): Buffer {
 function decodeSparse(bytes: Buffer): Uint8Array {
   const registers = new Uint8Array(registerCount);
   let index = 0;
-  for (let at = 0; at < bytes.byteLength; at++) {
+  for (let at = 0; at < bytes.byteLength && index <= registerCount; at++) {
     const byte = bytes.readUInt8(at);
     if (byte >= 128) {
       const end = index + (byte & 3) + 1;
@@ -187,14 +198,17 @@ function encodeSparse(registers: Uint8Array): Buffer | undefined {
  * Computes MurmurHash64A with Redis' seed, so that an element maps to the same register as in
  * Redis.
  */
-function murmur64(bytes: Buffer): bigint {
+async function murmur64(bytes: Buffer, work: WorkMeter): Promise<bigint> {
+  if (work.charge()) await work.pause();
   const factor = 0xc6a4a7935bd1e995n;
   const multiply = (value: bigint): bigint => BigInt.asUintN(64, value * factor);
   const xorShift = (value: bigint): bigint => value ^ (value >> 47n);
   const tail = bytes.byteLength % 8;
   let hash = 0xadc83b19n ^ multiply(BigInt(bytes.byteLength));
-  for (let index = 0; index + 8 <= bytes.byteLength; index += 8)
+  for (let index = 0; index + 8 <= bytes.byteLength; index += 8) {
+    if (work.charge(lightUnits)) await work.pause();
     hash = multiply(hash ^ multiply(xorShift(multiply(bytes.readBigUInt64LE(index)))));
+  }
   if (tail > 0) {
     const last = Buffer.alloc(8);
     bytes.copy(last, 0, bytes.byteLength - tail);

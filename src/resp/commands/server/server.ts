@@ -23,6 +23,7 @@ import { memoryCommand } from './memory.js';
 import { latencyCommand, slowLogCommand } from './slow-log.js';
 import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';
+import { checkPatternLength } from '../support/scan-options.js';
 
 const define = createCommandBuilder('server');
 
@@ -47,6 +48,7 @@ function config(args: readonly Buffer[], context: CommandContext): Reply | Promi
   switch (toUpperCase(subcommand)) {
     case 'GET': {
       if (texts.length === 0) throw arityError('config|get');
+      checkPatternLength(Buffer.concat(rest));
       const patterns = texts.map((text) => new Glob(Buffer.from(text.toLowerCase(), 'latin1')));
       const found = new Map(parameters.find(patterns));
       const hasDatabases = cluster === undefined && hasFeature(clusterLevel?.() ?? 0, 'databases');

@@ -4,15 +4,16 @@ import { newCollection } from '../../../shard/values/collections.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
+import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 
 /**
  * Returns the set at a key, or an empty set if the key is missing. The key is not created, so
  * callers may only read or delete members.
  */
 export function findSetOrEmpty(keyspace: TransactionKeyspace, key = noBytes): SetValue {
-  return keyspace.find(key, 'set') ?? newCollection('set');
+  return keyspace.find(key, 'set') ?? newCollection('set', keyspace.work);
 }
 
-export function setReply(members: readonly Buffer[]): Reply {
-  return { kind: 'set', items: members.map(bulk) };
+export async function setReply(work: WorkMeter, members: readonly Buffer[]): Promise<Reply> {
+  return { kind: 'set', items: await work.map(members, bulk, lightUnits) };
 }

@@ -10,6 +10,8 @@ import { sampleElements, sampleDistinct, type SampleSource } from '../support/ra
 import { setAlgebraCommands } from './algebra.js';
 import { setReply, findSetOrEmpty } from './members.js';
 import { createCommandBuilder } from '../support/command-builder.js';
+import { bulksReply } from '../support/array-replies.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
 
 const define = createCommandBuilder('set');
 
@@ -75,7 +77,7 @@ async function srandmember(
   if (arg === undefined) return bulkOrNil(await findSetOrEmpty(keyspace, key).pickRandom(random()));
   const count = parseIntegerArg(arg);
   const set = findSetOrEmpty(keyspace, key);
-  return array((await sampleElements(toSampleSource(set), count, random)).map(bulk));
+  return bulksReply(keyspace.work, await sampleElements(toSampleSource(set), count, keyspace));
 }
 
 function toSampleSource(set: SetValue): SampleSource<Buffer> {
@@ -104,11 +106,12 @@ async function spop(
   }
   const count = parseCountArg(arg, 0, 'ERR value is out of range, must be positive');
   const set = findSetOrEmpty(keyspace, key);
-  const members = await sampleDistinct(toSampleSource(set), count, keyspace.random);
+  if (count < set.size) requireWithinBudget('records', count);
+  const members = await sampleDistinct(toSampleSource(set), count, keyspace);
   set.expect(members);
   for (const member of members) await set.delete(member);
   if (members.length > 0) keyspace.notify('spop', key);
-  return setReply(members);
+  return setReply(keyspace.work, members);
 }
 
 const scard: SlotHandler = ([key], keyspace) => integer(findSetOrEmpty(keyspace, key).size);
@@ -120,22 +123,19 @@ const smismember: SlotHandler = async (args, keyspace) =>
   array(await checkMemberships(args, keyspace));
 
 const smembers: SlotHandler = async ([key], keyspace) =>
-  setReply(await findSetOrEmpty(keyspace, key).members());
+  setReply(keyspace.work, await findSetOrEmpty(keyspace, key).members());
 
-const sscan = createElementScanHandler('set', async (set, cursor, count) => {
-  const { elements, next } = await set.scan(cursor, count);
-  return { elements: elements.map(({ name }) => [name]), next };
-});
+const sscan = createElementScanHandler('set');
 
 export const setCommands: readonly SlotCommand[] = [
   define.read('scard', 2, scard),
   define.read('sismember', 3, sismember),
-  define.read('smismember', -3, smismember),
+  define.read('smismember', -3, smismember, { isBulk: true }),
   define.read('smembers', 2, smembers),
   define.read('srandmember', -2, srandmember),
   define.read('sscan', -3, sscan),
-  define.write('sadd', -3, sadd, { permission: 'write' }),
-  define.write('srem', -3, srem, { permission: 'write', needsDiskSpace: false }),
+  define.write('sadd', -3, sadd, { permission: 'write', isBulk: true }),
+  define.write('srem', -3, srem, { permission: 'write', needsDiskSpace: false, isBulk: true }),
   define.write('spop', -2, spop, { needsDiskSpace: false }),
   define.write('smove', 4, smove, { keys: firstTwoKeys, permission: 'move' }),
   ...setAlgebraCommands,

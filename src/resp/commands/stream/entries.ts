@@ -16,7 +16,7 @@ import {
   toUpperCase,
 } from '../../protocol/arguments.js';
 import { array, integer, nil, nilArray, ok } from '../../protocol/reply.js';
-import { entryReply, idReply, isSymbol, parseBound, parseId } from './support.js';
+import { toEntryReplies, idReply, isSymbol, parseBound, parseId } from './support.js';
 
 type Threshold =
   | { readonly kind: 'MAXLEN'; readonly length: number }
@@ -150,7 +150,10 @@ export const xdel: SlotHandler = async ([key = noBytes, ...ids], keyspace) => {
   const stream = keyspace.find(key, 'stream');
   if (stream === undefined) return integer(0);
   let count = 0;
-  for (const id of ids.map((arg) => parseId(arg))) if (await stream.delete(id)) count++;
+  for (const id of await keyspace.work.map(ids, (arg) => parseId(arg))) {
+    if (keyspace.work.charge()) await keyspace.work.pause();
+    if (await stream.delete(id)) count++;
+  }
   if (count > 0) keyspace.notify('xdel', key);
   return integer(count);
 };
@@ -171,7 +174,8 @@ export function createRangeHandler(reverse: boolean): SlotHandler {
     const stream = keyspace.find(key, 'stream');
     if (stream === undefined) return array([]);
     if (count <= 0) return nilArray;
-    return array((await stream.select({ first, last, reverse, count })).map(entryReply));
+    const entries = await stream.select({ first, last, reverse, count });
+    return array(await toEntryReplies(keyspace.work, entries));
   };
 }
 

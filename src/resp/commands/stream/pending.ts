@@ -25,12 +25,14 @@ import {
   requireStreamAndGroup,
   tryParseId,
 } from './support.js';
+import type { WorkMeter } from '../../../shard/values/work-meter.js';
 
 export const xack: SlotHandler = async ([key = noBytes, name = noBytes, ...ids], keyspace) => {
   const group = await keyspace.find(key, 'stream')?.findGroup(name);
   if (group === undefined) return integer(0);
   let count = 0;
-  for (const id of ids.map((arg) => parseId(arg))) if (await group.acknowledge(id)) count++;
+  for (const id of await keyspace.work.map(ids, (arg) => parseId(arg)))
+    if (await group.acknowledge(id)) count++;
   return integer(count);
 };
 
@@ -38,19 +40,23 @@ export const xack: SlotHandler = async ([key = noBytes, name = noBytes, ...ids],
 const getIdleMs = ({ deliveredMs }: PendingEntry, nowMs: number): number =>
   Math.max(0, nowMs - deliveredMs);
 
-async function summarizePending(group: ConsumerGroup): Promise<Reply> {
+async function summarizePending(group: ConsumerGroup, work: WorkMeter): Promise<Reply> {
   const { pendingCount, firstPendingId } = group.state;
   const [last] = await group.listPending({ reverse: true }, 1);
   if (last === undefined) return array([integer(0), nil, nil, nilArray]);
-  const owners = (await group.listConsumers())
-    .filter((consumer) => consumer.pendingCount > 0)
-    .map((consumer) => array([bulk(consumer.name), bulk(String(consumer.pendingCount))]));
+  const consumers = (await group.listConsumers()).filter((each) => each.pendingCount > 0);
+  const owners = await work.map(consumers, (consumer) =>
+    array([bulk(consumer.name), bulk(String(consumer.pendingCount))]),
+  );
   return array([integer(pendingCount), idReply(firstPendingId), idReply(last.id), array(owners)]);
 }
 
 export const xpending: SlotHandler = async ([key = noBytes, name = noBytes, ...args], keyspace) => {
   if (args.length === 0)
-    return summarizePending((await requireStreamAndGroup(keyspace, key, name)).group);
+    return summarizePending(
+      (await requireStreamAndGroup(keyspace, key, name)).group,
+      keyspace.work,
+    );
   if (args.length < 3 || args.length > 6) throw new CommandError(syntaxError);
   const hasIdle = toUpperCase(args[0]) === 'IDLE';
   const idleMsMin = hasIdle ? parseIntegerArg(args[1]) : 0;
@@ -65,7 +71,7 @@ export const xpending: SlotHandler = async ([key = noBytes, name = noBytes, ...a
   const isIdle = (pending: PendingEntry): boolean => getIdleMs(pending, nowMs) >= idleMsMin;
   const found = await group.listPending({ first, last, consumer }, count, isIdle);
   return array(
-    found.map((pending) =>
+    await keyspace.work.map(found, (pending) =>
       array([
         idReply(pending.id),
         bulk(pending.consumerName),
@@ -85,7 +91,11 @@ interface ClaimOptions {
   lastId: StreamId;
 }
 
-function parseClaimOptions(args: readonly Buffer[], nowMs: number): ClaimOptions {
+async function parseClaimOptions(
+  args: readonly Buffer[],
+  nowMs: number,
+  work: WorkMeter,
+): Promise<ClaimOptions> {
   const options = {
     deliveredMs: nowMs,
     retryCount: -1n,
@@ -94,6 +104,7 @@ function parseClaimOptions(args: readonly Buffer[], nowMs: number): ClaimOptions
     lastId: 0n,
   };
   for (let at = 0; at < args.length; at++) {
+    if (work.charge()) await work.pause();
     const [name, hasValue] = [toUpperCase(args[at]), at + 1 < args.length];
     const parseValue = (): bigint =>
       parseLongArg(args[++at], `ERR Invalid ${name} option argument for XCLAIM`);
@@ -144,10 +155,12 @@ export const xclaim: SlotHandler = async (args, keyspace) => {
   const { stream, group } = await requireStreamAndGroup(keyspace, key, name);
   const idleMsMin = parseIntegerArg(idleArg, 'ERR Invalid min-idle-time argument for XCLAIM');
   const ids: StreamId[] = [];
-  for (let id = tryParseId(rest[0]); id !== undefined; id = tryParseId(rest[ids.length]))
+  for (let id = tryParseId(rest[0]); id !== undefined; id = tryParseId(rest[ids.length])) {
+    if (keyspace.work.charge()) await keyspace.work.pause();
     ids.push(id);
+  }
   const { nowMs } = keyspace;
-  const options = parseClaimOptions(rest.slice(ids.length), nowMs);
+  const options = await parseClaimOptions(rest.slice(ids.length), nowMs, keyspace.work);
   await checkConsumer(group, consumerName);
   if (options.isForced) checkLimit('pending entries per group', group.state.pendingCount + 1);
   if (options.lastId > group.state.lastDeliveredId) {
@@ -176,7 +189,7 @@ export const xautoclaim: SlotHandler = async (args, keyspace) => {
   const idleMsMin = parseIntegerArg(idleArg, 'ERR Invalid min-idle-time argument for XAUTOCLAIM');
   const first = parseBound(start, 'start');
   const { nowMs } = keyspace;
-  const options = parseClaimOptions([], nowMs);
+  const options = await parseClaimOptions([], nowMs, keyspace.work);
   let count = 100;
   for (let at = 0; at < rest.length; at++) {
     const option = toUpperCase(rest[at]);

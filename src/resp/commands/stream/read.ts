@@ -25,8 +25,10 @@ import {
   isSymbol,
   parseId,
   requireStreamAndGroup,
+  toEntryReplies,
   tryParseId,
 } from './support.js';
+import type { WorkMeter } from '../../../shard/values/work-meter.js';
 
 interface ReadRequest {
   count: number;
@@ -105,10 +107,11 @@ function toReply(entries: readonly (readonly [key: Reply, entries: Reply])[]): R
 
 async function readStreams(
   args: readonly Buffer[],
+  work: WorkMeter,
   findStream: (key: Buffer) => StreamValue | undefined,
 ): Promise<Reply> {
   const { keys, ids, count } = parseRequest(args, false);
-  const sources = keys.map((key, at) => {
+  const sources = await work.map(keys, (key, at) => {
     const stream = findStream(key);
     if (isSymbol(ids[at], '>'))
       throw new CommandError(
@@ -119,20 +122,21 @@ async function readStreams(
   const found: [Reply, Reply][] = [];
   let bytesMax = deliveredBytesMax;
   for (const { key, stream, after } of sources) {
+    if (work.charge()) await work.pause();
     if (stream === undefined || after === undefined || bytesMax <= 0) continue;
     const entries = await stream.select({ first: after + 1n, count, bytesMax });
     for (const entry of entries) bytesMax -= measureEntry(entry);
-    if (entries.length > 0) found.push([bulk(key), array(entries.map(entryReply))]);
+    if (entries.length > 0) found.push([bulk(key), array(await toEntryReplies(work, entries))]);
   }
   return toReply(found);
 }
 
 export const xread: SlotHandler = (args, keyspace) =>
-  readStreams(args, (key) => keyspace.find(key, 'stream'));
+  readStreams(args, keyspace.work, (key) => keyspace.find(key, 'stream'));
 
 /** Repeats a blocked XREAD, which keeps waiting while a key holds another type. */
 const resumeXread: SlotHandler = (args, keyspace) =>
-  readStreams(args, (key) => {
+  readStreams(args, keyspace.work, (key) => {
     const value = keyspace.get(key);
     return value instanceof StreamValue ? value : undefined;
   });
@@ -163,7 +167,7 @@ async function deliverNew(read: GroupRead): Promise<readonly Reply[] | undefined
       await group.assign({ id: entry.id, consumerName, deliveredMs: nowMs, deliveryCount: 1n });
   }
   await group.save();
-  return entries.map(entryReply);
+  return toEntryReplies(stream.work, entries);
 }
 
 /** Delivers the consumer's pending entries again. A deleted entry has nil in place of its fields. */

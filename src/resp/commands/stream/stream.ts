@@ -19,7 +19,7 @@ const consumption = { needsDiskSpace: false };
 export const streamCommands: readonly SlotCommand[] = [
   define.write('xadd', -5, xadd, { permission: 'write' }),
   define.write('xtrim', -4, xtrim, removal),
-  define.write('xdel', -3, xdel, removal),
+  define.write('xdel', -3, xdel, { ...removal, isBulk: true }),
   define.write('xsetid', -3, xsetid, { permission: 'write' }),
   define.write('xrestore', -4, xrestore, { permission: 'write' }),
   define.read('xlen', 2, xlen),
@@ -37,9 +37,9 @@ export const streamCommands: readonly SlotCommand[] = [
     ...consumption,
     permission: 'write',
   }),
-  define.write('xack', -4, xack, removal),
+  define.write('xack', -4, xack, { ...removal, isBulk: true }),
   define.read('xpending', -3, xpending),
-  define.write('xclaim', -6, xclaim, consumption),
+  define.write('xclaim', -6, xclaim, { ...consumption, isBulk: true }),
   define.write('xautoclaim', -6, xautoclaim, consumption),
   define.read('xinfo', -2, xinfo.execute, {
     ...keyAfterSubcommand,

@@ -12,6 +12,8 @@ import {
 import type { StreamEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
 import { CommandError } from '../../command.js';
 import { array, bulk, type Reply } from '../../protocol/reply.js';
+import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import type { Awaitable } from '../../../shard/values/awaitable.js';
 
 /**
  * One XREADGROUP or XAUTOCLAIM hands out at most this many entries, so that its writes fit into one
@@ -94,6 +96,16 @@ export function parseBound(arg: Buffer | undefined, side: 'start' | 'end'): Stre
 export const idReply = (id: StreamId): Reply => bulk(formatId(id));
 export const entryReply = ({ id, fields }: StreamEntry): Reply =>
   array([idReply(id), array(fields.map(bulk))]);
+
+export function toEntryReplies(
+  work: WorkMeter,
+  entries: readonly StreamEntry[],
+): Awaitable<Reply[]> {
+  return work.map(entries, (entry) => {
+    work.charge(entry.fields.length * lightUnits);
+    return entryReply(entry);
+  });
+}
 
 /** Returns a stream and one of its groups. Throws CommandError, ending in `suffix`, if one is missing. */
 export async function requireStreamAndGroup(

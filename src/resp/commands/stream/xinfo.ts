@@ -7,7 +7,14 @@ import { CommandError, type SlotHandler } from '../../command.js';
 import { parseIntegerArg, toUpperCase } from '../../protocol/arguments.js';
 import { array, bulk, integer, nil, type Reply } from '../../protocol/reply.js';
 import { buildContainer, type Container } from '../support/subcommands.js';
-import { entryReply, idReply, requireGroup, subcommandSyntaxError } from './support.js';
+import {
+  entryReply,
+  idReply,
+  requireGroup,
+  subcommandSyntaxError,
+  toEntryReplies,
+} from './support.js';
+import type { WorkMeter } from '../../../shard/values/work-meter.js';
 
 type Fields = Readonly<Record<string, Reply>>;
 
@@ -50,10 +57,15 @@ function describeHead({ head }: StreamValue): Fields {
 }
 
 /** Describes a group for FULL, with up to `count` entries in each list of pending entries. */
-async function describeGroupFully(group: ConsumerGroup, count: number): Promise<Reply> {
+async function describeGroupFully(
+  group: ConsumerGroup,
+  count: number,
+  work: WorkMeter,
+): Promise<Reply> {
   const consumers: Reply[] = [];
   for (const consumer of await group.listConsumers()) {
-    const owned = (await group.listPending({ consumer }, count)).map((each) =>
+    if (work.charge()) await work.pause();
+    const owned = await work.map(await group.listPending({ consumer }, count), (each) =>
       array([idReply(each.id), integer(each.deliveredMs), integer(each.deliveryCount)]),
     );
     consumers.push(
@@ -65,7 +77,8 @@ async function describeGroupFully(group: ConsumerGroup, count: number): Promise<
       }),
     );
   }
-  const pending = (await group.listPending({}, count)).map(
+  const pending = await work.map(
+    await group.listPending({}, count),
     ({ id, consumerName, deliveredMs, deliveryCount }) =>
       array([idReply(id), bulk(consumerName), integer(deliveredMs), integer(deliveryCount)]),
   );
@@ -97,16 +110,16 @@ const describeStream: SlotHandler = async ([key = noBytes, ...options], keyspace
     throw subcommandSyntaxError('XINFO', 'STREAM');
   const given = hasCount ? parseIntegerArg(options[2]) : defaultFullCount;
   const count = given < 0 ? defaultFullCount : given === 0 ? Infinity : given;
-  const entries = (await stream.select({ count })).map(entryReply);
+  const entries = await toEntryReplies(keyspace.work, await stream.select({ count }));
   const groups: Reply[] = [];
   for (const group of await stream.listGroups())
-    groups.push(await describeGroupFully(group, count));
+    groups.push(await describeGroupFully(group, count, keyspace.work));
   return toMap({ ...describeHead(stream), entries: array(entries), groups: array(groups) });
 };
 
 const describeGroups: SlotHandler = async ([key = noBytes], keyspace) =>
   array(
-    (await requireStream(keyspace, key).listGroups()).map((group) =>
+    await keyspace.work.map(await requireStream(keyspace, key).listGroups(), (group) =>
       toMap({
         name: bulk(group.name),
         consumers: integer(group.state.consumerCount),
@@ -119,7 +132,7 @@ const describeGroups: SlotHandler = async ([key = noBytes], keyspace) =>
 const describeConsumers: SlotHandler = async ([key = noBytes, groupName = noBytes], keyspace) => {
   const group = await requireGroup(requireStream(keyspace, key), key, groupName);
   return array(
-    (await group.listConsumers()).map(({ name, pendingCount, seenMs }) =>
+    await keyspace.work.map(await group.listConsumers(), ({ name, pendingCount, seenMs }) =>
       toMap({
         name: bulk(name),
         pending: integer(pendingCount),

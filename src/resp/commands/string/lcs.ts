@@ -5,13 +5,11 @@ import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/argume
 import { CommandError, firstTwoKeys, type SlotCommand } from '../../command.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
+import { moveUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('string');
 
-/**
- * The largest table that LCS may fill. A table of this size takes 64 MiB, and blocks the event loop
- * for about 0.1 s.
- */
+/** The largest table that LCS may fill. A table of this size takes 64 MiB. */
 export const tableCellsMax = 2 ** 24;
 
 /** A run of bytes that both strings contain, with its offset in each string. */
@@ -22,7 +20,11 @@ interface CommonRun {
 }
 
 /** Returns the runs that make up the longest common subsequence, from the last to the first. */
-function findMatches(firstString: Buffer, secondString: Buffer): readonly CommonRun[] {
+async function findMatches(
+  firstString: Buffer,
+  secondString: Buffer,
+  work: WorkMeter,
+): Promise<readonly CommonRun[]> {
   const width = secondString.byteLength + 1;
   if ((firstString.byteLength + 1) * width > tableCellsMax)
     throw new CommandError(
@@ -32,14 +34,20 @@ function findMatches(firstString: Buffer, secondString: Buffer): readonly Common
   // the other.
   const lengths = new Uint32Array((firstString.byteLength + 1) * width);
   const lengthAt = (i: number, j: number): number => lengths[i * width + j] ?? 0;
-  for (let i = 1; i <= firstString.byteLength; i++)
-    for (let j = 1; j <= secondString.byteLength; j++)
-      lengths[i * width + j] =
+  await work.forSlices(width, lengths.length, (from, to) => {
+    for (let cell = from; cell < to; cell++) {
+      const i = Math.floor(cell / width);
+      const j = cell - i * width;
+      if (j === 0) continue;
+      lengths[cell] =
         firstString[i - 1] === secondString[j - 1]
           ? lengthAt(i - 1, j - 1) + 1
           : Math.max(lengthAt(i - 1, j), lengthAt(i, j - 1));
+    }
+  });
   const matches: CommonRun[] = [];
   for (let [i, j] = [firstString.byteLength, secondString.byteLength]; i > 0 && j > 0;) {
+    if (work.charge(4 * moveUnits)) await work.pause();
     let length = 0;
     while (i > 0 && j > 0 && firstString[i - 1] === secondString[j - 1])
       [i, j, length] = [i - 1, j - 1, length + 1];
@@ -78,16 +86,16 @@ function getStringOrEmpty(key: Buffer, keyspace: TransactionKeyspace): Buffer {
   throw new CommandError('ERR The specified keys must contain string values');
 }
 
-function lcs(
+async function lcs(
   [first = noBytes, second = noBytes, ...args]: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): Reply {
+): Promise<Reply> {
   const [firstString, secondString] = [
     getStringOrEmpty(first, keyspace),
     getStringOrEmpty(second, keyspace),
   ];
   const { names, lengthMin } = parseLcsOptions(args);
-  const matches = findMatches(firstString, secondString);
+  const matches = await findMatches(firstString, secondString, keyspace.work);
   const total = integer(matches.reduce((sum, { length }) => sum + length, 0));
   if (names.has('LEN')) return total;
   if (!names.has('IDX'))

@@ -18,6 +18,7 @@ import { counterCommands } from './counters.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { checkStringLength, setKeepingExpiry, copyWithPadding } from '../support/strings.js';
 import { changeExpiry, deleteKey, storeResult } from '../support/key-changes.js';
+import { arrayReply } from '../support/array-replies.js';
 
 const define = createCommandBuilder('string');
 
@@ -142,17 +143,21 @@ function getrange(
  * Sets all key-value pairs. Returns false, and sets none, if `onlyIfAbsent` is set and any of the
  * keys exists.
  */
-function setAll(
+async function setAll(
   args: readonly Buffer[],
   keyspace: TransactionKeyspace,
   onlyIfAbsent: boolean,
-): boolean {
+): Promise<boolean> {
   if (args.length % 2 === 1) throw arityError(onlyIfAbsent ? 'msetnx' : 'mset');
-  const isKey = (_: Buffer, index: number): boolean => index % 2 === 0;
-  if (onlyIfAbsent && args.filter(isKey).some((key) => keyspace.get(key) !== undefined))
-    return false;
-  for (let index = 0; index < args.length; index += 2)
+  const { work } = keyspace;
+  for (let index = 0; onlyIfAbsent && index < args.length; index += 2) {
+    if (work.charge()) await work.pause();
+    if (keyspace.get(args[index] ?? noBytes) !== undefined) return false;
+  }
+  for (let index = 0; index < args.length; index += 2) {
+    if (work.charge()) await work.pause();
     storeResult(keyspace, args[index] ?? noBytes, args[index + 1] ?? noBytes, 'set');
+  }
   return true;
 }
 
@@ -161,20 +166,17 @@ const get: SlotHandler = ([key = noBytes], keyspace) => stringReply(keyspace.fin
 const strlen: SlotHandler = ([key = noBytes], keyspace) =>
   integer(keyspace.find(key, 'string')?.byteLength ?? 0);
 
-const mget: SlotHandler = (args, keyspace) =>
-  array(
-    args.map((key) => {
-      const value = keyspace.getType(key) === 'string' ? keyspace.find(key, 'string') : undefined;
-      return value === undefined ? nil : bulk(value);
-    }),
-  );
+const mget: SlotHandler = (args, keyspace) => {
+  const readKey = (key: Buffer): Reply =>
+    keyspace.getType(key) === 'string' ? stringReply(keyspace.find(key, 'string')) : nil;
+  return arrayReply(keyspace.work, args, readKey, 1);
+};
 
-const setnx: SlotHandler = (args, keyspace) => integer(setAll(args, keyspace, true) ? 1 : 0);
+const msetnx: SlotHandler = async (args, keyspace) =>
+  integer((await setAll(args, keyspace, true)) ? 1 : 0);
 
-const msetnx: SlotHandler = (args, keyspace) => integer(setAll(args, keyspace, true) ? 1 : 0);
-
-const mset: SlotHandler = (args, keyspace) => {
-  setAll(args, keyspace, false);
+const mset: SlotHandler = async (args, keyspace) => {
+  await setAll(args, keyspace, false);
   return ok;
 };
 
@@ -269,6 +271,7 @@ export const stringCommands: readonly SlotCommand[] = [
     keys: allKeys,
     mergeReplies: mergeMgetReplies,
     replyWithStrings: array,
+    isBulk: true,
   }),
   define.write('set', -3, set, {
     permission: 'write',
@@ -278,14 +281,19 @@ export const stringCommands: readonly SlotCommand[] = [
   }),
   defineSetex('setex', 'EX'),
   defineSetex('psetex', 'PX'),
-  define.write('setnx', 3, setnx, { ignoresValues: true }),
-  define.write('msetnx', -3, msetnx, { keys: keyValuePairPositions, ignoresValues: true }),
+  define.write('setnx', 3, msetnx, { ignoresValues: true }),
+  define.write('msetnx', -3, msetnx, {
+    keys: keyValuePairPositions,
+    ignoresValues: true,
+    isBulk: true,
+  }),
   define.write('mset', -3, mset, {
     ignoresValues: true,
     keys: keyValuePairPositions,
     permission: 'write',
     toWriteOperations: toMsetOperations,
     mergeReplies: () => ok,
+    isBulk: true,
   }),
   define.write('getset', 3, getset),
   define.write('getdel', 2, getdel, { needsDiskSpace: false }),

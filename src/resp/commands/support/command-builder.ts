@@ -66,6 +66,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     publishes: false,
     changesDatabase: false,
     needsDiskSpace: false,
+    isBulk: false,
     loadsKeys: false,
     ignoresValues: false,
     leavesSlot: undefined,

@@ -3,36 +3,33 @@
  * page.
  */
 import { noBytes } from '../../../bytes.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
-import type { CollectionType, Values } from '../../../shard/values/value.js';
+import type { NamedElement } from '../../../shard/values/named-elements.js';
 import { CommandError, type SlotHandler } from '../../command.js';
-import { array, bulk } from '../../protocol/reply.js';
+import { array, bulk, type Reply } from '../../protocol/reply.js';
 import { parseScanOptions } from './scan-options.js';
 
-/** An element's name, which MATCH tests, followed by its value or score if it has one. */
-type ScannedElement = readonly [name: Uint8Array, ...rest: Uint8Array[]];
-
-interface ElementPage {
-  readonly elements: readonly ScannedElement[];
-  /** The cursor of the next page, or 0 if the scan is complete. */
-  readonly next: number;
-}
-
-export function createElementScanHandler<T extends CollectionType>(
-  type: T,
-  readPage: (collection: Values[T], cursor: number, count: number) => Awaitable<ElementPage>,
+/** `formatContent` returns the value or score that follows an element's name in the reply. */
+export function createElementScanHandler(
+  type: 'hash' | 'set' | 'zset',
+  formatContent?: (element: NamedElement) => Buffer | string,
 ): SlotHandler {
   return async ([key = noBytes, cursor, ...options], keyspace) => {
     if (!/^([+-]?\d{1,20})?$/.test(cursor?.toString('latin1') ?? ''))
       throw new CommandError('ERR invalid cursor');
     const collection = keyspace.find(key, type);
     // For a missing key, Redis does not validate the options either.
-    if (collection === undefined) return pageReply({ elements: [], next: 0 });
+    if (collection === undefined) return pageReply([], 0);
     const { glob, count } = parseScanOptions(options, false);
-    const { elements, next } = await readPage(collection, Math.max(0, Number(cursor)), count);
-    return pageReply({ elements: elements.filter(([name]) => glob.matches(name)), next });
+    const { elements, next } = await collection.scan(Math.max(0, Number(cursor)), count);
+    const { work } = keyspace;
+    const items: Reply[] = [];
+    await work.forEach(await glob.filter(elements, ({ name }) => name, work), (element) => {
+      items.push(bulk(element.name));
+      if (formatContent !== undefined) items.push(bulk(formatContent(element)));
+    });
+    return pageReply(items, next);
   };
 }
 
-const pageReply = ({ elements, next }: ElementPage): ReturnType<typeof array> =>
-  array([bulk(String(next)), array(elements.flat().map(bulk))]);
+const pageReply = (items: readonly Reply[], next: number): Reply =>
+  array([bulk(String(next)), array(items)]);

@@ -31,7 +31,7 @@ export class LongDouble {
     if (text.length >= textLengthLimit) return undefined;
     const infinite = /^([+-]?)inf(inity)?$/i.exec(text);
     if (infinite !== null) return new LongDouble(infinite[1] === '-' ? -1n : 1n, overflowExponent);
-    const parts = /^([+-]?)(?=\.?\d)(\d*)\.?(\d*)(?:e([+-]?\d+))?$/i.exec(text);
+    const parts = /^([+-]?)(?=\.?\d)(\d*)(?:\.(\d*))?(?:e([+-]?\d+))?$/i.exec(text);
     if (parts === null) return undefined;
     const [, sign = '', whole = '', fraction = '', power = '0'] = parts;
     const digits = BigInt(`${whole}${fraction}`);

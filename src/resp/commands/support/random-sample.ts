@@ -3,6 +3,8 @@ import { MiB } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { toMapKey } from '../../../shard/values/packed.js';
 import { CommandError } from '../../command.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import { lightUnits } from '../../../shard/values/work-meter.js';
 
 const sampleBytesMax = 16 * MiB;
 /** The estimated memory overhead of one sampled element until the reply is sent. */
@@ -13,6 +15,8 @@ const elementOverheadBytes = 64;
  * element.
  */
 const smallCollectionLength = 1000;
+
+type Sampler = Pick<TransactionKeyspace, 'random' | 'work'>;
 
 /** A collection from which elements can be sampled. */
 export interface SampleSource<T> {
@@ -32,24 +36,24 @@ export interface SampleSource<T> {
 export async function sampleElements<T>(
   source: SampleSource<T>,
   count: number,
-  random: () => number,
+  sampler: Sampler,
 ): Promise<readonly T[]> {
-  if (count >= 0 || source.size === 0) return sampleDistinct(source, count, random);
+  if (count >= 0 || source.size === 0) return sampleDistinct(source, count, sampler);
   // Sampling with replacement could repeat a few elements until memory runs out.
   if (-count * (source.byteLength / source.size + elementOverheadBytes) > sampleBytesMax)
     throw new CommandError(
       `ERR value is out of range: so many elements take more than ${sampleBytesMax} bytes, ask for fewer`,
     );
-  const randomValues = Array.from({ length: -count }, random);
-  if (shouldReadAll(source, -count)) {
-    const all = await source.listAll();
-    return randomValues.flatMap((randomValue) =>
-      toArray(all[Math.floor(randomValue * all.length)]),
-    );
-  }
+  const { random, work } = sampler;
+  const all = shouldReadAll(source, -count) ? await source.listAll() : undefined;
   const chosen: T[] = [];
-  for (const randomValue of randomValues)
-    chosen.push(...toArray(await source.pickElement(randomValue)));
+  for (let left = -count; left > 0; left--) {
+    if (work.charge(lightUnits)) await work.pause();
+    const element = all
+      ? all[Math.floor(random() * all.length)]
+      : await source.pickElement(random());
+    if (element !== undefined) chosen.push(element);
+  }
   return chosen;
 }
 
@@ -57,18 +61,18 @@ export async function sampleElements<T>(
 export async function sampleDistinct<T>(
   source: SampleSource<T>,
   count: number,
-  random: () => number,
+  sampler: Sampler,
 ): Promise<readonly T[]> {
-  if (shouldReadAll(source, count)) return selectionSample(await source.listAll(), count, random);
+  if (shouldReadAll(source, count)) return selectionSample(await source.listAll(), count, sampler);
   const chosen = new Map<string, T>();
   // The number of tries is bounded, because some elements are much less likely to be picked than
   // others.
   for (let tries = 0; chosen.size < count && tries < 20 * count; tries++)
-    for (const element of toArray(await source.pickElement(random())))
+    for (const element of toArray(await source.pickElement(sampler.random())))
       chosen.set(toMapKey(source.getName(element)), element);
   return chosen.size === count
     ? [...chosen.values()]
-    : selectionSample(await source.listAll(), count, random);
+    : selectionSample(await source.listAll(), count, sampler);
 }
 
 const toArray = <T>(element: T | undefined): readonly T[] =>
@@ -81,11 +85,16 @@ const shouldReadAll = ({ size }: { readonly size: number }, count: number): bool
  * Selection sampling: picks each element with the probability (elements still wanted) / (elements
  * remaining).
  */
-function selectionSample<T>(all: readonly T[], count: number, random: () => number): readonly T[] {
-  let wanted = count;
-  return all.filter((_, index) => {
-    const isChosen = random() * (all.length - index) < wanted;
+function selectionSample<T>(
+  all: readonly T[],
+  count: number,
+  { random, work }: Sampler,
+): Awaitable<readonly T[]> {
+  let [wanted, remaining] = [count, all.length];
+  const choose = (): boolean => {
+    const isChosen = random() * remaining-- < wanted;
     if (isChosen) wanted--;
     return isChosen;
-  });
+  };
+  return work.filter(all, choose, lightUnits);
 }

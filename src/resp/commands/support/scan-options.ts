@@ -23,7 +23,7 @@ export function compileGlob(pattern: Buffer): Glob {
 }
 
 /**
- * Throws CommandError if a pattern is too long. A compiled pattern takes hundreds of bytes of
+ * Throws CommandError if a pattern is too long. A compiled pattern takes 32 bytes of
  * memory per byte of source.
  */
 export function checkPatternLength(pattern: Buffer): void {
@@ -32,16 +32,17 @@ export function checkPatternLength(pattern: Buffer): void {
 }
 
 export function parseScanOptions(args: readonly Buffer[], allowsType: boolean): ScanOptions {
-  let [glob, count, type] = [matchAllGlob, defaultScanCount, undefined as string | undefined];
+  let pattern: Buffer | undefined;
+  let [count, type] = [defaultScanCount, undefined as string | undefined];
   for (let index = 0; index < args.length; index += 2) {
     const [name, value] = [toUpperCase(args[index]), args[index + 1]];
     if (value === undefined) throw new CommandError(syntaxError);
-    if (name === 'MATCH') glob = compileGlob(value);
+    if (name === 'MATCH') pattern = value;
     else if (name === 'TYPE' && allowsType) type = value.toString('latin1').toLowerCase();
     else if (name === 'COUNT') {
       count = parseIntegerArg(value);
       if (count < 1) throw new CommandError(syntaxError);
     } else throw new CommandError(syntaxError);
   }
-  return { glob, count, type };
+  return { glob: pattern === undefined ? matchAllGlob : compileGlob(pattern), count, type };
 }

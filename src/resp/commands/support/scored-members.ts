@@ -1,14 +1,21 @@
 /** Helpers that turn members with scores into a reply or into a new sorted set. */
 import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
-import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
+import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { array, bulk, double, integer, type Reply } from '../../protocol/reply.js';
+import { bulk, double, integer, type Reply } from '../../protocol/reply.js';
 import { storeResult } from './key-changes.js';
+import { arrayReply } from './array-replies.js';
+import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
 
-export function scoredMembersReply(members: readonly ScoredMember[], withScores: boolean): Reply {
-  if (!withScores) return array(members.map(({ member }) => bulk(member)));
-  return { kind: 'pairs', entries: members.map(toMemberScorePair) };
+export async function scoredMembersReply(
+  work: WorkMeter,
+  members: readonly ScoredMember[],
+  withScores: boolean,
+): Promise<Reply> {
+  if (!withScores) return arrayReply(work, members, ({ member }) => bulk(member));
+  return { kind: 'pairs', entries: await work.map(members, toMemberScorePair, lightUnits) };
 }
 
 export function toMemberScorePair({ member, score }: ScoredMember): readonly [Reply, Reply] {
@@ -25,9 +32,10 @@ export async function storeSortedSet(
   members: readonly ScoredMember[],
   event: KeyspaceEvent,
 ): Promise<Reply> {
-  const set = new SortedSetValue();
+  requireWithinBudget('records', members.length);
+  const set = newCollection('zset', keyspace.work);
   // The members are inserted in sorted order, so that each insertion is an append.
-  for (const { member, score } of members.toSorted(compareScoredMembers))
+  for (const { member, score } of await keyspace.work.sort(members, compareScoredMembers))
     await set.set(member, score);
   storeResult(keyspace, key, set.size > 0 ? set : undefined, event);
   return integer(set.size);

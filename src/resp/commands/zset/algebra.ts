@@ -6,7 +6,7 @@ import { noBytes } from '../../../bytes.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
-import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
+import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import {
   parseCountArg,
   parseFloatArg,
@@ -19,6 +19,10 @@ import { CommandError, noKeys, type SlotCommand, type SlotHandler } from '../../
 import { integer } from '../../protocol/reply.js';
 import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
 import { createCommandBuilder, type CommandOptions } from '../support/command-builder.js';
+import { newCollection } from '../../../shard/values/collections.js';
+import { bytesPerUnit, lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { jobBudget, requireWithinBudget } from '../../../config/job-budget.js';
+import type { Awaitable } from '../../../shard/values/awaitable.js';
 
 const define = createCommandBuilder('sorted-set');
 
@@ -34,13 +38,14 @@ interface CombineOptions {
   weights: readonly number[];
   aggregate: ScoreAggregator;
   withScores: boolean;
-  /** The LIMIT option of ZINTERCARD: the intersection stops after this many members. */
+  /** The operation stops after this many members: the LIMIT of ZINTERCARD, or too many to store. */
   countMax: number;
 }
 
 type CombineInputs = (
   sources: readonly WeightedInput[],
   options: CombineOptions,
+  work: WorkMeter,
 ) => Promise<readonly ScoredMember[]>;
 
 /**
@@ -60,11 +65,15 @@ async function listWeightedMembers({
   value,
   weight,
 }: WeightedInput): Promise<readonly ScoredMember[]> {
-  const members =
-    value.type === 'zset'
-      ? await value.select({})
-      : (await value.members()).map((member) => ({ member, score: 1 }));
-  return members.map(({ member, score }) => ({ member, score: nanToZero(score * weight) }));
+  const { work } = value;
+  if (work.charge()) await work.pause();
+  const weigh = (member: Buffer, score: number): ScoredMember => ({
+    member,
+    score: nanToZero(score * weight),
+  });
+  return value.type === 'zset'
+    ? work.map(await value.select({}), ({ member, score }) => weigh(member, score), lightUnits)
+    : work.map(await value.members(), (member) => weigh(member, 1), lightUnits);
 }
 
 /** Lists the members of one input, and lets the other inputs prefetch them. */
@@ -72,9 +81,11 @@ async function listCandidates(
   input: WeightedInput | undefined,
   others: readonly WeightedInput[],
 ): Promise<readonly ScoredMember[]> {
-  const candidates = input === undefined ? [] : await listWeightedMembers(input);
-  const names = candidates.map(({ member }) => member);
-  for (const { value } of others) value.expect(names);
+  if (input === undefined) return [];
+  const { work } = input.value;
+  const candidates = await listWeightedMembers(input);
+  const names = await work.map(candidates, ({ member }) => member, lightUnits);
+  await work.forEach(others, ({ value }) => value.expect(names));
   return candidates;
 }
 
@@ -91,13 +102,15 @@ async function findWeightedScore(
  * Sorts the inputs by size, as Redis does. The order in which scores are added affects
  * floating-point rounding.
  */
-const sortBySize = (sources: readonly WeightedInput[]): WeightedInput[] =>
-  sources.toSorted((left, right) => left.value.size - right.value.size);
+const sortBySize = (sources: readonly WeightedInput[], work: WorkMeter): Promise<WeightedInput[]> =>
+  work.sort(sources, (left, right) => left.value.size - right.value.size);
 
-const computeUnion: CombineInputs = async (sources, { aggregate }) => {
+const computeUnion: CombineInputs = async (sources, { aggregate, countMax }, work) => {
   const all = new Map<string, ScoredMember>();
-  for (const source of sortBySize(sources))
+  for (const source of await sortBySize(sources, work))
     for (const { member, score } of await listWeightedMembers(source)) {
+      if (all.size >= countMax) return [...all.values()];
+      if (work.charge(1 + member.length / bytesPerUnit)) await work.pause();
       const name = member.toString('latin1');
       const known = all.get(name);
       all.set(name, {
@@ -108,10 +121,11 @@ const computeUnion: CombineInputs = async (sources, { aggregate }) => {
   return [...all.values()];
 };
 
-const computeIntersection: CombineInputs = async (sources, { aggregate, countMax }) => {
-  const [smallest, ...others] = sortBySize(sources);
+const computeIntersection: CombineInputs = async (sources, { aggregate, countMax }, work) => {
+  const [smallest, ...others] = await sortBySize(sources, work);
   const common: ScoredMember[] = [];
   for (const { member, score } of await listCandidates(smallest, others)) {
+    if (work.charge(lightUnits)) await work.pause();
     let total: number | undefined = score;
     for (const other of others) {
       const found = await findWeightedScore(other, member);
@@ -124,13 +138,16 @@ const computeIntersection: CombineInputs = async (sources, { aggregate, countMax
   return common;
 };
 
-const computeDifference: CombineInputs = async ([first, ...others]) => {
+const computeDifference: CombineInputs = async ([first, ...others], { countMax }, work) => {
   const remaining: ScoredMember[] = [];
   for (const scored of await listCandidates(first, others)) {
+    if (work.charge(lightUnits)) await work.pause();
     let isKept = true;
-    for (const other of others)
-      isKept &&= (await findWeightedScore(other, scored.member)) === undefined;
-    if (isKept) remaining.push(scored);
+    for (const other of others) {
+      isKept = (await findWeightedScore(other, scored.member)) === undefined;
+      if (!isKept) break;
+    }
+    if (isKept && remaining.push(scored) >= countMax) break;
   }
   return remaining;
 };
@@ -140,12 +157,12 @@ function parseInputKeys(
   name: string,
   args: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): WeightedInput['value'][] {
+): Awaitable<WeightedInput['value'][]> {
   const count = parseIntegerArg(args[0]);
   if (count < 1) throw new CommandError(`ERR at least 1 input key is needed for '${name}' command`);
   if (count >= args.length) throw new CommandError(syntaxError);
-  return findKeysAfterCount(0)(args).map((key) => {
-    const value = keyspace.get(key) ?? new SortedSetValue();
+  return keyspace.work.map(findKeysAfterCount(0)(args), (key) => {
+    const value = keyspace.get(key) ?? newCollection('zset', keyspace.work);
     if (Buffer.isBuffer(value) || (value.type !== 'zset' && value.type !== 'set'))
       throw new WrongTypeError();
     return value;
@@ -156,11 +173,12 @@ function parseInputKeys(
  * Parses the options that follow the keys. `allowedNames` lists the options that the command
  * accepts.
  */
-function parseOptions(
+async function parseOptions(
   args: readonly Buffer[],
   allowedNames: readonly string[],
   inputCount: number,
-): CombineOptions {
+  work: WorkMeter,
+): Promise<CombineOptions> {
   const options: CombineOptions = {
     weights: [],
     aggregate: sumScores,
@@ -168,13 +186,16 @@ function parseOptions(
     countMax: Infinity,
   };
   for (let index = 0; index < args.length; index++) {
+    if (work.charge()) await work.pause();
     const name = toUpperCase(args[index]);
     const aggregate = aggregatorsByName.get(toUpperCase(args[index + 1]));
     if (!allowedNames.includes(name)) throw new CommandError(syntaxError);
     if (name === 'WITHSCORES') options.withScores = true;
     else if (name === 'WEIGHTS' && index + inputCount < args.length) {
       const weights = args.slice(index + 1, index + 1 + inputCount);
-      options.weights = weights.map((arg) => parseFloatArg(arg, 'ERR weight value is not a float'));
+      options.weights = await work.map(weights, (arg) =>
+        parseFloatArg(arg, 'ERR weight value is not a float'),
+      );
       index += inputCount;
     } else if (name === 'AGGREGATE' && aggregate !== undefined) {
       options.aggregate = aggregate;
@@ -191,17 +212,26 @@ interface AlgebraOperation {
   readonly combine: CombineInputs;
   /** The names of the options that the command accepts, such as WEIGHTS. */
   readonly options: readonly string[];
+  /** True if the result is stored, and so must fit the job's budget. */
+  readonly isStored?: boolean;
 }
 
 async function executeOperation(
-  { name, combine, options: names }: AlgebraOperation,
+  { name, combine, options: names, isStored = false }: AlgebraOperation,
   args: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<{ members: readonly ScoredMember[]; withScores: boolean }> {
-  const values = parseInputKeys(name, args, keyspace);
-  const options = parseOptions(args.slice(values.length + 1), names, values.length);
-  const sources = values.map((value, index) => ({ value, weight: options.weights[index] ?? 1 }));
-  return { members: await combine(sources, options), withScores: options.withScores };
+  const { work } = keyspace;
+  const values = await parseInputKeys(name, args, keyspace);
+  const options = await parseOptions(args.slice(values.length + 1), names, values.length, work);
+  if (isStored) options.countMax = jobBudget.records + 1;
+  if (isStored && combine === computeUnion)
+    for (const { size } of values) requireWithinBudget('records', size);
+  const sources = await work.map(values, (value, index) => ({
+    value,
+    weight: options.weights[index] ?? 1,
+  }));
+  return { members: await combine(sources, options, work), withScores: options.withScores };
 }
 
 /** Creates the handler of ZUNION, ZINTER or ZDIFF. */
@@ -213,7 +243,8 @@ function createReplyHandler(
   const operation = { name, combine, options: [...options, 'WITHSCORES'] };
   return async (args, keyspace) => {
     const { members, withScores } = await executeOperation(operation, args, keyspace);
-    return scoredMembersReply(members.toSorted(compareScoredMembers), withScores);
+    const { work } = keyspace;
+    return scoredMembersReply(work, await work.sort(members, compareScoredMembers), withScores);
   };
 }
 
@@ -224,7 +255,11 @@ function createStoreHandler(
   options: readonly string[],
 ): SlotHandler {
   return async ([target = noBytes, ...args], keyspace) => {
-    const { members } = await executeOperation({ name, combine, options }, args, keyspace);
+    const { members } = await executeOperation(
+      { name, combine, options, isStored: true },
+      args,
+      keyspace,
+    );
     return storeSortedSet(keyspace, target, members, name);
   };
 }
@@ -235,10 +270,15 @@ const zintercard: SlotHandler = async (args, keyspace) => {
 };
 
 const scoringOptionNames = ['WEIGHTS', 'AGGREGATE'];
-const readOptions: CommandOptions<SlotCommand> = { keys: noKeys, findKeys: findKeysAfterCount(1) };
+const readOptions: CommandOptions<SlotCommand> = {
+  keys: noKeys,
+  findKeys: findKeysAfterCount(1),
+  isBulk: true,
+};
 const storeOptions: CommandOptions<SlotCommand> = {
   findKeys: (argv) => [...argv.slice(1, 2), ...findKeysAfterCount(2)(argv)],
   permission: 'store',
+  isBulk: true,
 };
 
 export const sortedSetAlgebraCommands: readonly SlotCommand[] = [

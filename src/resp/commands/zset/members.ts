@@ -36,6 +36,8 @@ import { createElementScanHandler } from '../support/element-scan.js';
 import { sampleElements } from '../support/random-sample.js';
 import { scoredMembersReply, toMemberScorePair } from '../support/scored-members.js';
 import { createCommandBuilder, type CommandOptions } from '../support/command-builder.js';
+import { arrayReply } from '../support/array-replies.js';
+import { lightUnits } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('sorted-set');
 
@@ -65,21 +67,31 @@ function computeNewScore(
 }
 
 export const zadd: SlotHandler = async ([key = noBytes, ...args], keyspace) => {
-  const flagsEnd = args.findIndex((arg) => !zaddFlags.includes(toUpperCase(arg)));
-  const flags = new Set(args.slice(0, flagsEnd < 0 ? args.length : flagsEnd).map(toUpperCase));
-  const pairs = flagsEnd < 0 ? [] : args.slice(flagsEnd);
+  const { work } = keyspace;
+  const flags = new Set<string>();
+  let flagsEnd = 0;
+  for (; zaddFlags.includes(toUpperCase(args[flagsEnd])); flagsEnd++) {
+    if (work.charge()) await work.pause();
+    flags.add(toUpperCase(args[flagsEnd]));
+  }
+  const pairs = args.slice(flagsEnd);
   if (pairs.length === 0 || pairs.length % 2 !== 0) throw new CommandError(syntaxError);
   checkZaddFlags(flags, pairs.length / 2);
-  const scores = pairs.filter((_, index) => index % 2 === 0).map((arg) => parseFloatArg(arg));
+  const scores: number[] = [];
+  for (let index = 0; index < pairs.length; index += 2) {
+    if (work.charge(lightUnits)) await work.pause();
+    scores.push(parseFloatArg(pairs[index]));
+  }
   const set = flags.has('XX') ? keyspace.find(key, 'zset') : keyspace.getOrCreate(key, 'zset');
-  set?.expect(pairs, 1, 2);
+  if (set === undefined) return flags.has('INCR') ? nil : integer(0);
+  set.expect(pairs, 1, 2);
   let [added, updated, last]: [number, number, number | undefined] = [0, 0, undefined];
   for (const [index, givenScore] of scores.entries()) {
     const member = pairs[2 * index + 1] ?? noBytes;
-    const old = await set?.score(member);
+    const old = await set.score(member);
     last = computeNewScore(old, givenScore, flags);
     if (last === undefined) continue;
-    await set?.set(member, last);
+    await set.set(member, last);
     if (old === undefined) added++;
     else if (old !== last) updated++;
   }
@@ -93,9 +105,10 @@ const zincrby: SlotHandler = ([key = noBytes, ...pair], keyspace) =>
 
 const zrem: SlotHandler = async ([key = noBytes, ...members], keyspace) => {
   const set = keyspace.find(key, 'zset');
-  set?.expect(members);
+  if (set === undefined) return integer(0);
+  set.expect(members);
   let removed = 0;
-  for (const member of members) if ((await set?.delete(member)) === true) removed++;
+  for (const member of members) if (await set.delete(member)) removed++;
   if (removed > 0) keyspace.notify('zrem', key);
   return integer(removed);
 };
@@ -108,7 +121,10 @@ const zscore: SlotHandler = async ([key = noBytes, member = noBytes], keyspace) 
 const zmscore: SlotHandler = async ([key = noBytes, ...members], keyspace) => {
   keyspace.find(key, 'zset')?.expect(members);
   const replies: Reply[] = [];
-  for (const member of members) replies.push(await zscore([key, member], keyspace));
+  for (const member of members) {
+    if (keyspace.work.charge()) await keyspace.work.pause();
+    replies.push(await zscore([key, member], keyspace));
+  }
   return array(replies);
 };
 
@@ -150,7 +166,7 @@ function createPopHandler(end: SortedSetEnd): SlotHandler {
     const popped = await popMembers(keyspace, key, end, length);
     return count === undefined
       ? array(popped.flatMap(toMemberScorePair))
-      : scoredMembersReply(popped, true);
+      : scoredMembersReply(keyspace.work, popped, true);
   };
 }
 
@@ -184,8 +200,10 @@ async function popFromFirstKey(
   keyspace: TransactionKeyspace,
 ): Promise<readonly [key: Reply, members: readonly (readonly Reply[])[]] | undefined> {
   for (const key of names) {
+    if (keyspace.work.charge()) await keyspace.work.pause();
     const popped = await popMembers(keyspace, key, end, count);
-    if (popped.length > 0) return [bulk(key), popped.map(toMemberScorePair)];
+    if (popped.length > 0)
+      return [bulk(key), await keyspace.work.map(popped, toMemberScorePair, lightUnits)];
   }
   return undefined;
 }
@@ -193,7 +211,9 @@ async function popFromFirstKey(
 /** Executes a parsed ZMPOP or BZMPOP, and builds its reply. */
 async function executeMultiPop(request: PopRequest, keyspace: TransactionKeyspace): Promise<Reply> {
   const popped = await popFromFirstKey(request, keyspace);
-  return popped === undefined ? nilArray : array([popped[0], array(popped[1].map(array))]);
+  return popped === undefined
+    ? nilArray
+    : array([popped[0], await arrayReply(keyspace.work, popped[1], array)]);
 }
 
 const zrandmember: SlotHandler = async ([key = noBytes, countArg, option, ...rest], keyspace) => {
@@ -214,17 +234,16 @@ const zrandmember: SlotHandler = async ([key = noBytes, countArg, option, ...res
     pickElement: (randomValue: number) => set.pickRandom(randomValue),
     listAll: () => set.select({}),
   };
-  return scoredMembersReply(await sampleElements(source, count, keyspace.random), withScores);
+  return scoredMembersReply(
+    keyspace.work,
+    await sampleElements(source, count, keyspace),
+    withScores,
+  );
 };
 
-const zscan = createElementScanHandler('zset', async (set, cursor, count) => {
-  const { elements, next } = await set.scan(cursor, count);
-  const members = elements.map(toScoredMember);
-  return {
-    elements: members.map(({ member, score }) => [member, Buffer.from(formatDouble(score))]),
-    next,
-  };
-});
+const zscan = createElementScanHandler('zset', (element) =>
+  formatDouble(toScoredMember(element).score),
+);
 
 /** Creates the handler of BZPOPMIN or BZPOPMAX. The handler only validates the timeout, and replies nil to make the command block. */
 function createBlockingPopHandler(end: SortedSetEnd): SlotHandler {
@@ -251,11 +270,11 @@ const blockingPopOptions: CommandOptions<SlotCommand> = {
 };
 
 export const memberCommands: readonly SlotCommand[] = [
-  define.write('zadd', -4, zadd, { permission: 'write', revealingOptionsIndex: 2 }),
+  define.write('zadd', -4, zadd, { permission: 'write', revealingOptionsIndex: 2, isBulk: true }),
   define.write('zincrby', 4, zincrby),
-  define.write('zrem', -3, zrem, { needsDiskSpace: false }),
+  define.write('zrem', -3, zrem, { needsDiskSpace: false, isBulk: true }),
   define.read('zscore', 3, zscore),
-  define.read('zmscore', -3, zmscore),
+  define.read('zmscore', -3, zmscore, { isBulk: true }),
   define.read('zcard', 2, zcard),
   define.read('zrank', 3, zrank),
   define.read('zrevrank', 3, zrevrank),
@@ -267,6 +286,7 @@ export const memberCommands: readonly SlotCommand[] = [
     keys: noKeys,
     findKeys: findKeysAfterCount(1),
     needsDiskSpace: false,
+    isBulk: true,
   }),
   define.write('bzmpop', -5, bzmpop, {
     keys: noKeys,

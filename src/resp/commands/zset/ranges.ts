@@ -9,7 +9,6 @@ import {
   highestBound,
   isBefore,
   type RangeBound,
-  type ScoredMember,
   type ScoreRange,
   type Selection,
 } from '../../../shard/values/score-order.js';
@@ -24,6 +23,7 @@ import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '
 import { integer } from '../../protocol/reply.js';
 import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
 import { createCommandBuilder } from '../support/command-builder.js';
+import { lightUnits } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('sorted-set');
 
@@ -137,8 +137,7 @@ function parseRange(
   }
   const [from, to] = [parseLexBound(min, false), parseLexBound(max, true)];
   return async (set) => {
-    if (set.stored === undefined)
-      return { ...resolveLexRange(await set.select({}), from, to), ...paging };
+    if (set.stored === undefined) return { ...(await resolveLexRange(set, from, to)), ...paging };
     const [{ score } = { score: 0 }] = await set.select({ count: 1 });
     return { from: from(score), to: to(score), ...paging };
   };
@@ -148,13 +147,21 @@ function parseRange(
  * Resolves a lexicographical range in a sorted set whose members may have different scores. As in
  * Redis, the members stay in score order, but only their names are compared with the bounds.
  */
-function resolveLexRange(all: readonly ScoredMember[], from: LexBound, to: LexBound): ScoreRange {
-  const first = all.findIndex((member) => !isBefore(member, from(member.score)));
-  const rest = first < 0 ? [] : all.slice(first);
-  const boundBefore = (scored: ScoredMember | undefined): RangeBound =>
-    scored === undefined ? highestBound : { ...scored, isAfter: false };
-  const firstAfter = rest.find((member) => !isBefore(member, to(member.score)));
-  return { from: boundBefore(rest[0]), to: boundBefore(firstAfter) };
+async function resolveLexRange(
+  set: SortedSetValue,
+  from: LexBound,
+  to: LexBound,
+): Promise<ScoreRange> {
+  const all = await set.select({});
+  let index = 0;
+  const advanceTo = async (bound: LexBound): Promise<RangeBound> => {
+    for (let each = all[index]; each !== undefined; each = all[++index]) {
+      if (!isBefore(each, bound(each.score))) return { ...each, isAfter: false };
+      if (set.work.charge(lightUnits)) await set.work.pause();
+    }
+    return highestBound;
+  };
+  return { from: await advanceTo(from), to: await advanceTo(to) };
 }
 
 function createRangeHandler(implied: RangeOptions): SlotHandler {
@@ -163,7 +170,7 @@ function createRangeHandler(implied: RangeOptions): SlotHandler {
     const range = parseRange([first, last], options);
     const set = keyspace.find(key, 'zset');
     const found = set === undefined ? [] : await set.select(await range(set));
-    return scoredMembersReply(found, options.withScores === true);
+    return scoredMembersReply(keyspace.work, found, options.withScores === true);
   };
 }
 
@@ -173,12 +180,8 @@ const zrangestore: SlotHandler = async (
 ) => {
   const range = parseRange([first, last], parseRangeOptions(rest, {}, true));
   const set = keyspace.find(key, 'zset');
-  return storeSortedSet(
-    keyspace,
-    target,
-    set === undefined ? [] : await set.select(await range(set)),
-    'zrangestore',
-  );
+  const members = set === undefined ? [] : await set.selectWithinBudget(await range(set));
+  return storeSortedSet(keyspace, target, members, 'zrangestore');
 };
 
 const createCountHandler =

@@ -5,6 +5,8 @@
 import type { CollectionMetadata, ElementChange } from '../collection-value.js';
 import type { StoredElement, StoredElements } from '../stored-elements.js';
 import type { KeyRange } from './stream-codec.js';
+import { SortedList } from '../sorted-list.js';
+import { bytesPerUnit, idleMeter } from '../work-meter.js';
 
 export interface ScanOptions {
   readonly reverse?: boolean | undefined;
@@ -19,17 +21,20 @@ interface RecordChange extends ElementChange {
 
 /** Pages start small, because the engine may read a whole page even if the range ends earlier. */
 const [firstPageLengthMax, pageLengthMax] = [32, 500];
+/** The work of starting a page, in addition to that of its records. */
+const pageUnits = 4;
 const zeroByte = Buffer.of(0);
 const toName = (key: Buffer): string => key.toString('latin1');
 
 export class StreamRecords {
   /** The records in the engine, or undefined if all are in memory. */
   readonly stored: StoredElements | undefined;
+  work = idleMeter;
   count: number;
   byteLength: number;
   private readonly changes = new Map<string, RecordChange>();
   /** The keys of `changes`, in order. */
-  private readonly changedNames: string[] = [];
+  private readonly changedNames = new SortedList<string>();
   /** Caches point reads, because all jobs of a batch read the same group and consumers. */
   private readonly loaded = new Map<string, Buffer | undefined>();
 
@@ -45,6 +50,7 @@ export class StreamRecords {
   }
 
   async get(key: Buffer): Promise<Buffer | undefined> {
+    if (this.work.charge()) await this.work.pause();
     const name = toName(key);
     const change = this.changes.get(name);
     if (change !== undefined || this.stored === undefined) return change?.content;
@@ -71,10 +77,10 @@ export class StreamRecords {
     const isStored = known?.isStored ?? old !== undefined;
     if (content === undefined && !isStored) {
       this.changes.delete(name);
-      this.changedNames.splice(this.findPosition(name), 1);
+      this.changedNames.remove(this.findPosition(name));
       return;
     }
-    if (known === undefined) this.changedNames.splice(this.findPosition(name), 0, name);
+    if (known === undefined) this.changedNames.insert(this.findPosition(name), name);
     this.changes.set(name, { id: key, content, isStored });
   }
 
@@ -89,13 +95,17 @@ export class StreamRecords {
     let { from, to } = range;
     let lengthMax = Math.max(1, Math.min(expected, firstPageLengthMax));
     while (from.compare(to) < 0) {
+      if (this.work.charge(pageUnits)) await this.work.pause();
       const page = (await this.stored?.skimPage({ from, to, reverse, lengthMax })) ?? [];
       // The page tells what is stored up to its last key. An empty page covers the rest of the range.
       const edge = page.at(-1)?.id;
       const covered = reverse
         ? { from: edge ?? from, to }
         : { from, to: edge === undefined ? to : Buffer.concat([edge, zeroByte]) };
-      for (const record of this.mergeChanges(page, covered, reverse)) yield record;
+      for (const record of this.mergeChanges(page, covered, reverse)) {
+        if (this.work.charge(1 + record.content.length / bytesPerUnit)) await this.work.pause();
+        yield record;
+      }
       if (reverse) to = covered.from;
       else from = covered.to;
       lengthMax = Math.min(4 * lengthMax, pageLengthMax);
@@ -108,21 +118,36 @@ export class StreamRecords {
   }
 
   /** Lists the changed records in key order. */
-  listChanges(): readonly ElementChange[] {
-    return this.changedNames.flatMap((name) => this.changes.get(name) ?? []);
+  *listChanges(): Generator<ElementChange> {
+    for (const name of this.changedNames.slice()) {
+      const change = this.changes.get(name);
+      if (change !== undefined) yield change;
+    }
+  }
+
+  /** Lists the changed keys of a range a few at a time, because most scans need only the first. */
+  private *listChangedNames(range: KeyRange, reverse: boolean): Generator<string> {
+    for (let [from, to] = [toName(range.from), toName(range.to)]; ;) {
+      const [start, end] = [this.findPosition(from), this.findPosition(to)];
+      const names = reverse
+        ? this.changedNames.slice(Math.max(start, end - firstPageLengthMax), end).reverse()
+        : this.changedNames.slice(start, Math.min(end, start + firstPageLengthMax));
+      yield* names;
+      const last = names[firstPageLengthMax - 1];
+      if (last === undefined) return;
+      if (reverse) to = last;
+      else from = `${last}\0`;
+    }
   }
 
   private *mergeChanges(
     page: readonly StoredElement[],
-    { from, to }: KeyRange,
+    range: KeyRange,
     reverse: boolean,
   ): Generator<StoredElement> {
-    const [start, end] = [this.findPosition(toName(from)), this.findPosition(toName(to))];
-    const names = this.changedNames.slice(start, end);
-    if (reverse) names.reverse();
     const direction = reverse ? -1 : 1;
     let next = 0;
-    for (const name of names) {
+    for (const name of this.listChangedNames(range, reverse)) {
       const change = this.changes.get(name);
       if (change === undefined) continue;
       for (let record = page[next]; record !== undefined; record = page[++next]) {
@@ -137,12 +162,6 @@ export class StreamRecords {
 
   /** Returns the index of the first changed key that is not below `name`. */
   private findPosition(name: string): number {
-    let [low, high] = [0, this.changedNames.length];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if ((this.changedNames[middle] ?? '') < name) low = middle + 1;
-      else high = middle;
-    }
-    return low;
+    return this.changedNames.findIndex((each) => each < name);
   }
 }

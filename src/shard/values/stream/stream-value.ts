@@ -29,6 +29,7 @@ import {
 } from './stream-codec.js';
 import { decodeId, streamIdMax, type StreamId } from './stream-id.js';
 import { StreamRecords, type ScanOptions } from './stream-records.js';
+import { bytesPerUnit, lightUnits, type WorkMeter } from '../work-meter.js';
 
 export interface StreamEntry {
   readonly id: StreamId;
@@ -96,15 +97,29 @@ export class StreamValue implements CollectionValue {
   /** Decodes the result of `encode`. Throws RangeError if it is malformed or out of order. */
   static decode(bytes: Uint8Array): StreamValue {
     const stream = new StreamValue();
+    Array.from(stream.unpack(bytes));
+    return stream;
+  }
+
+  /** Fills a new stream step by step, as `decode` does, and yields its size after each record. */
+  *unpack(bytes: Uint8Array): Generator<number> {
     const reader = new PackedReader(bytes);
-    stream.head = decodeHead(reader.readElement());
+    this.head = decodeHead(reader.readElement());
     for (let previous: Buffer = Buffer.alloc(0); !reader.isDone;) {
       const key = reader.readElement();
       if (key.compare(previous) <= 0) throw new RangeError('stream records are out of order');
-      stream.records.replace(key, undefined, reader.readElement());
+      this.records.replace(key, undefined, reader.readElement());
       previous = key;
+      yield this.size;
     }
-    return stream;
+  }
+
+  get work(): WorkMeter {
+    return this.records.work;
+  }
+
+  set work(work: WorkMeter) {
+    this.records.work = work;
   }
 
   /** The number of records, including those of groups and garbage. `head.length` counts entries. */
@@ -121,17 +136,21 @@ export class StreamValue implements CollectionValue {
   }
 
   encode(): Buffer {
-    const records = this.elementChanges().flatMap(({ id, content }) =>
-      content === undefined ? [] : [id, content],
-    );
-    return encodeStrings([this.encodeStreamHead(), ...records]);
+    return encodeStrings([...this.listPackedStrings()]);
+  }
+
+  /** Lists the parts of the packed encoding. Valid only if `stored` is undefined. */
+  *listPackedStrings(): Generator<Buffer> {
+    yield this.encodeStreamHead();
+    for (const { id, content } of this.elementChanges())
+      if (content !== undefined) yield* [id, content];
   }
 
   encodeStreamHead(): Buffer {
     return encodeHead(this.head);
   }
 
-  elementChanges(): readonly ElementChange[] {
+  elementChanges(): Iterable<ElementChange> {
     return this.records.listChanges();
   }
 
@@ -145,8 +164,11 @@ export class StreamValue implements CollectionValue {
 
   /** Adds an entry, whose id must be above the last id. */
   async append({ id, fields }: StreamEntry): Promise<void> {
+    const content = encodeStrings(fields);
+    if (this.work.charge(1 + fields.length * lightUnits + content.length / bytesPerUnit))
+      await this.work.pause();
     const { length, firstId, entriesAdded, garbage } = this.head;
-    this.records.replace(this.toEntryKey(id), undefined, encodeStrings(fields));
+    this.records.replace(this.toEntryKey(id), undefined, content);
     this.update({
       length: length + 1,
       firstId: length === 0 ? id : firstId,
@@ -164,7 +186,7 @@ export class StreamValue implements CollectionValue {
     let bytesLeft = query.bytesMax ?? Infinity;
     for await (const record of this.scanEntries(first, last, { reverse, expected: count })) {
       this.records.charge(record);
-      const entry = { id: decodeId(record.id), fields: decodeStrings(record.content) };
+      const entry = this.decodeEntry(decodeId(record.id), record.content);
       bytesLeft -= measureEntry(entry);
       if (entries.push(entry) >= count || bytesLeft <= 0) break;
     }
@@ -174,7 +196,13 @@ export class StreamValue implements CollectionValue {
   async findEntry(id: StreamId): Promise<StreamEntry | undefined> {
     if (id < this.head.firstId) return undefined;
     const content = await this.records.get(this.toEntryKey(id));
-    return content && { id, fields: decodeStrings(content) };
+    return content && this.decodeEntry(id, content);
+  }
+
+  private decodeEntry(id: StreamId, content: Buffer): StreamEntry {
+    const fields = decodeStrings(content);
+    this.work.charge(fields.length * lightUnits);
+    return { id, fields };
   }
 
   /** Works like `findEntry`, but does not count the entry against the job's read limit. */
@@ -398,6 +426,7 @@ export class StreamValue implements CollectionValue {
    */
   async copy(): Promise<StreamValue> {
     const copy = new StreamValue();
+    copy.work = this.work;
     for (const entry of await this.select({})) await copy.append(entry);
     const { lastId, deletedIdMax, entriesAdded } = this.head;
     copy.update({ lastId, deletedIdMax, entriesAdded });

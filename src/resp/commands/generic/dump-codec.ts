@@ -1,0 +1,73 @@
+/**
+ * Converts collections of any size to and from their packed encoding, for DUMP and RESTORE. Unlike
+ * the collections' own `encode` and `decode`, which serve small records, these functions yield.
+ */
+import { requireWithinBudget } from '../../../config/job-budget.js';
+import { newCollection } from '../../../shard/values/collections.js';
+import { PackedReader, PackedWriter } from '../../../shard/values/packed.js';
+import type { Collection, CollectionType } from '../../../shard/values/value.js';
+import { bytesPerUnit, lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+
+/** Rejects with KvError if the collection is too large to read. */
+export async function packCollection(value: Collection): Promise<Buffer> {
+  const { work } = value;
+  switch (value.type) {
+    case 'hash':
+      return packItems(await value.entries(), (field) => field, work);
+    case 'set':
+      return packItems(await value.members(), (member) => [member], work);
+    case 'list':
+      return packItems(await value.slice(0, value.size), (element) => [element], work);
+    case 'zset':
+      return packItems(await value.select({}), ({ score, member }) => [score, member], work);
+    case 'stream':
+      return packItems((await value.copy()).listPackedStrings(), (string) => [string], work);
+  }
+}
+
+async function packItems<T>(
+  items: Iterable<T>,
+  listParts: (item: T) => readonly (Buffer | number)[],
+  work: WorkMeter,
+): Promise<Buffer> {
+  const slices: Buffer[] = [];
+  let writer = new PackedWriter();
+  for (const item of items)
+    for (const part of listParts(item)) {
+      if (typeof part === 'number') {
+        writer.writeScore(part);
+        continue;
+      }
+      writer.writeElement(part);
+      if (!work.charge(lightUnits + part.length / bytesPerUnit)) continue;
+      slices.push(writer.finish());
+      writer = new PackedWriter();
+      await work.pause();
+    }
+  return Buffer.concat([...slices, writer.finish()]);
+}
+
+/** Rejects with RangeError if the bytes are malformed, and with KvError if no job could store them. */
+export async function unpackCollection(
+  type: CollectionType,
+  bytes: Buffer,
+  work: WorkMeter,
+): Promise<Collection> {
+  const value = newCollection(type, work);
+  if (value.type === 'stream') {
+    await work.forEach(value.unpack(bytes), (size) => requireWithinBudget('records', size));
+    return value;
+  }
+  for (const reader = new PackedReader(bytes); !reader.isDone;) {
+    if (value.type === 'hash') await value.set(reader.readElement(), reader.readElement());
+    else if (value.type === 'set') await value.add(reader.readElement());
+    else if (value.type === 'list') await value.splice(value.size, 0, [reader.readElement()]);
+    else {
+      const score = reader.readScore();
+      if (Number.isNaN(score)) throw new RangeError('a score that is not a number');
+      await value.set(reader.readElement(), score);
+    }
+    requireWithinBudget('records', value.size);
+  }
+  return value;
+}

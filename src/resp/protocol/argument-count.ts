@@ -1,0 +1,20 @@
+/** Limits the number of a command's arguments, below the limit that the parser applies to all. */
+import { hasFeature } from '../../config/level.js';
+import type { Argv, Command, CommandContext } from '../command.js';
+
+/**
+ * Returns the error for a command with too many arguments. A bulk command gets the higher limit only
+ * once all nodes are upgraded, because an older leader would execute it without yielding (rule D282).
+ */
+export function findArgumentCountError(
+  command: Command,
+  { length }: Argv,
+  { store, clusterLevel }: Pick<CommandContext, 'store' | 'clusterLevel'>,
+): string | undefined {
+  const limit = store.limits.batchLengthMax;
+  if (length <= limit) return undefined;
+  const refusal = `ERR number of arguments is over the limit of ${limit} (--batch-length-max)`;
+  if (command.kind !== 'slot' || !command.isBulk) return refusal;
+  if (hasFeature(clusterLevel?.() ?? 0, 'largeCommits')) return undefined;
+  return `${refusal}: run quorate cluster upgrade to raise it`;
+}

@@ -1,0 +1,52 @@
+/** Collects the bytes of a reply in blocks, so that its small parts need no buffer of their own. */
+import { KiB } from '../../bytes.js';
+
+const [blockBytesMin, blockBytesMax] = [64, 64 * KiB];
+/** A larger value is copied only once, by `finish`. */
+const copiedBytesMax = KiB;
+const [carriageReturn, newline] = [0x0d, 0x0a];
+
+export class ReplyWriter {
+  private readonly parts: Uint8Array[] = [];
+  private block = Buffer.allocUnsafe(blockBytesMin);
+  /** The bytes [start, end) of `block` are written, but not yet in `parts`. */
+  private start = 0;
+  private end = 0;
+
+  /** Writes ASCII text and a line ending. */
+  writeLine(text: string): void {
+    this.reserve(text.length + 2);
+    const { block } = this;
+    for (let n = 0; n < text.length; n++) block[this.end++] = text.charCodeAt(n);
+    block[this.end++] = carriageReturn;
+    block[this.end++] = newline;
+  }
+
+  writeBytes(bytes: Uint8Array): void {
+    if (bytes.length > copiedBytesMax) {
+      this.parts.push(this.takeWritten(), bytes);
+      return;
+    }
+    this.reserve(bytes.length);
+    this.block.set(bytes, this.end);
+    this.end += bytes.length;
+  }
+
+  finish(): Buffer {
+    const last = this.takeWritten();
+    return this.parts.length === 0 ? last : Buffer.concat([...this.parts, last]);
+  }
+
+  private reserve(bytes: number): void {
+    if (this.end + bytes <= this.block.length) return;
+    this.parts.push(this.takeWritten());
+    this.block = Buffer.allocUnsafe(bytes + Math.min(2 * this.block.length, blockBytesMax));
+    this.start = this.end = 0;
+  }
+
+  private takeWritten(): Buffer {
+    const written = this.block.subarray(this.start, this.end);
+    this.start = this.end;
+    return written;
+  }
+}
