@@ -3,6 +3,8 @@ import { noBytes } from '../../bytes.js';
 import { newCollection } from '../../shard/values/collections.js';
 import type { Field, HashValue } from '../../shard/values/hash-value.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
+import { lightUnits } from '../../shard/values/work-meter.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../command.js';
 import {
   parseIntegerArg,
   fitsInLong,
@@ -11,14 +13,12 @@ import {
   syntaxError,
   toUpperCase,
 } from '../protocol/arguments.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../command.js';
 import { array, bulk, bulkOrNil, integer, ok, type Reply } from '../protocol/reply.js';
+import { arrayReply } from './support/array-replies.js';
+import { createCommandBuilder } from './support/command-builder.js';
 import { createElementScanHandler } from './support/element-scan.js';
 import { LongDouble } from './support/long-double.js';
 import { sampleElements } from './support/random-sample.js';
-import { createCommandBuilder } from './support/command-builder.js';
-import { arrayReply } from './support/array-replies.js';
-import { lightUnits } from '../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('hash');
 

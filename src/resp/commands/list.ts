@@ -2,14 +2,7 @@
 import { noBytes } from '../../bytes.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { type ListValue, skimLength } from '../../shard/values/list-value.js';
-import {
-  parseCountArg,
-  parseIntegerArg,
-  findKeysAfterCount,
-  syntaxError,
-  parseTimeoutArg,
-  toUpperCase,
-} from '../protocol/arguments.js';
+import { lightUnits } from '../../shard/values/work-meter.js';
 import {
   allKeysButLast,
   CommandError,
@@ -18,6 +11,14 @@ import {
   type SlotCommand,
   type SlotHandler,
 } from '../command.js';
+import {
+  parseCountArg,
+  parseIntegerArg,
+  findKeysAfterCount,
+  syntaxError,
+  parseTimeoutArg,
+  toUpperCase,
+} from '../protocol/arguments.js';
 import {
   array,
   bulk,
@@ -28,9 +29,8 @@ import {
   ok,
   type Reply,
 } from '../protocol/reply.js';
-import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
 import { arrayReply, bulksReply } from './support/array-replies.js';
-import { lightUnits } from '../../shard/values/work-meter.js';
+import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
 
 const define = createCommandBuilder('list');
 

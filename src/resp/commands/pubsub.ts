@@ -1,6 +1,6 @@
 /** The pub/sub commands: PUBLISH, SUBSCRIBE, their pattern and sharded variants, and PUBSUB. */
 import { noBytes } from '../../bytes.js';
-import { toUpperCase, arityError } from '../protocol/arguments.js';
+import { WorkMeter } from '../../shard/values/work-meter.js';
 import {
   CommandError,
   type CommandContext,
@@ -8,16 +8,16 @@ import {
   type NodeHandler,
   type SlotHandler,
 } from '../command.js';
+import { toUpperCase, arityError } from '../protocol/arguments.js';
+import { findLiteralPrefix } from '../protocol/glob.js';
+import { array, bulk, integer, type Reply } from '../protocol/reply.js';
 import type { SubscriptionKind } from '../pubsub/broker.js';
 import { isNotificationPrefix } from '../pubsub/notification-channels.js';
-import { array, bulk, integer, type Reply } from '../protocol/reply.js';
-import { findLiteralPrefix } from '../protocol/glob.js';
 import { isSentinelTopic } from '../sentinel/topics.js';
-import { checkPatternLength, compileGlob } from './support/scan-options.js';
-import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
-import { listSubcommands } from './support/subcommands.js';
-import { WorkMeter } from '../../shard/values/work-meter.js';
 import { bulksReply } from './support/array-replies.js';
+import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
+import { checkPatternLength, compileGlob } from './support/scan-options.js';
+import { listSubcommands } from './support/subcommands.js';
 
 const define = createCommandBuilder('pubsub');
 

@@ -1,8 +1,8 @@
 /** MULTI, EXEC, DISCARD, WATCH and UNWATCH. The connection's `Transaction` holds their state and executes the queued commands. */
 import { allKeys, type Command, type NodeHandler, type SlotHandler } from '../command.js';
 import { error, integer, ok } from '../protocol/reply.js';
-import { createCommandBuilder } from './support/command-builder.js';
 import { arrayReply } from './support/array-replies.js';
+import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('transactions');
 

@@ -357,7 +357,7 @@ export class RespConnection implements ConnectedClient {
       );
     else {
       const denial =
-        findArgumentCountError(command, argv, this.context) ??
+        findArgumentCountError(command, argv.length, this.context) ??
         findPermissionDenial(command, argv, this) ??
         this.findLevelDenial(command);
       if (denial !== undefined) {

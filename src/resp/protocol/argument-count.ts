@@ -1,6 +1,11 @@
 /** Limits the number of a command's arguments, below the limit that the parser applies to all. */
 import { hasFeature } from '../../config/level.js';
-import type { Argv, Command, CommandContext } from '../command.js';
+import type { Command, CommandContext } from '../command.js';
+import type { ApiLimits } from '../../config/limits.js';
+
+interface LimitContext extends Pick<CommandContext, 'clusterLevel'> {
+  readonly store: { readonly limits: ApiLimits };
+}
 
 /**
  * Returns the error for a command with too many arguments. A bulk command gets the higher limit only
@@ -8,8 +13,8 @@ import type { Argv, Command, CommandContext } from '../command.js';
  */
 export function findArgumentCountError(
   command: Command,
-  { length }: Argv,
-  { store, clusterLevel }: Pick<CommandContext, 'store' | 'clusterLevel'>,
+  length: number,
+  { store, clusterLevel }: LimitContext,
 ): string | undefined {
   const limit = store.limits.batchLengthMax;
   if (length <= limit) return undefined;

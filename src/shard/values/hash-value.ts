@@ -1,7 +1,7 @@
 /** The Redis hash type: a map from field names to values. */
+import type { CollectionValue, CollectionMetadata } from './collection-value.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
-import type { CollectionValue, CollectionMetadata } from './collection-value.js';
 import { lightUnits } from './work-meter.js';
 
 export type Field = readonly [name: Buffer, value: Buffer];

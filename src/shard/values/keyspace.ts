@@ -21,6 +21,7 @@ import {
 } from './key-source.js';
 import type { KeyspaceEvent } from './keyspace-events.js';
 import { toMapKey } from './packed.js';
+import { ElementBudget } from './stored-elements.js';
 import {
   getValueType,
   type Collection,
@@ -30,7 +31,6 @@ import {
   type ValueType,
 } from './value.js';
 import { bytesPerUnit, idleMeter, lightUnits, type WorkMeter } from './work-meter.js';
-import { ElementBudget } from './stored-elements.js';
 
 export type { KeyEntry } from './key-source.js';
 

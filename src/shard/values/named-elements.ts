@@ -10,8 +10,10 @@
 import { crc32 } from 'node:zlib';
 import { KiB, MiB } from '../../bytes.js';
 import { type Awaitable, mapAwaitable } from './awaitable.js';
-import { toMapKey } from './packed.js';
+import type { ElementChange, CollectionMetadata } from './collection-value.js';
+import { IndexedSet } from './indexed-set.js';
 import { mixHash } from './mix-hash.js';
+import { toMapKey } from './packed.js';
 import {
   entryOverheadBytes,
   type ElementId,
@@ -19,9 +21,7 @@ import {
   type StoredElement,
   type StoredElements,
 } from './stored-elements.js';
-import type { ElementChange, CollectionMetadata } from './collection-value.js';
 import { bytesPerUnit, idleMeter, lightUnits } from './work-meter.js';
-import { IndexedSet } from './indexed-set.js';
 
 /** A hash field with its value, a set member, or a sorted set member with its score. */
 export interface NamedElement {

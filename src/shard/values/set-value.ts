@@ -1,8 +1,8 @@
 /** The Redis set type: an unordered collection of unique members. */
 import { noBytes } from '../../bytes.js';
+import type { CollectionValue, CollectionMetadata } from './collection-value.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
-import type { CollectionValue, CollectionMetadata } from './collection-value.js';
 import { lightUnits } from './work-meter.js';
 
 export class SetValue extends NamedElements implements CollectionValue {

@@ -1,5 +1,7 @@
 /** The Redis sorted set type: members ordered by score, and by their bytes for equal scores. */
+import { jobBudget, requireWithinBudget } from '../../config/job-budget.js';
 import type { Awaitable } from './awaitable.js';
+import type { CollectionValue, ScoreBounds, CollectionMetadata } from './collection-value.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import {
@@ -12,10 +14,8 @@ import {
   type ScoreRange,
   type Selection,
 } from './score-order.js';
-import { encodeScoreBound, memberOverheadBytes, StoredScores } from './stored-scores.js';
-import type { CollectionValue, ScoreBounds, CollectionMetadata } from './collection-value.js';
 import { SortedList } from './sorted-list.js';
-import { jobBudget, requireWithinBudget } from '../../config/job-budget.js';
+import { encodeScoreBound, memberOverheadBytes, StoredScores } from './stored-scores.js';
 import { bytesPerUnit, lightUnits } from './work-meter.js';
 
 const scoreBytes = 8;

@@ -15,10 +15,10 @@ import {
   type SnapshotPageOptions,
 } from '../../../storage/index.js';
 import { asBuffer, MiB, noBytes } from '../../bytes.js';
+import { jobBudget } from '../../config/job-budget.js';
 import { KvError } from '../../errors.js';
 import { collectionIdBytes, decodeElementContent } from './element-codec.js';
 import { WorkMeter, bytesPerUnit } from './work-meter.js';
-import { jobBudget } from '../../config/job-budget.js';
 
 /** The bytes that one job may read from expanded collections, which bounds its memory use. */
 export const readBytesPerJobMax = 40 * MiB;

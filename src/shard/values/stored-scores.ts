@@ -7,6 +7,7 @@
  * the first and last id (its *score bounds*), and no read goes beyond them.
  */
 import { prefixUpperBound } from '../../../storage/index.js';
+import type { ScoreBounds } from './collection-value.js';
 import {
   lowestBound,
   highestBound,
@@ -18,7 +19,6 @@ import {
   type ScoreRange,
   type Selection,
 } from './score-order.js';
-import type { ScoreBounds } from './collection-value.js';
 import type { ElementId, ElementRange, StoredElements } from './stored-elements.js';
 import type { WorkMeter } from './work-meter.js';
 

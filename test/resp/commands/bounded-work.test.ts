@@ -50,7 +50,7 @@ async function countWorkPerTurn(input: string): Promise<readonly number[]> {
   return [...turns, conversions];
 }
 
-describe('a command with a large input', () => {
+describe('a command with a large input (D280)', () => {
   it('is listed here, unless it has no loop of its own', () => {
     const tested = new Set(largeInputs.map((input) => input.split(' ')[0]));
     const untested = [...commands.values()].filter(

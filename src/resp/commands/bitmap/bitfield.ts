@@ -3,13 +3,13 @@
  */
 import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { parseLongArg, parseLong, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotCommand } from '../../command.js';
+import { parseLongArg, parseLong, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { array, integer, nil, type Reply } from '../../protocol/reply.js';
-import { readBit, parseBitOffset, writeBit } from './bits.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
-import type { WorkMeter } from '../../../shard/values/work-meter.js';
+import { readBit, parseBitOffset, writeBit } from './bits.js';
 
 const define = createCommandBuilder('bitmap');
 

@@ -4,15 +4,15 @@
  */
 import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { moveUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { integer, type Reply } from '../../protocol/reply.js';
+import { createCommandBuilder } from '../support/command-builder.js';
+import { storeResult } from '../support/key-changes.js';
+import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
 import { bitFieldCommands } from './bitfield.js';
 import { readBit, parseBitOffset, writeBit } from './bits.js';
-import { createCommandBuilder } from '../support/command-builder.js';
-import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
-import { storeResult } from '../support/key-changes.js';
-import { moveUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('bitmap');
 

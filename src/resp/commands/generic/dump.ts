@@ -8,13 +8,13 @@ import { crc32 } from 'node:zlib';
 import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Value } from '../../../shard/values/value.js';
-import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { bytesPerUnit, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { bulk, nil, ok, type Reply } from '../../protocol/reply.js';
 import { isValidStream } from '../stream/support.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { packCollection, unpackCollection } from './dump-codec.js';
-import { bytesPerUnit, type WorkMeter } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('generic');
 

@@ -1,11 +1,11 @@
 /** The commands that set and read the expiry of keys, such as EXPIRE, PERSIST and TTL. */
 import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { toUpperCase } from '../../protocol/arguments.js';
 import { integer, type Reply } from '../../protocol/reply.js';
-import { parseExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
 import { createCommandBuilder } from '../support/command-builder.js';
+import { parseExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
 import { changeExpiry } from '../support/key-changes.js';
 
 const define = createCommandBuilder('generic');

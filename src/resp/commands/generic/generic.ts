@@ -1,17 +1,17 @@
 /** The generic commands, which work on keys of any type, such as DEL, EXISTS and TYPE. */
 import { noBytes } from '../../../bytes.js';
+import { mapAwaitable, type Awaitable } from '../../../shard/values/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { allKeys, type Command, type ReplyMerger, type SlotHandler } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
+import { createCommandBuilder } from '../support/command-builder.js';
+import { deleteKey } from '../support/key-changes.js';
 import { dumpCommands } from './dump.js';
 import { expiryCommands } from './expire.js';
 import { objectCommand } from './object.js';
 import { scanCommands } from './scan.js';
-import { createCommandBuilder } from '../support/command-builder.js';
 import { sortCommands } from './sort.js';
 import { transferCommands } from './transfer.js';
-import { deleteKey } from '../support/key-changes.js';
-import { mapAwaitable, type Awaitable } from '../../../shard/values/awaitable.js';
 
 const define = createCommandBuilder('generic');
 

@@ -11,8 +11,8 @@ import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { entryOverheadBytes } from '../../../shard/values/stored-elements.js';
 import { CommandError, type JobContext, type SlotHandler } from '../../command.js';
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
-import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 import { bulksReply, arrayReply } from '../support/array-replies.js';
+import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 
 const keysPerPage = 1000;
 /** KEYS returns all matches in one reply, so their size is limited. */

@@ -4,12 +4,14 @@ import { MiB, noBytes } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import type { KeyValue } from '../../../shard/apply/command.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/reads/scan-cursor.js';
+import { WorkMeter } from '../../../shard/values/work-meter.js';
 import { toStoredKey } from '../../../slots/databases.js';
 import { keySuccessor } from '../../../slots/pins.js';
 import { slot as toSlot, slotCount, slotOf } from '../../../slots/slot.js';
 import { CommandError, type CommandContext, type NodeCommand } from '../../command.js';
-import { array, bulk, encodeReply, nil, type Reply } from '../../protocol/reply.js';
 import { findLiteralPrefix } from '../../protocol/glob.js';
+import { array, bulk, encodeReply, nil, type Reply } from '../../protocol/reply.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import {
   allSlots,
   readKeyPage,
@@ -17,11 +19,9 @@ import {
   listSlotsToScan,
   type KeyScan,
 } from '../support/key-scan.js';
+import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 import { createCursorEncoder, decodeCursorSlot, type ScanState } from './scan-cursors.js';
 import { checkKeysReplySize, keysInJob, randomkeyInJob, scanInJob } from './scan-in-job.js';
-import { compileGlob, parseScanOptions } from '../support/scan-options.js';
-import { createCommandBuilder } from '../support/command-builder.js';
-import { WorkMeter } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('generic');
 

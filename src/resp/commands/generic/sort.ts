@@ -3,16 +3,12 @@
  * refer to other keys.
  */
 import { noBytes } from '../../../bytes.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Values } from '../../../shard/values/value.js';
-import {
-  parseFloatArg,
-  parseIntegerArg,
-  syntaxError,
-  toUpperCase,
-} from '../../protocol/arguments.js';
+import { bytesPerUnit, lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import {
   CommandError,
   type Argv,
@@ -20,13 +16,17 @@ import {
   type SlotCommand,
   type SlotHandler,
 } from '../../command.js';
+import {
+  parseFloatArg,
+  parseIntegerArg,
+  syntaxError,
+  toUpperCase,
+} from '../../protocol/arguments.js';
 import { integer } from '../../protocol/reply.js';
-import { createCommandBuilder } from '../support/command-builder.js';
-import { loadKeys, permissionsUnknownError, rethrowForClient } from '../support/undeclared-keys.js';
-import { storeResult } from '../support/key-changes.js';
 import { bulksReply } from '../support/array-replies.js';
-import { bytesPerUnit, lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { requireWithinBudget } from '../../../config/job-budget.js';
+import { createCommandBuilder } from '../support/command-builder.js';
+import { storeResult } from '../support/key-changes.js';
+import { loadKeys, permissionsUnknownError, rethrowForClient } from '../support/undeclared-keys.js';
 
 const define = createCommandBuilder('generic');
 

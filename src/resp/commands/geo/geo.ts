@@ -6,7 +6,6 @@ import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { RangeBound, ScoredMember } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
-import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import {
   CommandError,
   firstTwoKeys,
@@ -14,7 +13,19 @@ import {
   type SlotCommand,
   type SlotHandler,
 } from '../../command.js';
+import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { array, bulk, integer, nil, nilArray, type Reply } from '../../protocol/reply.js';
+import { arrayReply } from '../support/array-replies.js';
+import { createCommandBuilder } from '../support/command-builder.js';
+import { storeSortedSet } from '../support/scored-members.js';
+import { zadd } from '../zset/members.js';
+import {
+  haversineDistanceM,
+  formatGeohash,
+  decodeGeohash,
+  encodeGeohash,
+  type GeoPoint,
+} from './geohash.js';
 import { findCoveringScoreSpans } from './search-area.js';
 import {
   measureDistanceIfInside,
@@ -25,17 +36,6 @@ import {
   type SearchShape,
   type StoreMode,
 } from './search-options.js';
-import {
-  haversineDistanceM,
-  formatGeohash,
-  decodeGeohash,
-  encodeGeohash,
-  type GeoPoint,
-} from './geohash.js';
-import { storeSortedSet } from '../support/scored-members.js';
-import { createCommandBuilder } from '../support/command-builder.js';
-import { zadd } from '../zset/members.js';
-import { arrayReply } from '../support/array-replies.js';
 
 const define = createCommandBuilder('geo');
 

@@ -6,9 +6,9 @@ import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, ok, type Reply } from '../../protocol/reply.js';
-import { HyperLogLog } from './sketch.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { setKeepingExpiry } from '../support/strings.js';
+import { HyperLogLog } from './sketch.js';
 
 const define = createCommandBuilder('hyperloglog');
 

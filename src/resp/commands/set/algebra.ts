@@ -1,15 +1,12 @@
 /** The set commands that compute intersections, unions and differences. */
 import { noBytes } from '../../../bytes.js';
+import { jobBudget, requireWithinBudget } from '../../../config/job-budget.js';
+import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
-import {
-  parseCountArg,
-  findKeysAfterCount,
-  syntaxError,
-  toUpperCase,
-} from '../../protocol/arguments.js';
+import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import {
   allKeys,
   CommandError,
@@ -17,13 +14,16 @@ import {
   type SlotCommand,
   type SlotHandler,
 } from '../../command.js';
+import {
+  parseCountArg,
+  findKeysAfterCount,
+  syntaxError,
+  toUpperCase,
+} from '../../protocol/arguments.js';
 import { integer, type Reply } from '../../protocol/reply.js';
-import { setReply, findSetOrEmpty } from './members.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { storeResult } from '../support/key-changes.js';
-import type { WorkMeter } from '../../../shard/values/work-meter.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
-import { jobBudget, requireWithinBudget } from '../../../config/job-budget.js';
+import { setReply, findSetOrEmpty } from './members.js';
 
 const define = createCommandBuilder('set');
 

@@ -3,8 +3,8 @@ import { noBytes } from '../../../bytes.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
-import { bulk, type Reply } from '../../protocol/reply.js';
 import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { bulk, type Reply } from '../../protocol/reply.js';
 
 /**
  * Returns the set at a key, or an empty set if the key is missing. The key is not created, so

@@ -1,17 +1,17 @@
 /** The set commands, such as SADD, SMEMBERS and SPOP. */
 import { noBytes } from '../../../bytes.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
-import { parseCountArg, parseIntegerArg, syntaxError } from '../../protocol/arguments.js';
 import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../command.js';
+import { parseCountArg, parseIntegerArg, syntaxError } from '../../protocol/arguments.js';
 import { array, bulk, bulkOrNil, integer, nil, type Reply } from '../../protocol/reply.js';
+import { bulksReply } from '../support/array-replies.js';
+import { createCommandBuilder } from '../support/command-builder.js';
 import { createElementScanHandler } from '../support/element-scan.js';
 import { sampleElements, sampleDistinct, type SampleSource } from '../support/random-sample.js';
 import { setAlgebraCommands } from './algebra.js';
 import { setReply, findSetOrEmpty } from './members.js';
-import { createCommandBuilder } from '../support/command-builder.js';
-import { bulksReply } from '../support/array-replies.js';
-import { requireWithinBudget } from '../../../config/job-budget.js';
 
 const define = createCommandBuilder('set');
 

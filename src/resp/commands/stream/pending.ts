@@ -4,6 +4,7 @@ import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.
 import type { PendingEntry } from '../../../shard/values/stream/stream-codec.js';
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';
 import { measureEntry, type StreamValue } from '../../../shard/values/stream/stream-value.js';
+import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotHandler } from '../../command.js';
 import {
   parseCountArg,
@@ -25,7 +26,6 @@ import {
   requireStreamAndGroup,
   tryParseId,
 } from './support.js';
-import type { WorkMeter } from '../../../shard/values/work-meter.js';
 
 export const xack: SlotHandler = async ([key = noBytes, name = noBytes, ...ids], keyspace) => {
   const group = await keyspace.find(key, 'stream')?.findGroup(name);

@@ -6,6 +6,7 @@ import { noBytes } from '../../../bytes.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';
 import { measureEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
+import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import {
   CommandError,
   type Argv,
@@ -28,7 +29,6 @@ import {
   toEntryReplies,
   tryParseId,
 } from './support.js';
-import type { WorkMeter } from '../../../shard/values/work-meter.js';
 
 interface ReadRequest {
   count: number;

@@ -3,9 +3,9 @@ import { noKeys, type SlotCommand } from '../../command.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { createRangeHandler, xadd, xdel, xlen, xsetid, xtrim } from './entries.js';
 import { xgroup } from './groups.js';
-import { xinfo } from './xinfo.js';
 import { xack, xautoclaim, xclaim, xpending } from './pending.js';
 import { findStreamKeys, xread, xreadBlocking, xreadgroup, xreadgroupBlocking } from './read.js';
+import { xinfo } from './xinfo.js';
 import { xrestore } from './xrestore.js';
 
 const define = createCommandBuilder('stream');

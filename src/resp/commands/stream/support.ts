@@ -1,5 +1,6 @@
 /** The argument parsers, replies and limits that the stream commands share. */
 import { MiB } from '../../../bytes.js';
+import type { Awaitable } from '../../../shard/values/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import {
@@ -10,10 +11,9 @@ import {
   type StreamId,
 } from '../../../shard/values/stream/stream-id.js';
 import type { StreamEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
+import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError } from '../../command.js';
 import { array, bulk, type Reply } from '../../protocol/reply.js';
-import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
 
 /**
  * One XREADGROUP or XAUTOCLAIM hands out at most this many entries, so that its writes fit into one

@@ -3,6 +3,7 @@ import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { unknownCount, type ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
+import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotHandler } from '../../command.js';
 import { parseIntegerArg, toUpperCase } from '../../protocol/arguments.js';
 import { array, bulk, integer, nil, type Reply } from '../../protocol/reply.js';
@@ -14,7 +15,6 @@ import {
   subcommandSyntaxError,
   toEntryReplies,
 } from './support.js';
-import type { WorkMeter } from '../../../shard/values/work-meter.js';
 
 type Fields = Readonly<Record<string, Reply>>;
 

@@ -1,11 +1,11 @@
 /** LCS, which finds the longest common subsequence of two strings by dynamic programming. */
 import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { moveUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, firstTwoKeys, type SlotCommand } from '../../command.js';
+import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
-import { moveUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('string');
 

@@ -2,7 +2,6 @@
 import { noBytes } from '../../../bytes.js';
 import type { KeyOperation } from '../../../shard/apply/command.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { parseIntegerArg, syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
 import {
   allKeys,
   CommandError,
@@ -11,14 +10,15 @@ import {
   type SlotCommand,
   type SlotHandler,
 } from '../../command.js';
+import { parseIntegerArg, syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
 import { array, bulk, integer, nil, ok, type Reply } from '../../protocol/reply.js';
-import { lcsCommand } from './lcs.js';
-import { parsePositiveExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
-import { counterCommands } from './counters.js';
-import { createCommandBuilder } from '../support/command-builder.js';
-import { checkStringLength, setKeepingExpiry, copyWithPadding } from '../support/strings.js';
-import { changeExpiry, deleteKey, storeResult } from '../support/key-changes.js';
 import { arrayReply } from '../support/array-replies.js';
+import { createCommandBuilder } from '../support/command-builder.js';
+import { parsePositiveExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
+import { changeExpiry, deleteKey, storeResult } from '../support/key-changes.js';
+import { checkStringLength, setKeepingExpiry, copyWithPadding } from '../support/strings.js';
+import { counterCommands } from './counters.js';
+import { lcsCommand } from './lcs.js';
 
 const define = createCommandBuilder('string');
 

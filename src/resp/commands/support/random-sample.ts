@@ -1,10 +1,10 @@
 /** Random sampling for the count argument of HRANDFIELD, SPOP, SRANDMEMBER and ZRANDMEMBER. */
 import { MiB } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
-import { toMapKey } from '../../../shard/values/packed.js';
-import { CommandError } from '../../command.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import { toMapKey } from '../../../shard/values/packed.js';
 import { lightUnits } from '../../../shard/values/work-meter.js';
+import { CommandError } from '../../command.js';
 
 const sampleBytesMax = 16 * MiB;
 /** The estimated memory overhead of one sampled element until the reply is sent. */

@@ -1,6 +1,6 @@
 /** Parses the MATCH, COUNT and TYPE options of SCAN, HSCAN, SSCAN and ZSCAN. */
-import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError } from '../../command.js';
+import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { Glob } from '../../protocol/glob.js';
 
 const defaultScanCount = 10;

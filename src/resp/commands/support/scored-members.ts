@@ -1,13 +1,13 @@
 /** Helpers that turn members with scores into a reply or into a new sorted set. */
-import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { bulk, double, integer, type Reply } from '../../protocol/reply.js';
-import { storeResult } from './key-changes.js';
-import { arrayReply } from './array-replies.js';
+import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
 import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { requireWithinBudget } from '../../../config/job-budget.js';
+import { bulk, double, integer, type Reply } from '../../protocol/reply.js';
+import { arrayReply } from './array-replies.js';
+import { storeResult } from './key-changes.js';
 
 export async function scoredMembersReply(
   work: WorkMeter,

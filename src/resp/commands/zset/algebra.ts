@@ -3,10 +3,15 @@
  * input, and its members then have the score 1.
  */
 import { noBytes } from '../../../bytes.js';
+import { jobBudget, requireWithinBudget } from '../../../config/job-budget.js';
+import type { Awaitable } from '../../../shard/values/awaitable.js';
+import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
+import { bytesPerUnit, lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { CommandError, noKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import {
   parseCountArg,
   parseFloatArg,
@@ -15,14 +20,9 @@ import {
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
-import { CommandError, noKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer } from '../../protocol/reply.js';
-import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
 import { createCommandBuilder, type CommandOptions } from '../support/command-builder.js';
-import { newCollection } from '../../../shard/values/collections.js';
-import { bytesPerUnit, lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
-import { jobBudget, requireWithinBudget } from '../../../config/job-budget.js';
-import type { Awaitable } from '../../../shard/values/awaitable.js';
+import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
 
 const define = createCommandBuilder('sorted-set');
 

@@ -6,6 +6,14 @@ import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ScoredMember } from '../../../shard/values/score-order.js';
 import { toScoredMember } from '../../../shard/values/sorted-set-value.js';
+import { lightUnits } from '../../../shard/values/work-meter.js';
+import {
+  allKeysButLast,
+  CommandError,
+  noKeys,
+  type SlotCommand,
+  type SlotHandler,
+} from '../../command.js';
 import {
   parseCountArg,
   parseFloatArg,
@@ -16,13 +24,6 @@ import {
   toUpperCase,
 } from '../../protocol/arguments.js';
 import {
-  allKeysButLast,
-  CommandError,
-  noKeys,
-  type SlotCommand,
-  type SlotHandler,
-} from '../../command.js';
-import {
   array,
   bulk,
   double,
@@ -32,12 +33,11 @@ import {
   nilArray,
   type Reply,
 } from '../../protocol/reply.js';
+import { arrayReply } from '../support/array-replies.js';
+import { createCommandBuilder, type CommandOptions } from '../support/command-builder.js';
 import { createElementScanHandler } from '../support/element-scan.js';
 import { sampleElements } from '../support/random-sample.js';
 import { scoredMembersReply, toMemberScorePair } from '../support/scored-members.js';
-import { createCommandBuilder, type CommandOptions } from '../support/command-builder.js';
-import { arrayReply } from '../support/array-replies.js';
-import { lightUnits } from '../../../shard/values/work-meter.js';
 
 const define = createCommandBuilder('sorted-set');
 

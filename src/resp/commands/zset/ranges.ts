@@ -13,17 +13,17 @@ import {
   type Selection,
 } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
+import { lightUnits } from '../../../shard/values/work-meter.js';
+import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import {
   parseFloatArg,
   parseIntegerArg,
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
-import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer } from '../../protocol/reply.js';
-import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
 import { createCommandBuilder } from '../support/command-builder.js';
-import { lightUnits } from '../../../shard/values/work-meter.js';
+import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
 
 const define = createCommandBuilder('sorted-set');
 

@@ -3,10 +3,10 @@
  * stored records. For example, after XADD a scan returns the stored entries and then the new one.
  */
 import type { CollectionMetadata, ElementChange } from '../collection-value.js';
-import type { StoredElement, StoredElements } from '../stored-elements.js';
-import type { KeyRange } from './stream-codec.js';
 import { SortedList } from '../sorted-list.js';
+import type { StoredElement, StoredElements } from '../stored-elements.js';
 import { bytesPerUnit, idleMeter } from '../work-meter.js';
+import type { KeyRange } from './stream-codec.js';
 
 export interface ScanOptions {
   readonly reverse?: boolean | undefined;

@@ -9,6 +9,7 @@ import { KiB } from '../../../bytes.js';
 import type { CollectionMetadata, CollectionValue, ElementChange } from '../collection-value.js';
 import { PackedReader } from '../packed.js';
 import type { CleanupBudget, StoredElement, StoredElements } from '../stored-elements.js';
+import { bytesPerUnit, lightUnits, type WorkMeter } from '../work-meter.js';
 import { ConsumerGroup } from './consumer-group.js';
 import {
   decodeGroup,
@@ -29,7 +30,6 @@ import {
 } from './stream-codec.js';
 import { decodeId, streamIdMax, type StreamId } from './stream-id.js';
 import { StreamRecords, type ScanOptions } from './stream-records.js';
-import { bytesPerUnit, lightUnits, type WorkMeter } from '../work-meter.js';
 
 export interface StreamEntry {
   readonly id: StreamId;
