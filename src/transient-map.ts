@@ -87,6 +87,10 @@ export class TransientSet<T> {
     return this.map.size;
   }
 
+  has(value: T): boolean {
+    return this.map.has(value);
+  }
+
   add(value: T): void {
     this.map.set(value, value);
   }

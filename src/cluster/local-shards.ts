@@ -36,6 +36,8 @@ import { ShardMachine } from '../shard/apply/shard-machine.js';
 import { Shard } from '../shard/shard.js';
 import { findNewOwner, isServing, type SlotState } from '../shard/migration/slot-state.js';
 import type { TransactionLink } from '../shard/transactions/calls.js';
+import type { RoundLimits } from '../shard/transactions/round-limits.js';
+import { getSetting } from '../meta/topology/settings.js';
 import type { HistoryRing } from '../shard/watch/history-ring.js';
 import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-balancing.js';
@@ -58,6 +60,7 @@ export interface LocalShardsOptions {
   readonly historyRing: HistoryRing;
   /** Carries the transaction calls of all local shards. */
   readonly link?: TransactionLink;
+  readonly roundLimits?: RoundLimits | undefined;
   /**
    * Called when a local shard learns a slot's owner, which happens before the slot map shows it
    * (D31).
@@ -404,6 +407,8 @@ export class LocalShards {
       initialSlots,
       level,
       isDiskFull,
+      getSlotsMax: () => getSetting(this.topology?.settings ?? {}, 'transactionSlotsMax'),
+      roundLimits: this.options.roundLimits,
       ...(link && { link }),
     });
     const local = { id, group, shard, machine };

@@ -168,7 +168,7 @@ function updateView(view: ClusterView, topology: Topology, own: number, log: Log
 }
 
 function createLocalShards(
-  { config, clock, log, onFatal }: InfrastructureOptions,
+  { platform, config, clock, log, onFatal }: InfrastructureOptions,
   { node: own, host, engine, transport }: NodeInfrastructure,
   {
     disk,
@@ -188,6 +188,7 @@ function createLocalShards(
     isDiskFull: (node) => (node === own ? disk.full : transport.isDiskFullAt(node)),
     metadata,
     link: transactionLink,
+    roundLimits: platform?.roundLimits,
     historyRing: new HistoryRing(config.watchHistoryMib * MiB),
     onOwner: (slot, owner) => {
       view.learnOwner(slot, owner);

@@ -142,7 +142,10 @@ export class NodeStatus {
   /** The locks and decision records of each shard that this node leads. */
   get shardLocks(): ReadonlyMap<number, LockSample> {
     const led = this.components.shards.all().filter(({ group }) => group.isLeader);
-    return new Map(led.map(({ id, machine, shard }) => [id, sampleLocks(machine, shard.nowMs)]));
+    const { clock } = this.components;
+    return new Map(
+      led.map(({ id, machine, shard }) => [id, sampleLocks(machine, shard.nowMs, clock)]),
+    );
   }
 
   /**
@@ -284,7 +287,10 @@ export class NodeStatus {
       [...nodeByReplica].filter(([id]) => ids.includes(id)).map(([, node]) => node);
     const local = this.components.shards.get(group.id);
     const shard = local?.shard;
-    const locks = local && group.isLeader && sampleLocks(local.machine, local.shard.nowMs);
+    const locks =
+      local &&
+      group.isLeader &&
+      sampleLocks(local.machine, local.shard.nowMs, this.components.clock);
     const leaderNode = group.leaderNode ?? 0;
     return {
       groupId: group.id,

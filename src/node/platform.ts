@@ -20,6 +20,7 @@ import { tryLoadBinding } from '../config/host-platform.js';
 import { Identity, makeDataDirectory } from '../config/identity.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
+import type { RoundLimits } from '../shard/transactions/round-limits.js';
 import { TcpTransport, type TcpTransportOptions } from '../transport/tcp-transport.js';
 import type { Transport } from '../transport/transport.js';
 import { recordCacheMib } from '../config/memory-budget.js';
@@ -66,6 +67,8 @@ export interface Platform {
    */
   openIdentity(config: Config, hasData: boolean): NodeIdentity;
   readonly raftLog: RaftLogDependencies;
+  /** The simulator lowers these limits, so that its small transactions take several log entries. */
+  readonly roundLimits?: RoundLimits | undefined;
   /** Reads the topology that an earlier run saved. */
   readTopology(config: Config): Topology | undefined;
   writeTopology(config: Config, topology: Topology): void;

@@ -37,6 +37,8 @@ export const transactionPaths = {
   status: '/quorate.v1.Transactions/Status',
   check: '/quorate.v1.Transactions/Check',
   awaitChange: '/quorate.v1.Transactions/Await',
+  stage: '/quorate.v1.Transactions/Stage',
+  probe: '/quorate.v1.Transactions/Probe',
 } as const;
 
 /** The RPCs that a call channel carries. The index is the method code on the wire. */

@@ -44,6 +44,7 @@ import type { ShardTime } from './base/time-scale.js';
 import type { TransactionLink } from './transactions/calls.js';
 import { Fences } from './transactions/participant/fences.js';
 import { Reservations } from './transactions/participant/reservations.js';
+import { defaultRoundLimits, type RoundLimits } from './transactions/round-limits.js';
 import { noLink, ShardTransactions } from './transactions/shard-transactions.js';
 import { WriteBatcher } from './writes/write-batcher.js';
 import { ShardCommands } from './shard-commands.js';
@@ -79,6 +80,9 @@ export interface ShardOptions {
   readonly link?: TransactionLink;
   /** Returns true if too few replicas of the shard have free disk space. */
   readonly isDiskFull?: () => boolean;
+  /** Returns the setting `transactionSlotsMax`. */
+  readonly getSlotsMax?: () => number;
+  readonly roundLimits?: RoundLimits | undefined;
 }
 
 const backupFence = 'backup';
@@ -138,7 +142,7 @@ export class Shard {
     const writeBatcher = (this.writeBatcher = new WriteBatcher(group, clock, nowMs));
     const flushWrites = writeBatcher.proposeAtEndOfTick.bind(writeBatcher);
     const turns = (this.turns = new SlotTurns({ machine, clock, isLeading, flushWrites }));
-    const reservations = new Reservations({ machine, clock, isLeading, turns });
+    const reservations = new Reservations({ machine, clock, isLeading, turns, level });
     this.reservations = reservations;
     const commitLogTime = (): Promise<void> =>
       this.commands.propose(encodeTimeCommand).then(() => undefined);
@@ -183,8 +187,9 @@ export class Shard {
       now: () => (this.leading ? now() : undefined),
       wallMs: () => clock.wallMs(),
     });
-    const { link = noLink, isDiskFull = () => false } = options;
-    this.transactions = new ShardTransactions({ ...common, gate, link, isDiskFull, slotLoad });
+    const { link = noLink, isDiskFull = () => false, getSlotsMax = () => Infinity } = options;
+    const rounds = { link, getSlotsMax, limits: options.roundLimits ?? defaultRoundLimits };
+    this.transactions = new ShardTransactions({ ...common, ...rounds, gate, isDiskFull, slotLoad });
     this.listenToMachine();
   }
 

@@ -192,6 +192,16 @@ const commands: Readonly<
     timeMs,
   ),
   forget: rounds.encodeForgetCommand([round], timeMs),
+  stage: rounds.encodeStageCommand(
+    {
+      round,
+      number: 2,
+      step: { kind: 'piece', isLast: true, piece: { parts: [part], keptCollections: [key] } },
+    },
+    timeMs,
+  ),
+  decide: rounds.encodeDecideCommand({ round, participants: [groupId(3)] }, timeMs),
+  finishPiece: rounds.encodeFinishPieceCommand({ round, decision: 'committed' }, timeMs),
   journal: codec.encodeEnableJournalCommand(timeMs),
   runs: codec.encodeCommitsCommand(
     [

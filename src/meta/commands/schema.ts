@@ -21,8 +21,9 @@ import { messageOf } from '../../errors.js';
  * Version 2 added migrations, their settings, and the members of a recovered group. Version 3 added
  * pins, and skips pin ids after a recovery of the metadata group. From version 4 on, a version
  * requires the cluster level with the same number. Version 5 added `replaceNode`, and `admin` in `init`.
+ * Version 6 added the setting `transactionSlotsMax`.
  */
-export const commandVersion = 5;
+export const commandVersion = 6;
 
 const numberSchema = z.number();
 const stringSchema = z.string();
@@ -389,7 +390,7 @@ const commandsAddedInVersion4: ReadonlySet<string> = new Set<MetaCommand['kind']
 
 const envelopeSchema = z
   .strictObject({
-    version: z.literal([1, 2, 3, 4, commandVersion]),
+    version: z.literal([1, 2, 3, 4, 5, commandVersion]),
     /** If set, the command is applied only while the topology has exactly this map version. */
     ifVersion: numberSchema.int().nonnegative().exactOptional(),
     command: commandSchema,

@@ -115,6 +115,17 @@ const settingDefinitions: ReadonlyMap<string, Setting> = new Map([
         "Redis' keyspace notifications, as a bit mask that CONFIG SET notify-keyspace-events writes; 0 is off",
     },
   ],
+  [
+    'transactionSlotsMax',
+    {
+      min: 1024,
+      max: 65_536,
+      first: 65_536,
+      since: 6,
+      meaning:
+        'most slots that one command or transaction may hold; other writes to them wait for it',
+    },
+  ],
 ]);
 
 /** Lists all settings with their current values. */

@@ -57,12 +57,14 @@ export class NodeTransactionLink implements TransactionLink {
   }
 
   leaderOf(shard: GroupId): TransactionCalls {
-    const { prepare, finish, status, awaitChange } = callDefinitions;
+    const { prepare, stage, probe, finish, status, awaitChange } = callDefinitions;
     // A shard is removed only once it has no slots and no decision records (rule T6).
     const isRemoved = (): boolean => this.options.view.topology.removedShards.includes(shard);
     return {
       ...this.createReadCalls(shard, 'leader'),
       prepare: (request) => this.call(shard, 'leader', prepare, request),
+      stage: (request) => this.call(shard, 'leader', stage, request),
+      probe: (request) => this.call(shard, 'leader', probe, request),
       finish: (request) =>
         isRemoved() ? Promise.resolve() : this.call(shard, 'leader', finish, request),
       status: (round) =>

@@ -1,5 +1,5 @@
 /**
- * The calls of transactions as they travel between nodes. They belong to cluster level 5, and use
+ * The calls of transactions as they travel between nodes. They belong to cluster level 5 or 6, and use
  * only the peer port, so no client can lock a slot or forge a decision.
  *
  *   request = shard u32, the call's request
@@ -11,6 +11,7 @@ import type { SlotOwner } from '../../cluster/cluster-view.js';
 import type { KvError } from '../../errors.js';
 import * as partCodec from '../../shard/apply/transactions/part-codec.js';
 import type * as part from '../../shard/apply/transactions/part.js';
+import { readStage, writeStage } from '../../shard/apply/transactions/stage-codec.js';
 import type { SlotPosition } from '../../shard/reads/slot-position.js';
 import type * as call from '../../shard/transactions/calls.js';
 import { groupId, KeyKind, type GroupId } from '../../shard/transactions/calls.js';
@@ -68,6 +69,7 @@ const reserveReply = union<call.ReserveReply>({
   },
   busy: { keyIndexes: list(u32), lockedBy: optional(shard) },
   wounded: {},
+  occupied: { keyIndexes: list(u32) },
 });
 
 const query = union<call.SlotQuery>({
@@ -114,6 +116,21 @@ export const callDefinitions: {
     reply: vote,
     timeoutMs: () => longTimeoutMs,
     invoke: (replica, request) => replica.prepare(request),
+  },
+  stage: {
+    path: transactionPaths.stage,
+    request: { write: writeStage, read: readStage },
+    reply: struct({ vote, logTimeMs: u64 }),
+    timeoutMs: () => longTimeoutMs,
+    invoke: (replica, request) => replica.stage(request),
+  },
+  probe: {
+    path: transactionPaths.probe,
+    request: struct({ key: bytes, round: optional(round) }),
+    reply: bool,
+    timeoutMs: () => shortTimeoutMs,
+    invoke: (replica, request) => replica.probe(request),
+    listKeys: ({ key }) => [key],
   },
   finish: {
     path: transactionPaths.finish,

@@ -19,7 +19,15 @@ interface ApplySources {
 }
 
 /** The commands that are applied in steps: they yield each record's key before they read the record. */
-const stepwiseKinds = new Set<Command['kind']>(['writes', 'runs', 'prepare', 'commit', 'finish']);
+const stepwiseKinds = new Set<Command['kind']>([
+  'writes',
+  'runs',
+  'prepare',
+  'commit',
+  'finish',
+  'stage',
+  'finishPiece',
+]);
 
 /** Returns false if some records of a command are known only once others have been read. */
 export function canPrefetch(command: Command): boolean {

@@ -16,7 +16,11 @@ import type { RecordId } from './state/overlay.js';
 import type { OptimisticCommit } from './commands/optimistic-commit.js';
 import type { Locks } from './transactions/lock-table.js';
 import { formatRoundId, type Part } from './transactions/part.js';
-import { listReadRecords, listWrittenRecords } from './transactions/part-applier.js';
+import {
+  listReadRecords,
+  listSessionRecords,
+  listWrittenRecords,
+} from './transactions/part-applier.js';
 import { getTombstoneId } from './state/working-state.js';
 
 const keyKindByDueKind = {
@@ -94,6 +98,10 @@ export class PrefetchPlanner {
         this.addParts(this.locks.find(round)?.parts ?? [], listWrittenRecords);
         this.addParts(this.newParts?.get(formatRoundId(round)) ?? [], listWrittenRecords);
       }
+    } else if (command.kind === 'stage' && command.stage.step.kind === 'piece') {
+      this.addParts(command.stage.step.piece.parts, listSessionRecords);
+    } else if (command.kind === 'finishPiece') {
+      this.addParts(command.piece?.parts ?? [], listWrittenRecords);
     } else if (command.kind === 'pin' && command.step.kind === 'carry') {
       const { pin, hashSlot, instance, records } = command.step;
       for (const { kind, key } of records) {

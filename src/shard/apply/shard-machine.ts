@@ -38,6 +38,8 @@ import {
   encodeSlotSpans,
   isFlushCommand,
   isHashCommand,
+  isPieceCommand,
+  type Command,
 } from './codecs/command-codec.js';
 import type { CommandResult } from './command.js';
 import { ExpiringKeys } from './state/expiring-keys.js';
@@ -348,6 +350,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   ): Promise<Applied<CommandResult>> {
     const decoded = entries.map((entry) => ({ entry, command: decodeCommand(entry.data) }));
     const commands = decoded.map(({ command }) => command);
+    if (entries.some(({ data }) => isPieceCommand(data))) await this.beginPiece(commands, nextTick);
     const { engine, prefix, summary, initialSlots } = this;
     const needed = new PrefetchPlanner(this.live, this.locks, commands);
     const overlay = new Overlay({
@@ -406,6 +409,17 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.writeMachineRecords(state, commands.length > 0);
     this.unwrittenState = state;
     return { results, clears: state.listRangesToClear() };
+  }
+
+  /** Loads the piece that a command applies. It yields first, since a follower may have many to apply. */
+  private async beginPiece(
+    [command, other]: readonly Command[],
+    nextTick: () => Promise<void>,
+  ): Promise<void> {
+    if (other !== undefined) throw new Error('a piece shares its batch with other commands');
+    await nextTick();
+    if (command?.kind === 'finishPiece')
+      command.piece = await this.rounds.readNextPiece(this.engine, command.finish.round);
   }
 
   /** Adds the records that belong to no slot to the batch. */
@@ -500,7 +514,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   }
 
   needsOwnBatch(command: Uint8Array): boolean {
-    return isFlushCommand(command);
+    return isFlushCommand(command) || isPieceCommand(command);
   }
 
   onLeadership(leadership: Leadership): void {

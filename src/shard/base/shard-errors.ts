@@ -60,9 +60,9 @@ export function slotLockedError(coordinator: number): KvError {
   );
 }
 
-/** Builds the error for a slot to which a slow Redis command or script has exclusive access. */
+/** Builds the error for a slot that a slow command, script or transaction is working on. */
 export function slotInUseError(): KvError {
-  return new KvError('the slot of this key is in use by a Redis command or script: try again', {
+  return new KvError('the slot of this key is in use by a slow command or transaction: try again', {
     code: 'KV_MOVING',
     outcome: 'notApplied',
     retryAfterMs: movingRetryMs,

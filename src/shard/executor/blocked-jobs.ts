@@ -150,7 +150,8 @@ export class BlockedJobs<J extends BlockableJob> {
     if (this.jobsByKey.size === 0) return [];
     const isFinished = event.kind === 'finished' && event.decision === 'committed';
     const applied = event.kind === 'committed' ? event.commit : isFinished && event.prepared;
-    const keys = applied ? listWrittenKeys(applied.parts) : [];
+    const parts = event.kind === 'advanced' ? event.parts : applied && applied.parts;
+    const keys = parts ? listWrittenKeys(parts) : [];
     return keys.filter((key) => this.listBlockedOn(key).length > 0);
   }
 

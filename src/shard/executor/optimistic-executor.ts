@@ -446,7 +446,9 @@ export class OptimisticExecutor {
     try {
       await yieldIfManyKeys(lane, declaredKeys);
       const begin = (): BatchState => (batch = createBatchState(values.createKeyspace(random)));
-      batch = await this.executeSkippingFailures(slot, jobs, begin);
+      batch = await turns.trackExecution(slot, () =>
+        this.executeSkippingFailures(slot, jobs, begin),
+      );
       if (batch === undefined) return undefined;
       await yieldIfManyKeys(lane, declaredKeys);
       const checkSize = this.chooseSizeCheck(batch);

@@ -25,3 +25,8 @@ export function createSlotHistory(
     },
   };
 }
+
+/** Returns the `lastPin` of the slot state from which a position was made. */
+export function readLastPin(position: string): number {
+  return Number.parseInt(position.slice(position.lastIndexOf(':') + 1), 10);
+}

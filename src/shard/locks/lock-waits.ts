@@ -11,9 +11,12 @@ import type { Slot } from '../../slots/slot.js';
 import { TransientMap } from '../../transient-map.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { formatRoundId, type RoundId } from '../apply/transactions/part.js';
-import { slotLockedError } from '../base/shard-errors.js';
+import { slotInUseError, slotLockedError } from '../base/shard-errors.js';
 
-/** A lock usually lasts three log commits. After this time its readers stop waiting. */
+/**
+ * A lock usually lasts three log commits. After this time its readers stop waiting, unless it
+ * belongs to a heavy round that advances.
+ */
 export const lockWaitMsMax = 1000;
 /**
  * The longest wait for a slot within a batch of independent callers (D243). Most rounds end sooner,
@@ -26,6 +29,7 @@ interface RoundWait {
   /** Resolves when the lock ends, or with an error on timeout. Later readers then fail at once. */
   readonly ended: Promise<KvError | undefined>;
   readonly end: () => void;
+  hasTimedOut: boolean;
 }
 
 export class LockWaits {
@@ -49,7 +53,11 @@ export class LockWaits {
     if (!isMerged) return ended;
     return new Promise((resolve) => {
       const cancel = this.clock.after(mergedWaitMsMax, () => {
-        resolve(slotLockedError(prepared.round.shard));
+        resolve(
+          this.isAdvancing(prepared.round)
+            ? slotInUseError()
+            : slotLockedError(prepared.round.shard),
+        );
       });
       void ended.then(resolve).finally(cancel);
     });
@@ -58,7 +66,7 @@ export class LockWaits {
   /** Waits for the current locks of all slots, or of those that match. Rejects with KV_MOVING. */
   async waitForAll(matches: (slot: Slot) => boolean = () => true): Promise<void> {
     const waits = [...this.machine.locks.rounds()]
-      .filter(({ parts }) => parts.some(({ slot }) => matches(slot)))
+      .filter(({ slots }) => slots.some((slot) => matches(slot)))
       .map(({ round }) => this.waitForRound(round));
     const error = (await Promise.all(waits)).find((each) => each !== undefined);
     if (error !== undefined) throw error;
@@ -67,18 +75,27 @@ export class LockWaits {
   private waitForRound(round: RoundId): Promise<KvError | undefined> {
     const id = formatRoundId(round);
     const known = this.waitsByRound.get(id);
-    if (known !== undefined) return known.ended;
+    if (known !== undefined && !(known.hasTimedOut && this.isAdvancing(round))) return known.ended;
     let resolve: (error: KvError | undefined) => void = () => undefined;
     const ended = new Promise<KvError | undefined>((settle) => (resolve = settle));
-    const cancel = this.clock.after(lockWaitMsMax, () => {
+    const cancel = this.clock.every(lockWaitMsMax, () => {
+      if (this.isAdvancing(round)) return;
+      cancel();
+      wait.hasTimedOut = true;
       resolve(slotLockedError(round.shard));
     });
     const end = (): void => {
       cancel();
       resolve(undefined);
     };
-    this.waitsByRound.set(id, { round, ended, end });
+    const wait = { round, ended, end, hasTimedOut: false };
+    this.waitsByRound.set(id, wait);
     return ended;
+  }
+
+  private isAdvancing(round: RoundId): boolean {
+    const { locks } = this.machine;
+    return locks.isAdvancing(locks.find(round), this.clock.monotonicMs());
   }
 
   private endFinishedWaits(): void {

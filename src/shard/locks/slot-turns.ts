@@ -14,13 +14,21 @@ import { SlotTable } from '../../slots/slot-table.js';
 import { TransientMap } from '../../transient-map.js';
 import { findGiveUpMs } from '../../wire/give-up-time.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
+import { isHeavyRound, type RoundId } from '../apply/transactions/part.js';
 import { slotInUseError, slotLockedError, writeError } from '../base/shard-errors.js';
 import { mergedWaitMsMax } from './lock-waits.js';
 import type { ShardCall } from '../base/shard-call.js';
 
-/** The longest wait of a request for its slot. It is the same as during a migration. */
+/**
+ * The longest wait of a request for its slot, which is the same as during a migration. For a heavy
+ * round that advances, a request waits until its deadline.
+ */
 export const slotWaitMsMax = 5000;
 const waitersMax = 100_000;
+/** No round waits for a job of one slot that has executed for this long. */
+const slowJobMs = 100;
+/** The time that such a round has to come back after the job; see `keepForRound`. */
+const keptMs = 100;
 
 /** Called without an error when the turn has come. It must start its work synchronously. */
 type TurnCallback = (error: KvError | undefined) => void;
@@ -42,8 +50,12 @@ export class SlotTurns {
   /** Called when a reserved slot may have become idle. */
   onIdle: () => void = () => undefined;
   private readonly options: SlotTurnsOptions;
-  /** The coordinator that has reserved each slot. */
-  private readonly reserved = new Map<Slot, GroupId>();
+  /** The round that has reserved each slot. */
+  private readonly reserved = new Map<Slot, RoundId>();
+  /** The reserved slots that no round holds at present, each with the timer that releases it. */
+  private readonly kept = new Map<Slot, Cancel>();
+  /** The monotonic time since which a batch of jobs has been executing on each slot. */
+  private readonly executionStarts = new Map<Slot, number>();
   /** The slots to which a batch of jobs has exclusive access. */
   private readonly exclusive = new Set<Slot>();
   private readonly waitersBySlot = new TransientMap<Slot, Set<Waiter>>();
@@ -70,7 +82,15 @@ export class SlotTurns {
   /** Returns the coordinator of the round that has reserved or locked the slot, if there is one. */
   findCoordinator(slot: Slot): GroupId | undefined {
     if (!this.hasBlockedSlots) return undefined;
-    return this.options.machine.locks.get(slot)?.round.shard ?? this.reserved.get(slot);
+    return this.options.machine.locks.get(slot)?.round.shard ?? this.reserved.get(slot)?.shard;
+  }
+
+  /** Returns true if a heavy round holds the slot and is alive. A silent round's reservation expires. */
+  private isOccupied(slot: Slot): boolean {
+    const { machine, clock } = this.options;
+    const round = this.reserved.get(slot);
+    if (round !== undefined) return isHeavyRound(round) || this.kept.has(slot);
+    return machine.locks.isAdvancing(machine.locks.get(slot), clock.monotonicMs());
   }
 
   // ---- Writes
@@ -98,15 +118,23 @@ export class SlotTurns {
         waiter.cancelTimer = clock.after(slotWaitMsMax, giveUp);
         return;
       }
+      const isOccupied = this.isOccupied(slot);
+      if (isOccupied && !isMerged && findWaitMs() > 0) {
+        waiter.cancelTimer = clock.after(findWaitMs(), giveUp);
+        return;
+      }
       waiters.delete(waiter);
       this.waiterCount--;
       if (waiters.size === 0) this.waitersBySlot.delete(slot);
-      done(coordinator === undefined ? slotInUseError() : slotLockedError(coordinator));
+      done(
+        coordinator === undefined || isOccupied ? slotInUseError() : slotLockedError(coordinator),
+      );
     };
-    const nowMs = clock.monotonicMs();
-    const remainingMs = Math.floor(findGiveUpMs(nowMs, deadlineMs) - nowMs);
-    const waitMs = Math.max(0, Math.min(remainingMs, isMerged ? mergedWaitMsMax : slotWaitMsMax));
-    const waiter: Waiter = { done, cancelTimer: clock.after(waitMs, giveUp) };
+    const giveUpMs = findGiveUpMs(clock.monotonicMs(), deadlineMs);
+    const waitMsMax = isMerged ? mergedWaitMsMax : slotWaitMsMax;
+    const findWaitMs = (): number =>
+      Math.max(0, Math.min(Math.floor(giveUpMs - clock.monotonicMs()), waitMsMax));
+    const waiter: Waiter = { done, cancelTimer: clock.after(findWaitMs(), giveUp) };
     this.waitersBySlot.set(slot, waiters.add(waiter));
     this.waiterCount++;
   }
@@ -149,6 +177,21 @@ export class SlotTurns {
     if (this.reserved.has(slot)) this.onIdle();
   }
 
+  /** Runs the execution of a batch of jobs, so that `hasSlowJob` knows of it. */
+  async trackExecution<T>(slot: Slot, execute: () => Promise<T>): Promise<T> {
+    this.executionStarts.set(slot, this.options.clock.monotonicMs());
+    try {
+      return await execute();
+    } finally {
+      this.executionStarts.delete(slot);
+    }
+  }
+
+  hasSlowJob(slot: Slot): boolean {
+    const startMs = this.executionStarts.get(slot);
+    return startMs !== undefined && this.options.clock.monotonicMs() - startMs >= slowJobMs;
+  }
+
   isExclusive(slot: Slot): boolean {
     return this.exclusive.has(slot);
   }
@@ -164,9 +207,31 @@ export class SlotTurns {
   // ---- Rounds
 
   /** Makes new work on the slot wait. Work in flight continues, and `isIdle` tells when it has ended. */
-  reserve(slot: Slot, coordinator: GroupId): void {
-    this.reserved.set(slot, coordinator);
+  reserve(slot: Slot, round: RoundId): void {
+    this.stopKeeping(slot);
+    this.reserved.set(slot, round);
     if (this.hasWritesInFlight(slot)) this.options.flushWrites();
+  }
+
+  /**
+   * Keeps the slot reserved for a moment after its slow job. The transaction that was turned away
+   * then gets its turn, however many more slow jobs are queued.
+   */
+  keepForRound(slot: Slot, round: RoundId): void {
+    if (this.reserved.has(slot)) return;
+    this.reserved.set(slot, round);
+    let wasIdle = false;
+    const stop = this.options.clock.every(keptMs, () => {
+      if (wasIdle) this.release(slot);
+      wasIdle = this.isIdle(slot);
+    });
+    this.kept.set(slot, stop);
+  }
+
+  private stopKeeping(slot: Slot): void {
+    if (this.kept.size === 0) return;
+    this.kept.get(slot)?.();
+    this.kept.delete(slot);
   }
 
   isIdle(slot: Slot): boolean {
@@ -180,6 +245,7 @@ export class SlotTurns {
   }
 
   release(slot: Slot): void {
+    this.stopKeeping(slot);
     this.reserved.delete(slot);
     this.giveTurn(slot);
   }
@@ -193,6 +259,7 @@ export class SlotTurns {
   onLeadershipLost(): void {
     const error = writeError({ kind: 'notApplied', reason: 'notLeader' });
     for (const slot of this.waitersBySlot.keys()) this.endWaits(slot, error);
+    for (const slot of this.kept.keys()) this.release(slot);
   }
 
   private endWaits(slot: Slot, error: KvError | undefined): void {

@@ -1,6 +1,6 @@
 /** The calls between a round's coordinator and its participants, which are all shard leaders. */
 import type { GroupId } from '../../../raft/index.js';
-import type { KeyKind, Pair } from '../../../storage/index.js';
+import { KeyKind, type Pair } from '../../../storage/index.js';
 import type { Slot } from '../../slots/slot.js';
 import type {
   Decision,
@@ -10,6 +10,7 @@ import type {
   SlotRead,
   Vote,
 } from '../apply/transactions/part.js';
+import type { Stage } from '../apply/transactions/stage.js';
 import type { SlotPosition } from '../reads/slot-position.js';
 
 // Re-exported for router/transactions/, which encodes these types but may not import raft/ or storage/.
@@ -24,7 +25,7 @@ export interface Claim {
 }
 
 export interface ReserveRequest {
-  /** Undefined for a read-only job's first attempt, which only waits until the slots are unlocked (T8). */
+  /** Undefined for a read-only job's first attempt, which only waits for the locks on its keys (T8). */
   readonly claim: Claim | undefined;
   /** The keys whose slots to reserve, and whose values to read. Every call renews the claim's reservations. */
   readonly keys: readonly Uint8Array[];
@@ -77,7 +78,24 @@ export type ReserveReply =
       readonly lockedBy: GroupId | undefined;
     }
   /** An older round has taken one of the claim's reservations. */
-  | { readonly kind: 'wounded' };
+  | { readonly kind: 'wounded' }
+  /**
+   * The slots of these keys are *occupied*: a heavy round, a slow job or an exclusion has them. The
+   * round does not wait for that, but the jobs that need them do (T15). Requires cluster level 6.
+   */
+  | { readonly kind: 'occupied'; readonly keyIndexes: readonly number[] };
+
+export interface ProbeRequest {
+  readonly key: Uint8Array;
+  /** The round that found the slot occupied. Without one, the probe asks if it is locked or moving. */
+  readonly round: RoundId | undefined;
+}
+
+export interface StageReply {
+  readonly vote: RoundVote;
+  /** After a valid step, the log time at which the shard judges the expiry of the round's keys. */
+  readonly logTimeMs: number;
+}
 
 /** A range of a slot's records of one kind. The keys are those that `slotKey` takes. */
 export interface RecordRange {
@@ -106,6 +124,19 @@ export type SlotAnswer =
   | { readonly kind: 'page'; readonly pairs: readonly Pair[] }
   | { readonly kind: 'history'; readonly hadValue: boolean };
 
+/** Returns false if a query concerns only a key of its job's read set, or that key's elements. */
+export function needsWholeSlot(query: SlotQuery): boolean {
+  if (query.kind === 'history') return false;
+  const kind = query.kind === 'page' ? query.range.kind : query.recordKind;
+  return kind !== KeyKind.element && kind !== KeyKind.score;
+}
+
+export function measureAnswer(answer: SlotAnswer): number {
+  if (answer.kind === 'record') return answer.record?.length ?? 0;
+  if (answer.kind === 'history') return 0;
+  return answer.pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+}
+
 export interface ReadRequest {
   readonly claim: Claim | undefined;
   /** Each query is answered only while its slot has this change number. */
@@ -130,6 +161,7 @@ export type ReadReply =
 export interface CheckRequest {
   /** The round whose reservations end with this call, if there is one. */
   readonly round: RoundId | undefined;
+  /** A read without keys stands for a scan, and is invalid under any lock of its slot. */
   readonly reads: readonly SlotRead[];
 }
 
@@ -150,6 +182,10 @@ export interface TransactionCalls {
   read(request: ReadRequest): Promise<ReadReply>;
   /** Resolves once the prepare is applied. It never waits for a slot. */
   prepare(request: Prepare): Promise<RoundVote>;
+  /** Resolves once a step of a staged round is applied. Requires cluster level 6, as `probe` does. */
+  stage(request: Stage): Promise<StageReply>;
+  /** Waits for up to 200 ms until a key's slot is free, and returns whether it is. */
+  probe(request: ProbeRequest): Promise<boolean>;
   /** Ends the round's reservations too. Resolves once the round holds no lock here (T6). */
   finish(request: Finish): Promise<void>;
   /** Asks a round's coordinator for its decision (T5). */

@@ -45,7 +45,7 @@ export function isAbandonedWait({ isBlocking = false, call }: RoundJob): boolean
 
 /** A slot that a round has reserved. All its reads show the state with the change number `change`. */
 export interface SlotSnapshot extends ReservedSlot {
-  /** The time of the slot's own shard, which decides what has expired. It is fixed for the round. */
+  /** The time of the slot's own shard, which decides what has expired. It is fixed for an execution. */
   readonly time: ShardTime;
   /**
    * False if the slot was read from a follower, whose `time` lags. A job that depends on the time
@@ -91,6 +91,11 @@ export interface RoundReader {
    * the later ones are skipped if the values are large.
    */
   prefetch(keys: readonly Uint8Array[]): Promise<void>;
+  /**
+   * Returns the result of `list`, which may wait for locks, and keeps it under `name`. A round that
+   * holds locks must not wait (T16), so it reuses that result, or is interrupted.
+   */
+  listOnce<T>(name: string, list: () => Promise<T>): Promise<T>;
   /** Stops counting earlier queries toward the read limits, because that execution was discarded. */
   discardQueries(): void;
 }
@@ -118,6 +123,8 @@ export interface Execution<J extends RoundJob> {
 }
 
 export interface RoundExecutor<J extends RoundJob> {
+  /** True if results contain change numbers, so that a staged round must not divide a change. */
+  readonly needsWholeChanges?: boolean;
   /**
    * Executes the jobs in order, each on the writes of those before it, and finishes at least one. A
    * job that fails leaves no write. A job may be executed many times, and only the last time counts.

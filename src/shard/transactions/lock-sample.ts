@@ -1,13 +1,15 @@
 /** Describes a shard's locks and decision records for metrics and status. */
+import type { Clock } from '../../observe/clock.js';
 import type { LockSample } from '../../observe/lock-gauges.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 
-/** `nowMs` is the shard's current log time. */
+/** `nowMs` is the shard's current log time. The lock of a heavy round that advances has no age. */
 export function sampleLocks(
   { locks, decisions }: Pick<ShardMachine, 'locks' | 'decisions'>,
   nowMs: number,
+  clock: Clock,
 ): LockSample {
-  const [oldest] = locks.rounds();
+  const oldest = [...locks.rounds()].find((each) => !locks.isAdvancing(each, clock.monotonicMs()));
   return {
     lockedSlots: locks.size,
     oldestLockMs: oldest === undefined ? 0 : Math.max(0, Math.round(nowMs - oldest.preparedAtMs)),

@@ -1,7 +1,7 @@
 /** Assembles the two roles that a replica has in transactions: coordinator and participant. */
 import { KvError } from '../../errors.js';
 import type { TransactionCalls, TransactionLink } from './calls.js';
-import { Coordinator } from './coordinator/coordinator.js';
+import { Coordinator, type CoordinatorOptions } from './coordinator/coordinator.js';
 import type { RoundRunner } from './job.js';
 import { Participant, type ParticipantOptions } from './participant/participant.js';
 
@@ -9,11 +9,12 @@ export class ShardTransactions implements TransactionCalls, RoundRunner {
   private readonly participant: Participant;
   private readonly coordinator: Coordinator;
 
-  constructor(options: ParticipantOptions) {
+  constructor(options: ParticipantOptions & Pick<CoordinatorOptions, 'limits' | 'getSlotsMax'>) {
     this.participant = new Participant(options);
     this.coordinator = new Coordinator({
       ...options,
       commit: (commit) => this.participant.commit(commit),
+      decide: (decide) => this.participant.decide(decide),
     });
   }
 
@@ -30,6 +31,8 @@ export class ShardTransactions implements TransactionCalls, RoundRunner {
   readonly reserve: TransactionCalls['reserve'] = (request) => this.participant.reserve(request);
   readonly read: TransactionCalls['read'] = (request) => this.participant.read(request);
   readonly prepare: TransactionCalls['prepare'] = (request) => this.participant.prepare(request);
+  readonly stage: TransactionCalls['stage'] = (request) => this.participant.stage(request);
+  readonly probe: TransactionCalls['probe'] = (request) => this.participant.probe(request);
   readonly finish: TransactionCalls['finish'] = (request) => this.participant.finish(request);
   readonly check: TransactionCalls['check'] = (request) => this.participant.check(request);
   readonly awaitChange: TransactionCalls['awaitChange'] = (request) =>

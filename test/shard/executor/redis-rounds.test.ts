@@ -57,6 +57,7 @@ function createReader(setups: Readonly<Record<string, KeySetup>>): RoundReader {
     prefetch: load,
     signal: new AbortController().signal,
     beginJob: () => undefined,
+    listOnce: <T>(_: string, list: () => Promise<T>) => list(),
     pause: () => Promise.resolve(),
     discardQueries: load,
   };

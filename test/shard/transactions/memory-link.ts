@@ -77,6 +77,8 @@ export class MemoryLink implements TransactionLink {
       reserve: (request) => this.send(shard, 'reserve', request, (to) => to.reserve(request)),
       read: (request) => this.send(shard, 'read', request, (to) => to.read(request)),
       prepare: (request) => this.send(shard, 'prepare', request, (to) => to.prepare(request)),
+      stage: (request) => this.send(shard, 'stage', request, (to) => to.stage(request)),
+      probe: (request) => this.send(shard, 'probe', request, (to) => to.probe(request)),
       finish: (request) => this.send(shard, 'finish', request, (to) => to.finish(request)),
       status: (request) => this.send(shard, 'status', request, (to) => to.status(request)),
       check: (request) => this.send(shard, 'check', request, (to) => to.check(request)),

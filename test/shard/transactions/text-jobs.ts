@@ -30,6 +30,7 @@ export class TextJob implements RoundJob {
   readonly program: TextProgram;
   isReadOnly = false;
   isBlocking = false;
+  isHeavy = false;
   waitedMs = 0;
   executions = 0;
   outcome: { readonly result: unknown } | { readonly error: Error } | undefined;
@@ -102,6 +103,7 @@ export const textExecutor: RoundExecutor<TextJob> = {
         await get(key);
         written.set(key, value);
       };
+      reader.beginJob(job);
       job.executions++;
       const result = await job.program({ get, set, reader });
       finished.set(job, () => {

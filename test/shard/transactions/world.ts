@@ -12,6 +12,7 @@ import { Host } from '../../../src/group/host.js';
 import type { CommandResult, Write } from '../../../src/shard/apply/command.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { Shard, type AppliedWrites, type ReadResult } from '../../../src/shard/shard.js';
+import type { RoundLimits } from '../../../src/shard/transactions/round-limits.js';
 import { slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 import { MemoryNetwork } from '../../transport/memory-transport.js';
 import { MemoryEngine, RaftLog } from '../../../storage/index.js';
@@ -75,12 +76,15 @@ export class World {
   readonly replicas: WorldReplica[] = [];
   readonly logged: string[] = [];
   level = supportedClusterLevel;
+  slotsMax = Infinity;
+  private roundLimits: RoundLimits | undefined;
   private readonly hosts: Host[] = [];
   private fatal: Error | undefined;
 
   /** Starts a world in which node N leads shard N. */
-  static async start(): Promise<World> {
+  static async start(roundLimits?: RoundLimits): Promise<World> {
     const world = new World();
+    world.roundLimits = roundLimits;
     for (const node of nodeIds) await world.startNode(node);
     await world.until('all shards exist', () =>
       world.replicas.every((r) => r.machine.isInitialized),
@@ -259,6 +263,8 @@ export class World {
       log: (level, _fields, message) => this.logged.push(`${level}: ${message}`),
       initialSlots: () => [{ first: (id - 1) * slotsPerShard, last }],
       level: () => this.level,
+      roundLimits: this.roundLimits,
+      getSlotsMax: () => this.slotsMax,
     });
     this.replicas.push({ node, group, machine, shard });
   }

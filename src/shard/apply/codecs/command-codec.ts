@@ -19,6 +19,7 @@
  *   advance (14)  slots as in `found`, which may include pins
  *   flush (15)    scope u8 (0: all keys; 1 to 15: only slots that hold just that database), hash slots
  *                 as in `found`
+ *   stage (16), decide (17), finish piece (18)  see transactions/stage-codec.ts
  *   operation   = kind u8: put (1) key, value, ttl u64, condition, flags u8 (1: return previous)
  *                          delete (2) key, condition, flags
  *                          increment (3) key, delta as f64, ttl u64
@@ -49,6 +50,8 @@ import type {
 import { decodeCommits, type OptimisticCommit } from '../commands/optimistic-commit.js';
 import { decodeSession, encodeSession } from '../sessions/sessions.js';
 import { decodeRoundCommand, type RoundCommand } from '../transactions/part-codec.js';
+import { decodeStagedCommand } from '../transactions/stage-codec.js';
+import type { StagedCommand } from '../transactions/stage.js';
 import { decodeLeaseId, encodeLeaseId } from './value-codec.js';
 import { isOnePhase } from '../commands/write-slot.js';
 
@@ -69,6 +72,9 @@ export const commandKind = {
   forget: 13,
   advance: 14,
   flush: 15,
+  stage: 16,
+  decide: 17,
+  finishPiece: 18,
 } as const;
 const operationKind = {
   put: 1,
@@ -146,6 +152,8 @@ export type Command =
   | { readonly kind: 'journal'; readonly logTimeMs: number }
   /** A step of two-phase commit (transactions/part.ts). Requires cluster level 5. */
   | (RoundCommand & { readonly logTimeMs: number })
+  /** A step of a staged round (transactions/stage.ts). Requires cluster level 6. */
+  | (StagedCommand & { readonly logTimeMs: number })
   /** Raises the change numbers of these slots (apply-advance.ts). Requires cluster level 5. */
   | { readonly kind: 'advance'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] }
   /** Deletes all keys of these hash slots (apply-flush.ts). Requires cluster feature level 5. */
@@ -314,6 +322,12 @@ export function isFlushCommand(command: Uint8Array): boolean {
   return command[0] === formatVersion && command[1] === commandKind.flush;
 }
 
+/** Returns whether this command may carry or apply a piece, reading only its first two bytes. */
+export function isPieceCommand(command: Uint8Array): boolean {
+  const kind = command[0] === formatVersion && command[1];
+  return kind === commandKind.stage || kind === commandKind.finishPiece;
+}
+
 export function encodeSlotSpans(writer: ByteWriter, slots: readonly SlotSpan[]): void {
   writer.u32(slots.length);
   for (const { first, last } of slots) {
@@ -378,6 +392,12 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { ...decodeRoundCommand(reader, 'finish'), logTimeMs };
     case commandKind.forget:
       return { ...decodeRoundCommand(reader, 'forget'), logTimeMs };
+    case commandKind.stage:
+      return { ...decodeStagedCommand(reader, 'stage'), logTimeMs };
+    case commandKind.decide:
+      return { ...decodeStagedCommand(reader, 'decide'), logTimeMs };
+    case commandKind.finishPiece:
+      return { ...decodeStagedCommand(reader, 'finishPiece'), logTimeMs };
     case commandKind.flush: {
       const scope = reader.u8();
       if (scope >= databaseCount)

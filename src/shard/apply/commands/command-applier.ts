@@ -34,6 +34,7 @@ import {
 } from './slot-write-applier.js';
 import { isTransient, listCollectionIds, StoredValues } from '../state/stored-values.js';
 import { applyRoundCommand } from '../transactions/round-applier.js';
+import { applyStagedCommand } from '../transactions/stage-applier.js';
 import type { WorkingState } from '../state/working-state.js';
 import {
   isOnePhase,
@@ -127,6 +128,10 @@ export class CommandApplier {
       case 'finish':
       case 'forget':
         return { logTimeMs, results: [], votes: yield* applyRoundCommand(this.state, command) };
+      case 'stage':
+      case 'decide':
+      case 'finishPiece':
+        return { logTimeMs, results: [], votes: [yield* applyStagedCommand(this.state, command)] };
     }
   }
 

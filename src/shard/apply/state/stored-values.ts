@@ -79,7 +79,7 @@ export class StoredValues {
     this.releaseOldValue(
       slot,
       key,
-      collectionId === undefined
+      collectionId === undefined || liveCollections.has(toMapKey(collectionId))
         ? liveCollections
         : new Set([...liveCollections, toMapKey(collectionId)]),
     );
@@ -160,7 +160,7 @@ export class StoredValues {
 export type CollectionIds = ReadonlySet<string>;
 const noCollectionIds: CollectionIds = new Set();
 
-export function listCollectionIds(writeSet: readonly Mutation[]): CollectionIds {
+export function listCollectionIds(writeSet: readonly Mutation[]): Set<string> {
   const collectionIds = new Set<string>();
   for (const mutation of writeSet)
     if (mutation.kind === 'store' && mutation.isExpanded === true)

@@ -1,7 +1,9 @@
-/** Builds the log entries of two-phase commit. They need cluster level 5. */
+/** Builds the log entries of two-phase commit. They need cluster level 5, and those of staged rounds 6. */
 import { beginCommand, commandKind } from '../codecs/command-codec.js';
-import { writeCommit, writeFinish, writeRoundId } from './part-codec.js';
+import { writeCommit, writeFinish, writeRoundId, writeShards } from './part-codec.js';
 import type { Commit, Finish, RoundId } from './part.js';
+import { writeStage } from './stage-codec.js';
+import type { Decide, Stage } from './stage.js';
 
 /** Combines prepares that `encodePrepare` has encoded. Each gets its own vote. */
 export function encodePrepareCommand(
@@ -33,5 +35,28 @@ export function encodeForgetCommand(rounds: readonly RoundId[], logTimeMs: numbe
   const writer = beginCommand(commandKind.forget, logTimeMs);
   writer.u32(rounds.length);
   for (const round of rounds) writeRoundId(writer, round);
+  return writer.finish();
+}
+
+/** Throws RangeError for parts that no replica could apply. */
+export function encodeStageCommand(stage: Stage, logTimeMs: number): Uint8Array {
+  const writer = beginCommand(commandKind.stage, logTimeMs);
+  writeStage(writer, stage);
+  return writer.finish();
+}
+
+export function encodeDecideCommand(
+  { round, participants }: Decide,
+  logTimeMs: number,
+): Uint8Array {
+  const writer = beginCommand(commandKind.decide, logTimeMs);
+  writeRoundId(writer, round);
+  writeShards(writer, participants);
+  return writer.finish();
+}
+
+export function encodeFinishPieceCommand(finish: Finish, logTimeMs: number): Uint8Array {
+  const writer = beginCommand(commandKind.finishPiece, logTimeMs);
+  writeFinish(writer, finish);
   return writer.finish();
 }

@@ -1,18 +1,31 @@
 /** The rounds that a shard has prepared, and the slots that they have locked (rule T2). */
 import type { Slot } from '../../../slots/slot.js';
 import { TransientMap } from '../../../transient-map.js';
-import { toMapKey } from '../../values/packed.js';
-import { formatRoundId, listWrittenKeys, type Prepare, type RoundId } from './part.js';
+import type { Footprint } from './footprint.js';
+import { formatRoundId, isHeavyRound, type Part, type RoundId } from './part.js';
+import type { StageProgress } from './stage.js';
 
-export interface PreparedRound extends Prepare {
-  /** The log time at which the parts were validated. */
-  readonly preparedAtMs: number;
-  /** The size of the stored record. */
+export interface PreparedRound {
+  readonly round: RoundId;
+  readonly slots: readonly Slot[];
+  readonly footprint: Footprint;
+  /** Empty for a staged round, whose pieces stay on disk. */
+  readonly parts: readonly Part[];
+  /** The stored size of `parts`. */
   readonly bytes: number;
+  /** The log time at which the round judges what has expired. */
+  readonly preparedAtMs: number;
+  /** Undefined unless the round is staged. */
+  readonly progress: StageProgress | undefined;
+  /** True if the slots hold only some of a staged round's writes. */
+  readonly isFinishing: boolean;
 }
 
-/** A read-only view of a lock table. */
-export type Locks = Readonly<Omit<LockTable, 'lock' | 'unlock' | 'clear'>>;
+/** A view of a lock table that cannot change its locks. */
+export type Locks = Readonly<Omit<LockTable, 'lock' | 'update' | 'unlock' | 'clear'>>;
+
+/** A heavy round counts as stuck after this time without an entry or an answer of its coordinator. */
+const silenceMsMax = 3000;
 
 export class LockTable {
   /** The number of locked slots. */
@@ -21,6 +34,7 @@ export class LockTable {
   bytes = 0;
   private readonly bySlot = new TransientMap<Slot, PreparedRound>();
   private readonly byRound = new TransientMap<string, PreparedRound>();
+  private readonly progressTimes = new WeakMap<PreparedRound, number>();
 
   has(slot: Slot): boolean {
     return this.size > 0 && this.bySlot.has(slot);
@@ -33,10 +47,19 @@ export class LockTable {
 
   /** Returns whether a key is in the footprint of its slot's lock, so that a read of it must wait. */
   coversKey(slot: Slot, key: Uint8Array): boolean {
-    const part = this.get(slot)?.parts.find((each) => each.slot === slot);
-    if (part === undefined) return false;
-    const keys = [...part.readSet.map((read) => read.key), ...listWrittenKeys([part])];
-    return keys.map(toMapKey).includes(toMapKey(key));
+    return this.get(slot)?.footprint.has(key) === true;
+  }
+
+  /** Notes, at a monotonic time, that a round is alive. This affects only how long requests wait. */
+  noteProgress(round: RoundId, nowMs: number): void {
+    const prepared = isHeavyRound(round) ? this.find(round) : undefined;
+    if (prepared !== undefined) this.progressTimes.set(prepared, nowMs);
+  }
+
+  /** Returns true for the lock of a heavy round that is alive, and therefore worth a long wait. */
+  isAdvancing(prepared: PreparedRound | undefined, nowMs: number): boolean {
+    const lastMs = prepared && this.progressTimes.get(prepared);
+    return lastMs !== undefined && nowMs - lastMs < silenceMsMax;
   }
 
   find(round: RoundId): PreparedRound | undefined {
@@ -48,16 +71,25 @@ export class LockTable {
     return this.byRound.values();
   }
 
-  lock(prepared: PreparedRound): void {
+  lock(given: PreparedRound): void {
+    // `update` changes a staged round in place, which must not show in another table.
+    const prepared = given.progress === undefined ? given : { ...given };
     this.byRound.set(formatRoundId(prepared.round), prepared);
-    for (const { slot } of prepared.parts) this.bySlot.set(slot, prepared);
+    for (const slot of prepared.slots) this.bySlot.set(slot, prepared);
     this.size = this.bySlot.size;
     this.bytes += prepared.bytes;
   }
 
+  /** Records the progress of a staged round, without visiting its thousands of slots. */
+  update(staged: PreparedRound): void {
+    const known = this.find(staged.round);
+    if (known === undefined) throw new Error('a round without a lock has advanced');
+    Object.assign(known, staged);
+  }
+
   unlock(prepared: PreparedRound): void {
     this.byRound.delete(formatRoundId(prepared.round));
-    for (const { slot } of prepared.parts) this.bySlot.delete(slot);
+    for (const slot of prepared.slots) this.bySlot.delete(slot);
     this.size = this.bySlot.size;
     this.bytes -= prepared.bytes;
   }

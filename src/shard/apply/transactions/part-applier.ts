@@ -26,6 +26,7 @@ import {
   type PartChange,
   type SessionResult,
 } from './part.js';
+import type { Piece } from './stage.js';
 
 interface RecordName {
   readonly kind: RecordKind;
@@ -46,7 +47,8 @@ export function listWrittenRecords(part: Part): readonly RecordName[] {
   return records;
 }
 
-function listSessionRecords({ changes }: Part): RecordName[] {
+/** Lists the records that `areRequestsNew` reads. */
+export function listSessionRecords({ changes }: Part): RecordName[] {
   const ids: Uint8Array[] = [];
   for (const { receipts = [], sessionResult } of changes) {
     for (const { sessionId } of receipts) ids.push(sessionId);
@@ -81,7 +83,7 @@ export function* isPartValid(state: WorkingState, part: Part): ApplySteps<boolea
 }
 
 /** Returns whether each request with a session occurs once in the part, and was not applied before (T7). */
-function* areRequestsNew(state: WorkingState, { slot, changes }: Part): ApplySteps<boolean> {
+export function* areRequestsNew(state: WorkingState, { slot, changes }: Part): ApplySteps<boolean> {
   const requests: string[] = [];
   for (const { receipts = [], sessionResult } of changes) {
     for (const receipt of receipts) {
@@ -129,11 +131,12 @@ class ValidatedValues extends StoredValues {
   }
 }
 
-/** Applies a part that was valid at the log time `validatedAtMs`. */
+/** Applies a part that was valid at the log time `validatedAtMs`. For `keptCollections`, see `Piece`. */
 export function* applyPart(
   state: WorkingState,
   part: Part,
   validatedAtMs: number,
+  keptCollections: readonly Uint8Array[] = [],
 ): ApplySteps<void> {
   const { slot } = part;
   const values = new ValidatedValues(state, part, validatedAtMs);
@@ -144,7 +147,7 @@ export function* applyPart(
       storeReceipt(state, slot, receipt, revision);
     }
     if (sessionResult !== undefined) yield* storeSessionResult(state, slot, sessionResult);
-    yield* applyWriteSet(state, values, slot, writeSet);
+    yield* applyWriteSet(state, values, slot, { writeSet, keptCollections });
   }
 }
 
@@ -168,10 +171,11 @@ function* applyWriteSet(
   state: WorkingState,
   values: StoredValues,
   slot: Slot,
-  writeSet: PartChange['writeSet'],
+  { writeSet, keptCollections }: Pick<PartChange, 'writeSet'> & Pick<Piece, 'keptCollections'>,
 ): ApplySteps<void> {
   const revision = state.slot(slot).change;
   const liveCollections = listCollectionIds(writeSet);
+  for (const id of keptCollections) liveCollections.add(toMapKey(id));
   for (const [n, mutation] of writeSet.entries()) {
     const record = nameRecord(mutation);
     yield load(state, slot, record);

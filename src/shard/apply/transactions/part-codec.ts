@@ -100,7 +100,7 @@ export function writeFinish(writer: ByteWriter, { round, decision }: Finish): vo
   writer.bool(decision === 'committed');
 }
 
-function readFinish(reader: ByteReader): Finish {
+export function readFinish(reader: ByteReader): Finish {
   return { round: readRoundId(reader), decision: reader.bool() ? 'committed' : 'aborted' };
 }
 
@@ -144,7 +144,7 @@ export function readSlotRead(reader: ByteReader): SlotRead {
   };
 }
 
-function writeParts(writer: ByteWriter, parts: readonly Part[]): void {
+export function writeParts(writer: ByteWriter, parts: readonly Part[]): void {
   if (new Set(parts.map(({ slot }) => slot)).size < parts.length)
     throw new RangeError('a round has two parts for one slot');
   writer.u32(parts.length);
@@ -155,7 +155,7 @@ function writeParts(writer: ByteWriter, parts: readonly Part[]): void {
   }
 }
 
-function readParts(reader: ByteReader): readonly Part[] {
+export function readParts(reader: ByteReader): readonly Part[] {
   return reader.list(() => {
     const { slot, change, readSet } = readSlotRead(reader);
     return { slot, change, readSet, changes: reader.list(() => readChange(reader)) };

@@ -20,6 +20,19 @@ export interface RoundId {
   readonly counter: number;
 }
 
+/**
+ * A coordinator runs one round at a time in each of two lanes. Light rounds batch small jobs, and a
+ * heavy round has one large or slow job. Heavy rounds need cluster level 6.
+ */
+export type RoundLane = 'light' | 'heavy';
+
+/** Heavy rounds are counted from here, so that an id names its lane. */
+export const firstHeavyCounter = 2 ** 48;
+
+export function isHeavyRound({ counter }: RoundId): boolean {
+  return counter >= firstHeavyCounter;
+}
+
 /** Returns the id as text, for map keys and log messages. */
 export function formatRoundId({ shard, generation, term, counter }: RoundId): string {
   return `${shard}.${generation}.${term}.${counter}`;

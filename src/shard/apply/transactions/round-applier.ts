@@ -54,7 +54,7 @@ function* applyCommit(state: WorkingState, commit: Commit): ApplySteps<Vote> {
 /** A finish validates nothing, since the lock has kept its slots as they were prepared (T4). */
 function* applyFinish(state: WorkingState, { round, decision }: Finish): ApplySteps<void> {
   const prepared = state.locks.find(round);
-  if (prepared === undefined) return;
+  if (prepared === undefined || prepared.progress !== undefined) return;
   if (decision === 'committed')
     for (const part of prepared.parts) yield* applyPart(state, part, prepared.preparedAtMs);
   state.rounds.finish(state.batch, prepared, decision);

@@ -13,6 +13,7 @@ import { stateMachineKey, type Engine, type EngineBatch } from '../../../../stor
 import { ByteReader, ByteWriter } from '../../../bytes.js';
 import type { Pause } from '../../../observe/time-slice.js';
 import { readMachineRecords } from '../codecs/machine-records.js';
+import { Footprint } from './footprint.js';
 import { LockTable, type PreparedRound } from './lock-table.js';
 import {
   decodePrepare,
@@ -22,7 +23,9 @@ import {
   writeShards,
   type DecodedPrepare,
 } from './part-codec.js';
-import { formatRoundId, type Commit, type Decision, type RoundId } from './part.js';
+import { formatRoundId, type Commit, type Decision, type Part, type RoundId } from './part.js';
+import type { Piece } from './stage.js';
+import { StoredStages, type EncodedLock, type StagedRound } from './stored-stages.js';
 
 /** Says that a round has committed. It stays until all participants have finished (T6). */
 export interface DecisionRecord {
@@ -34,6 +37,8 @@ export interface DecisionRecord {
 
 export type RoundEvent =
   | { readonly kind: 'prepared'; readonly prepared: PreparedRound }
+  /** A staged round has logged a further step, or has applied a piece with these parts. */
+  | { readonly kind: 'advanced'; readonly prepared: StagedRound; readonly parts: readonly Part[] }
   | { readonly kind: 'finished'; readonly prepared: PreparedRound; readonly decision: Decision }
   /** A round without other participants has no decision record. */
   | {
@@ -54,12 +59,14 @@ export class StoredRounds {
   /** The locks as readers see them. */
   readonly locks = new LockTable();
   readonly decisions = new Map<string, DecisionRecord>();
+  readonly stages: StoredStages;
   /** The events of the current batch, which readers do not see yet. */
   private unpublished: RoundEvent[] = [];
   private readonly prefix: Uint8Array;
 
   constructor(prefix: Uint8Array) {
     this.prefix = prefix;
+    this.stages = new StoredStages(prefix);
   }
 
   async load(engine: Engine, pause: Pause): Promise<void> {
@@ -71,6 +78,7 @@ export class StoredRounds {
       return records;
     };
     const prepared = await readAll(preparedPrefix, decodePrepared);
+    prepared.push(...(await this.stages.load(engine, pause)));
     const decided = await readAll(decidedPrefix, decodeDecided);
     prepared.sort((a, b) => a.preparedAtMs - b.preparedAtMs);
     decided.sort((a, b) => a.decidedAtMs - b.decidedAtMs);
@@ -89,13 +97,34 @@ export class StoredRounds {
     const stored = writer.finish();
     batch.put(this.encodeKey(preparedPrefix, round), stored);
     // Decode the copy, so that the lock does not retain the whole log entry.
-    const prepared = decodePrepared(stored);
+    this.addLock(decodePrepared(stored));
+  }
+
+  lock(batch: EngineBatch, lock: EncodedLock, logTimeMs: number): void {
+    this.addLock(this.stages.storeLock(batch, lock, logTimeMs));
+  }
+
+  private addLock(prepared: PreparedRound): void {
     this.workingLocks.lock(prepared);
     this.unpublished.push({ kind: 'prepared', prepared });
   }
 
+  advance(batch: EngineBatch, prepared: StagedRound, parts: readonly Part[] = []): void {
+    this.stages.storeProgress(batch, prepared);
+    this.workingLocks.update(prepared);
+    this.unpublished.push({ kind: 'advanced', prepared, parts });
+  }
+
+  /** Reads the piece that a round applies next, if it has one. Call it between two batches. */
+  async readNextPiece(engine: Engine, round: RoundId): Promise<Piece | undefined> {
+    const progress = this.workingLocks.find(round)?.progress;
+    return progress && this.stages.readPiece(engine, round, progress.appliedPieces);
+  }
+
   finish(batch: EngineBatch, prepared: PreparedRound, decision: Decision): void {
-    batch.delete(this.encodeKey(preparedPrefix, prepared.round));
+    const { round, progress } = prepared;
+    if (progress === undefined) batch.delete(this.encodeKey(preparedPrefix, round));
+    else this.stages.remove(batch, round, progress);
     this.workingLocks.unlock(prepared);
     this.unpublished.push({ kind: 'finished', prepared, decision });
   }
@@ -119,6 +148,7 @@ export class StoredRounds {
     if (events.length > 0) this.unpublished = [];
     for (const event of events) {
       if (event.kind === 'prepared') this.locks.lock(event.prepared);
+      else if (event.kind === 'advanced') this.locks.update(event.prepared);
       else if (event.kind === 'finished') this.locks.unlock(event.prepared);
       else if (event.kind === 'forgotten') this.decisions.delete(formatRoundId(event.round));
       else if (event.kind === 'committed' && event.decided !== undefined)
@@ -151,7 +181,16 @@ function decodePrepared(stored: Uint8Array): PreparedRound {
   const reader = new ByteReader(stored);
   const preparedAtMs = readHeader(reader);
   const { round, parts } = decodePrepare(reader.raw(reader.remaining));
-  return { round, parts, preparedAtMs, bytes: stored.length };
+  return {
+    round,
+    slots: parts.map(({ slot }) => slot),
+    footprint: Footprint.ofParts(parts),
+    parts,
+    bytes: stored.length,
+    preparedAtMs,
+    progress: undefined,
+    isFinishing: false,
+  };
 }
 
 function encodeDecided({ round, participants, decidedAtMs }: DecisionRecord): Uint8Array {

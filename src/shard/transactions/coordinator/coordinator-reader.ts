@@ -6,23 +6,28 @@
  */
 import type { GroupId } from '../../../../raft/index.js';
 import { MiB } from '../../../bytes.js';
+import { jobBudget } from '../../../config/job-budget.js';
 import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
 import { timeSlice, type Pause } from '../../../observe/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
-import type { Part, RoundId } from '../../apply/transactions/part.js';
-import { isLeaseRecord } from '../../apply/codecs/value-codec.js';
+import type { Part, RoundId, SlotRead } from '../../apply/transactions/part.js';
+import type { SlotVersion } from '../../apply/transactions/stage.js';
+import { isLeaseRecord, readExpiry } from '../../apply/codecs/value-codec.js';
 import { notBootstrappedError } from '../../base/shard-errors.js';
-import { TimeScale, type ShardTime } from '../../base/time-scale.js';
+import type { ShardTime } from '../../base/time-scale.js';
+import { readLastPin } from '../../executor/slot-history.js';
 import { toMapKey } from '../../values/packed.js';
-import type {
-  Claim,
-  ReadRequest,
-  ReservedSlot,
-  ReserveReply,
-  SlotAnswer,
-  SlotQuery,
-  TransactionLink,
+import {
+  measureAnswer,
+  needsWholeSlot,
+  type Claim,
+  type ReadRequest,
+  type ReservedSlot,
+  type ReserveReply,
+  type SlotAnswer,
+  type SlotQuery,
+  type TransactionLink,
 } from '../calls.js';
 import {
   listDeclaredKeys,
@@ -31,12 +36,21 @@ import {
   type RoundReader,
   type SlotSnapshot,
 } from '../job.js';
-import { classifyRefusal, type Blockage, type RoundCalls } from './round-calls.js';
-import { jobTooLargeError, slotBusyError } from './round-errors.js';
+import type { JobMeter } from './job-meter.js';
+import { checkReads } from './read-check.js';
+import { classifyRefusal, keysPerCallMax, type Blockage, type RoundCalls } from './round-calls.js';
+import {
+  callEndedError,
+  jobTooLargeError,
+  slotBusyError,
+  tooManySlotsError,
+} from './round-errors.js';
+import { RoundTimes } from './round-times.js';
 
-/** Limits the keys of a job, and the declared keys of a round. */
-export const jobKeysMax = 10_000;
+/** Limits the values of a round's keys. */
 export const readBytesMax = 40 * MiB;
+/** Limits the elements that a round reads. It must be able to read all that it may write, and an index. */
+const queriedBytesMax = 2 * jobBudget.bytes;
 /** A round takes no further job once its execution has read this much. */
 const executionBytesMax = 8 * MiB;
 /**
@@ -46,8 +60,8 @@ const executionBytesMax = 8 * MiB;
 const [executionMsBase, keysPerMs, executionMsMax] = [20, 10, 100];
 /** A `reserve` call gets about 300 ms: the shard's 200 ms wait for a slot, plus 100 ms to reply. */
 const reserveTicksMax = 3;
-/** Keys are prefetched 500 at a time, so that no call times out, until 16 MiB have been read. */
-const [prefetchStepKeys, prefetchedBytesMax] = [500, 16 * MiB];
+/** Keys are prefetched 500 at a time, so that no call times out, until 32 MiB have been read. */
+const [prefetchStepKeys, prefetchedBytesMax] = [500, 32 * MiB];
 
 export interface CoordinatorReaderOptions {
   readonly clock: Clock;
@@ -64,6 +78,13 @@ export interface CoordinatorReaderOptions {
   readonly waitToQuery?: (queriedBytes: number) => Promise<void>;
   /** Returns a known obstacle for these keys, so that the round can stop at once instead of waiting. */
   readonly findBlockage?: (keys: readonly Uint8Array[]) => Blockage | undefined;
+  /** Set for a light round whose large and slow jobs can restart in the heavy lane. */
+  readonly meter?: JobMeter | undefined;
+  /** Returns true if nobody waits for the result any more, which `pause` then reports. */
+  readonly isAbandoned?: () => boolean;
+  readonly slotsMax?: number;
+  /** True if a job has already waited for the clocks of its shards to agree, which it does only once. */
+  readonly acceptsSkew?: boolean;
 }
 
 /** What the first reply of a shard says about all its slots. */
@@ -77,10 +98,17 @@ interface PendingQuery {
 
 export class CoordinatorReader implements RoundReader {
   time: ShardTime;
+  readonly times = new RoundTimes();
+  /** Once this is set, the round is interrupted instead of waiting for a slot or a listing (T16). */
+  holdsLocks = false;
   private readonly options: CoordinatorReaderOptions;
   private readonly slots = new Map<Slot, { shard: GroupId; snapshot: SlotSnapshot }>();
   private readonly shardStates = new Map<GroupId, ShardState>();
   private readonly keys = new Map<string, LoadedKey>();
+  private readonly heads = new Map<string, LoadedKey>();
+  private readonly listings = new Map<string, unknown>();
+  /** The slots of which more than named keys was read, so that any lock invalidates the read. */
+  private readonly scannedSlots = new Set<Slot>();
   private readonly undeclaredKeys = new Map<RoundJob, Uint8Array[]>();
   private readonly queries = new Map<GroupId, PendingQuery[]>();
   private readonly yieldIfDue: Pause;
@@ -100,12 +128,15 @@ export class CoordinatorReader implements RoundReader {
     return this.options.calls.signal;
   }
 
-  beginJob(): void {
+  beginJob(job: RoundJob): void {
     this.options.calls.throwIfInterrupted();
+    this.options.meter?.beginJob(job);
   }
 
   async pause(): Promise<void> {
     await this.yieldIfDue();
+    if (this.options.isAbandoned?.() === true)
+      this.options.calls.interrupt({ kind: 'failed', error: callEndedError() });
     this.options.calls.throwIfInterrupted();
   }
 
@@ -130,18 +161,23 @@ export class CoordinatorReader implements RoundReader {
 
   /** Loads the declared keys. The execution begins when this resolves. */
   async loadDeclared(jobs: readonly RoundJob[]): Promise<void> {
-    const keys = this.listMissing(jobs.flatMap(listDeclaredKeys));
     // A job that loads further keys may read any value, even of a key that another job has declared.
     const needsAll = jobs.some(({ loadsKeys }) => loadsKeys === true);
-    const valueKeys = needsAll
-      ? keys
-      : this.listMissing(jobs.flatMap((job) => job.valueKeys ?? job.keys));
-    if (valueKeys.length === keys.length) await this.loadValues(keys);
-    else
-      await Promise.all([
-        this.loadValues(valueKeys),
-        this.loadDeclaredHeads(omitKeys(keys, valueKeys)),
-      ]);
+    const keys = jobs.flatMap(listDeclaredKeys);
+    const valueKeys = needsAll ? keys : jobs.flatMap((job) => job.valueKeys ?? job.keys);
+    if (keys.length > keysPerCallMax) {
+      await this.inSteps(valueKeys, (step) => this.loadValues(this.listMissing(step)));
+      await this.inSteps(keys, (step) => this.loadDeclaredHeads(this.listMissing(step)));
+    } else {
+      const values = this.listMissing(valueKeys);
+      const heads = needsAll ? [] : omitKeys(this.listMissing(keys), values);
+      await Promise.all([this.loadValues(values), this.loadDeclaredHeads(heads)]);
+    }
+    this.beginExecution();
+  }
+
+  beginExecution(): void {
+    this.discardQueries();
     this.time = this.options.now();
     const msMax = Math.min(
       executionMsBase + Math.floor(this.keys.size / keysPerMs),
@@ -150,23 +186,38 @@ export class CoordinatorReader implements RoundReader {
     this.execution = { ms: this.options.clock.monotonicMs(), msMax, bytes: this.bytes };
   }
 
-  async load(keys: readonly Uint8Array[], job: RoundJob): Promise<void> {
-    const missing = this.listMissing(keys);
-    this.admitKeys(missing, job);
-    await this.loadValues(missing);
+  load(keys: readonly Uint8Array[], job: RoundJob): Promise<void> {
+    return this.inSteps(keys, (step) => {
+      const missing = this.listMissing(step);
+      this.admitKeys(missing, job);
+      return this.loadValues(missing);
+    });
   }
 
   async loadHeads(keys: readonly Uint8Array[], job: RoundJob): Promise<readonly LoadedKey[]> {
-    this.admitKeys(keys, job);
-    return this.reserve(keys, 'heads');
+    const missing = keys.filter((key) => !this.heads.has(toMapKey(key)));
+    this.admitKeys(missing, job);
+    for (const [at, head] of (await this.reserve(missing, 'heads')).entries())
+      this.heads.set(toMapKey(getAt(missing, at)), head);
+    return keys.flatMap((key) => this.heads.get(toMapKey(key)) ?? []);
   }
 
-  async prefetch(predicted: readonly Uint8Array[]): Promise<void> {
-    // The job may not need a blocked key, so it must not wait for one (D186).
-    const { findBlockage } = this.options;
-    const keys = this.listMissing(predicted).filter((key) => findBlockage?.([key]) === undefined);
-    while (keys.length > 0 && this.prefetchedBytes < prefetchedBytesMax) {
-      const step = keys.splice(0, prefetchStepKeys);
+  async listOnce<T>(name: string, list: () => Promise<T>): Promise<T> {
+    if (!this.listings.has(name)) {
+      this.requireNoLocks();
+      this.listings.set(name, await list());
+    }
+    return this.listings.get(name) as T;
+  }
+
+  async prefetch(keys: readonly Uint8Array[]): Promise<void> {
+    const { findBlockage, meter } = this.options;
+    meter?.checkKeys(keys.length);
+    for (let at = 0; at < keys.length && this.prefetchedBytes < prefetchedBytesMax;) {
+      await this.pause();
+      const missing = this.listMissing(keys.slice(at, (at += prefetchStepKeys)));
+      // The job may not need a blocked key, so it must not wait for one (D186).
+      const step = missing.filter((key) => findBlockage?.([key]) === undefined);
       const loaded = await this.reserve(step, 'prefetch');
       for (const [n, key] of step.entries()) {
         const each = loaded[n];
@@ -183,23 +234,41 @@ export class CoordinatorReader implements RoundReader {
   }
 
   /** Groups parts by the shard from which their slots were read. */
-  groupByShard(parts: readonly Part[]): Map<GroupId, Part[]> {
-    const groups = new Map<GroupId, Part[]>();
+  groupByShard<P extends SlotRead>(parts: readonly P[]): Map<GroupId, P[]> {
+    const groups = new Map<GroupId, P[]>();
     for (const part of parts) addToGroup(groups, this.getSlot(part.slot).shard, part);
     return groups;
   }
 
-  /**
-   * Validates a round that writes nothing, after its last read (T8). All values were then current at
-   * the time of that read. The calls also end the reservations of `round`.
-   */
-  async check(parts: ReadonlyMap<GroupId, readonly Part[]>, round?: RoundId): Promise<void> {
+  getVersion(slot: Slot): SlotVersion {
+    const { change, historyPosition } = this.getSlot(slot).snapshot;
+    return { slot, change, lastPin: readLastPin(historyPosition) };
+  }
+
+  /** Validates parts that write nothing (T8), and returns the shards at which `round` has ended. */
+  async check(parts: readonly Part[], round?: RoundId): Promise<readonly GroupId[]> {
     const { calls, reach } = this.options;
-    const checks = [...parts].map(async ([shard, reads]) => {
-      const vote = await calls.ask({ shard, send: () => reach(shard).check({ round, reads }) });
-      if (vote !== 'valid') calls.fail(classifyRefusal(vote));
-    });
-    await Promise.all(checks);
+    const scans = Array.from(this.scannedSlots, (slot) => ({
+      ...this.getVersion(slot),
+      readSet: [],
+    }));
+    const readsByShard = this.groupByShard<SlotRead>([...parts, ...scans]);
+    await checkReads(readsByShard, { calls, reach, round });
+    return [...readsByShard.keys()];
+  }
+
+  private async inSteps(
+    keys: readonly Uint8Array[],
+    load: (step: readonly Uint8Array[]) => Promise<void>,
+  ): Promise<void> {
+    for (let at = 0; at < keys.length; at += keysPerCallMax) {
+      if (at > 0) await this.pause();
+      await load(keys.slice(at, at + keysPerCallMax));
+    }
+  }
+
+  private requireNoLocks(): void {
+    if (this.holdsLocks) this.options.calls.fail({ kind: 'conflict' });
   }
 
   private listMissing(keys: readonly Uint8Array[]): readonly Uint8Array[] {
@@ -228,12 +297,14 @@ export class CoordinatorReader implements RoundReader {
 
   /**
    * Reserves the slots of the keys, on all their shards in parallel. The result of a prefetch has
-   * holes for the keys of a shard whose reply would be too large.
+   * holes for the keys of a shard whose reply would be too large, or whose slots are occupied.
    */
   private async reserve(
     keys: readonly Uint8Array[],
     purpose: 'values' | 'heads' | 'prefetch',
   ): Promise<LoadedKey[]> {
+    if (keys.length === 0) return [];
+    this.requireNoLocks();
     const withoutValues = purpose === 'heads';
     const { calls, locate, reach, claim } = this.options;
     const indexesByShard = new Map<GroupId, number[]>();
@@ -249,7 +320,7 @@ export class CoordinatorReader implements RoundReader {
         return purpose === 'prefetch' ? reply.catch(ignoreTooLarge) : reply;
       };
       const reply = await calls.ask({ shard, keys: request.keys, ticksMax: reserveTicksMax, send });
-      if (reply === undefined) return;
+      if (reply === undefined || (reply.kind === 'occupied' && purpose === 'prefetch')) return;
       for (const [n, each] of this.acceptReply(shard, request.keys, reply).entries()) {
         if (purpose !== 'prefetch') this.countBytes(each.record?.length ?? 0);
         loaded[getAt(indexes, n)] = each;
@@ -264,17 +335,33 @@ export class CoordinatorReader implements RoundReader {
     keys: readonly Uint8Array[],
     reply: ReserveReply,
   ): readonly LoadedKey[] {
-    const { calls } = this.options;
+    const { calls, slotsMax = Infinity, acceptsSkew = false } = this.options;
+    if (reply.kind === 'occupied')
+      return calls.fail({
+        kind: 'occupied',
+        shard,
+        keys: reply.keyIndexes.map((at) => getAt(keys, at)),
+      });
     if (reply.kind === 'wounded') return calls.fail({ kind: 'wounded' });
     if (reply.kind === 'busy') {
       const busyKeys = reply.keyIndexes.map((at) => getAt(keys, at));
       const error = slotBusyError(shard, reply.lockedBy);
       return calls.fail({ kind: 'blocked', scope: 'slot', keys: busyKeys, error });
     }
-    const state = this.shardStates.get(shard) ?? toShardState(reply);
+    const state = this.shardStates.get(shard) ?? {
+      time: this.times.fix(shard, reply.time),
+      isTimeCurrent: reply.time.isLeader,
+      isDiskFull: reply.isDiskFull,
+    };
     this.shardStates.set(shard, state);
     for (const slot of reply.slots) this.addSlot(shard, slot, state);
-    return reply.keys.map(({ slot, record }) => ({ slot: this.getSlot(slot).snapshot, record }));
+    if (this.slots.size > slotsMax)
+      calls.fail({ kind: 'failed', error: tooManySlotsError(this.slots.size, slotsMax) });
+    return reply.keys.map(({ slot, record }, at) => {
+      const waitMs = record === undefined ? 0 : this.times.noteExpiry(shard, readExpiry(record));
+      if (waitMs > 0 && !acceptsSkew) calls.fail({ kind: 'skewed', key: getAt(keys, at), waitMs });
+      return { slot: this.getSlot(slot).snapshot, record };
+    });
   }
 
   private addSlot(shard: GroupId, reserved: ReservedSlot, state: ShardState): void {
@@ -308,6 +395,7 @@ export class CoordinatorReader implements RoundReader {
   }
 
   private query(shard: GroupId, request: PendingQuery['request']): Promise<SlotAnswer> {
+    if (needsWholeSlot(request.query)) this.scannedSlots.add(request.slot);
     return new Promise((resolve, reject) => {
       if (addToGroup(this.queries, shard, { request, resolve, reject }) > 1) return;
       const { clock, waitToQuery } = this.options;
@@ -339,6 +427,9 @@ export class CoordinatorReader implements RoundReader {
     const bytes = reply.answers.reduce((sum, answer) => sum + measureAnswer(answer), 0);
     this.queriedBytes += bytes;
     this.countBytes(bytes);
+    const countRecords = (sum: number, answer: SlotAnswer): number =>
+      sum + (answer.kind === 'page' ? answer.pairs.length : 1);
+    this.options.meter?.countReads(reply.answers.reduce(countRecords, 0), bytes);
     for (const [at, { resolve }] of pending.entries()) resolve(getAt(reply.answers, at));
   }
 
@@ -347,16 +438,20 @@ export class CoordinatorReader implements RoundReader {
     const { calls, findBlockage } = this.options;
     let count = 0;
     for (const key of keys) count = job.keys.length + addToGroup(this.undeclaredKeys, job, key);
-    if (count > jobKeysMax)
-      calls.fail({ kind: 'failed', error: jobTooLargeError('keys', count, jobKeysMax) });
+    this.options.meter?.checkKeys(count, job);
     const blockage = findBlockage?.(keys);
     if (blockage !== undefined) calls.fail(blockage);
   }
 
   private countBytes(bytes: number): void {
     this.bytes += bytes;
-    if (this.bytes <= readBytesMax) return;
-    const error = jobTooLargeError('bytes', this.bytes, readBytesMax);
+    const hasTooManyValues = this.bytes - this.queriedBytes > readBytesMax;
+    if (!hasTooManyValues && this.queriedBytes <= queriedBytesMax) return;
+    const error = jobTooLargeError(
+      'bytes',
+      this.bytes,
+      hasTooManyValues ? readBytesMax : queriedBytesMax,
+    );
     this.options.calls.fail({ kind: 'failed', error });
   }
 }
@@ -366,6 +461,7 @@ function omitKeys(
   omitted: readonly Uint8Array[],
 ): readonly Uint8Array[] {
   if (omitted.length === 0) return keys;
+  if (omitted.length === keys.length) return [];
   const names = new Set(omitted.map(toMapKey));
   return keys.filter((key) => !names.has(toMapKey(key)));
 }
@@ -377,23 +473,6 @@ function rejectAll(pending: readonly PendingQuery[], error: unknown): void {
 function ignoreTooLarge(error: unknown): undefined {
   if (error instanceof KvError && error.code === 'KV_TOO_LARGE') return undefined;
   throw error;
-}
-
-function toShardState(reply: Extract<ReserveReply, { kind: 'granted' }>): ShardState {
-  const { wallMs, logMs, isLeader } = reply.time;
-  const time = { wallMs, logMs, scale: new TimeScale(wallMs, logMs) };
-  return { time, isTimeCurrent: isLeader, isDiskFull: reply.isDiskFull };
-}
-
-function measureAnswer(answer: SlotAnswer): number {
-  switch (answer.kind) {
-    case 'record':
-      return answer.record?.length ?? 0;
-    case 'page':
-      return answer.pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
-    case 'history':
-      return 0;
-  }
 }
 
 /** Adds an item to its group, and returns the size of the group. */

@@ -1,50 +1,69 @@
 /**
  * Coordinates the transactions whose first key this shard serves. The leader runs one round at a
- * time (round.ts), with the jobs that have queued up meanwhile. It repeats a round that fails, so
+ * time (round.ts) in each of two lanes. A light round takes the small jobs that have queued up
+ * meanwhile, and a heavy round one large or slow job. The leader repeats a round that fails, so
  * clients never see a conflict.
  *
  * Invariant: an abort is never stored. A round has aborted if it has no decision record and can no
  * longer get one, which is known as presumed abort (T5).
  */
-import { checkClusterLevel, features } from '../../../config/level.js';
+import { jobBudget, oneEntryLimits, overBudgetError } from '../../../config/job-budget.js';
+import { checkClusterLevel, features, hasFeature } from '../../../config/level.js';
 import type { KvError } from '../../../errors.js';
 import type { Group, ReadOutcome } from '../../../group/group.js';
 import type { Cancel } from '../../../observe/clock.js';
 import type { Log } from '../../../observe/log.js';
-import { transactionCounts } from '../../../observe/transaction-counts.js';
 import { noKey } from '../../../slots/slot.js';
-import { toKvError } from '../../../wire/status.js';
 import type { CommandResult } from '../../apply/command.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
-import { formatRoundId, type Decision, type RoundId } from '../../apply/transactions/part.js';
+import {
+  firstHeavyCounter,
+  formatRoundId,
+  type Decision,
+  type RoundId,
+  type RoundLane,
+} from '../../apply/transactions/part.js';
 import { findRoutingError } from '../../executor/optimistic-executor.js';
 import { isServing } from '../../migration/slot-state.js';
 import { notBootstrappedError, readError } from '../../base/shard-errors.js';
 import type { TransactionLink } from '../calls.js';
 import type { RoundExecutor, RoundJob, RoundRunner } from '../job.js';
 import { Decisions } from './decisions.js';
+import { HeavyPermit } from './heavy-permit.js';
 import { JobQueue, type QueuedJob } from './job-queue.js';
-import { coordinatorFullError, jobTooLargeError, notLeadingError } from './round-errors.js';
-import { Round, type RoundOptions, type RoundOutcome } from './round.js';
-import { jobKeysMax } from './coordinator-reader.js';
+import { coordinatorFullError, needsLargeCommitsError, notLeadingError } from './round-errors.js';
+import { Round, type RoundOptions } from './round.js';
+import { conflictsBeforeLock, Settlement } from './settlement.js';
 
 export interface CoordinatorOptions extends RoundOptions {
   readonly group: Group<CommandResult>;
   readonly machine: ShardMachine;
   readonly log: Log;
-  readonly level: () => number;
 }
 
 export const waitingJobsMax = 10_000;
 const decisionRecordsMax = 10_000;
 /** After a round with at least 64 slots, the next one is delayed by up to 10 ms; see `awaitClients`. */
 const [wideRoundSlotsMin, clientWaitMsMax] = [64, 10];
+/** Limits the rest of the heavy lane, so that the next job still ends within its caller's deadline. */
+const restMsMax = 5000;
+
+interface RunningRound {
+  readonly round: Round;
+  readonly entries: readonly QueuedJob[];
+}
 
 export class Coordinator implements RoundRunner {
   private readonly options: CoordinatorOptions;
-  private readonly queue: JobQueue;
+  private readonly queues: Readonly<Record<RoundLane, JobQueue>>;
+  private readonly settlement: Settlement;
   private readonly decisions: Decisions;
-  private running: { readonly round: Round; readonly entries: readonly QueuedJob[] } | undefined;
+  private readonly running: Record<RoundLane, RunningRound | undefined> = {
+    light: undefined,
+    heavy: undefined,
+  };
+  /** True while this coordinator has the node's permit for heavy jobs, or waits for it. */
+  private wantsPermit = false;
   private isLeading = false;
   private isScheduled = false;
   private rounds = 0;
@@ -52,17 +71,21 @@ export class Coordinator implements RoundRunner {
   private pause: { readonly queueLength: number; readonly cancel: Cancel } | undefined;
 
   constructor(options: CoordinatorOptions) {
-    const { machine, clock } = options;
+    const { machine, limits } = options;
     this.options = { ...options, link: preferOwnShard(options) };
     this.decisions = new Decisions(options);
-    this.queue = new JobQueue({
-      clock,
-      link: this.options.link,
-      checkOwnership: ({ keys: [first = noKey] }) => findRoutingError(machine, [first]),
-      onChange: () => {
-        this.scheduleRound();
-      },
-    });
+    const createQueue = (lane: RoundLane): JobQueue =>
+      new JobQueue({
+        ...this.options,
+        lane,
+        roundKeysMax: limits.lightKeysMax,
+        checkOwnership: ({ keys: [first = noKey] }) => findRoutingError(machine, [first]),
+        onChange: () => {
+          this.scheduleRound();
+        },
+      });
+    this.queues = { light: createQueue('light'), heavy: createQueue('heavy') };
+    this.settlement = new Settlement({ ...this.options, queues: this.queues });
   }
 
   /** Called once a new leader has set its log time, and when it steps down or closes. */
@@ -71,8 +94,10 @@ export class Coordinator implements RoundRunner {
     this.decisions.setLeading(isLeading);
     if (isLeading) return;
     this.endPause();
-    this.running?.round.abort(notLeadingError());
-    this.queue.rejectWaiting(notLeadingError(), this.running?.entries ?? []);
+    for (const lane of ['light', 'heavy'] as const) {
+      this.running[lane]?.round.abort(notLeadingError());
+      this.queues[lane].rejectWaiting(notLeadingError(), this.running[lane]?.entries ?? []);
+    }
   }
 
   submit<J extends RoundJob>(job: J, executor: RoundExecutor<J>): void {
@@ -81,7 +106,10 @@ export class Coordinator implements RoundRunner {
       job.reject(refusal);
       return;
     }
-    this.queue.add(job, executor);
+    const { limits, level } = this.options;
+    const isHeavy = job.isHeavy === true || job.keys.length > limits.lightKeysMax;
+    const lane = isHeavy && hasFeature(level(), 'largeCommits') ? 'heavy' : 'light';
+    this.queues[lane].add(job, executor);
     this.scheduleRound();
   }
 
@@ -97,7 +125,9 @@ export class Coordinator implements RoundRunner {
     if (barrier.kind !== 'ready') throw readError(barrier.reason);
     // A read index also succeeds on a follower, which does not know what the leader is running.
     if (!group.isLeader || group.term !== term) throw notLeadingError();
-    const isRunning = this.running !== undefined && formatRoundId(this.running.round.id) === name;
+    const isRunning = Object.values(this.running).some(
+      (each) => each !== undefined && formatRoundId(each.round.id) === name,
+    );
     const isCommitted = machine.decisions.has(name);
     if (!isCommitted && (isRunning || round.generation > group.generation)) return 'pending';
     const decision = isCommitted ? 'committed' : 'aborted';
@@ -114,8 +144,10 @@ export class Coordinator implements RoundRunner {
     const { group, machine, level } = this.options;
     if (!this.isLeading) return notLeadingError();
     if (!machine.isInitialized) return notBootstrappedError();
-    if (keys.length > jobKeysMax) return jobTooLargeError('keys', keys.length, jobKeysMax);
-    if (this.queue.length >= waitingJobsMax)
+    if (keys.length > jobBudget.keys) return overBudgetError('keys', keys.length);
+    if (keys.length > oneEntryLimits.keys && !hasFeature(level(), 'largeCommits'))
+      return needsLargeCommitsError(keys.length, oneEntryLimits.keys);
+    if (this.queues.light.length + this.queues.heavy.length >= waitingJobsMax)
       return coordinatorFullError(group.id, 'waiting transactions', waitingJobsMax);
     if (machine.decisions.size >= decisionRecordsMax)
       return coordinatorFullError(group.id, 'unfinished transactions', decisionRecordsMax);
@@ -125,40 +157,74 @@ export class Coordinator implements RoundRunner {
 
   /** Starts a round at the end of this event-loop tick, so that it takes all the tick's jobs. */
   private scheduleRound(): void {
-    if (this.isScheduled || this.running !== undefined) return;
-    if (this.queue.length < (this.pause?.queueLength ?? 1)) return;
+    if (!this.wantsPermit && this.queues.heavy.length > 0) void this.runHeavyRound();
+    if (this.isScheduled || this.running.light !== undefined) return;
+    if (this.queues.light.length < (this.pause?.queueLength ?? 1)) return;
     this.endPause();
     this.isScheduled = true;
     this.options.clock.atEndOfTick(() => {
       this.isScheduled = false;
-      // A round's id includes the term, so only that term's leader may start one, or ids could collide.
-      if (this.isLeading && this.options.group.isLeader) void this.runRound();
-      else this.queue.rejectWaiting(notLeadingError(), []);
+      void this.runLightRound();
     });
   }
 
-  private async runRound(): Promise<void> {
-    const { id: shard, generation, term } = this.options.group;
-    const entries = this.queue.selectJobs();
+  private async runLightRound(): Promise<void> {
+    const running = this.beginRound('light');
+    if (running === undefined) return;
+    const { round, entries } = running;
+    const outcome = await round.run();
+    this.running.light = undefined;
+    if (outcome.kind === 'validated' && round.reader.slotCount >= wideRoundSlotsMin)
+      this.awaitClients();
+    this.settlement.settle(round, entries, outcome);
+    this.scheduleRound();
+  }
+
+  private async runHeavyRound(): Promise<void> {
+    const { clock, limits } = this.options;
+    const permit = HeavyPermit.of(clock);
+    this.wantsPermit = true;
+    await permit.acquire();
+    const running = this.beginRound('heavy');
+    if (running === undefined) {
+      this.wantsPermit = false;
+      permit.release(0);
+      return;
+    }
+    const { round, entries } = running;
+    const outcome = await round.run();
+    this.running.heavy = undefined;
+    this.wantsPermit = false;
+    // After a round that held many slots, the requests that waited for them get as much time.
+    const isWide = round.reader.slotCount > limits.lightKeysMax;
+    permit.release(isWide ? Math.min(round.elapsedMs, restMsMax) : 0);
+    this.settlement.settle(round, entries, outcome);
+    this.scheduleRound();
+  }
+
+  /** Creates the lane's next round, unless no job is ready. */
+  private beginRound(lane: RoundLane): RunningRound | undefined {
+    const { id: shard, generation, term, isLeader } = this.options.group;
+    const queue = this.queues[lane];
+    // A round's id includes the term, so only that term's leader may start one, or ids could collide.
+    if (!this.isLeading || !isLeader) queue.rejectWaiting(notLeadingError(), []);
+    const entries = this.isLeading && isLeader ? queue.selectJobs() : [];
     const [first] = entries;
-    if (first === undefined) return;
+    if (first === undefined) return undefined;
+    const counter = ++this.rounds + (lane === 'heavy' ? firstHeavyCounter : 0);
     const round = new Round(this.options, {
       claim: {
-        round: { shard, generation, term, counter: ++this.rounds },
+        round: { shard, generation, term, counter },
         arrivedAtMs: Math.min(...entries.map(({ arrivedAtMs }) => arrivedAtMs)),
       },
       jobs: entries.map(({ job }) => job),
       executor: first.executor,
       isPatient: entries.some(({ isPatient }) => isPatient),
-      findBlockage: (keys) => this.queue.findBlockage(keys),
+      mustLock: lane === 'heavy' && first.ownConflicts >= conflictsBeforeLock,
+      acceptsSkew: entries.some(({ hasWaitedForSkew }) => hasWaitedForSkew),
+      findBlockage: (keys) => queue.findBlockage(keys),
     });
-    this.running = { round, entries };
-    const outcome = await round.run();
-    this.running = undefined;
-    if (outcome.kind === 'validated' && round.reader.slotCount >= wideRoundSlotsMin)
-      this.awaitClients();
-    this.settle(round, entries, outcome);
-    this.scheduleRound();
+    return (this.running[lane] = { round, entries });
   }
 
   /**
@@ -170,51 +236,12 @@ export class Coordinator implements RoundRunner {
       this.pause = undefined;
       this.scheduleRound();
     });
-    this.pause = { queueLength: this.queue.length, cancel };
+    this.pause = { queueLength: this.queues.light.length, cancel };
   }
 
   private endPause(): void {
     this.pause?.cancel();
     this.pause = undefined;
-  }
-
-  /** Answers the jobs that a round has ended. The others stay in the queue. */
-  private settle(round: Round, entries: readonly QueuedJob[], outcome: RoundOutcome): void {
-    const { queue } = this;
-    transactionCounts.rounds++;
-    // The jobs that a full round has left for the next one were not attempted.
-    transactionCounts.attempts +=
-      outcome.kind === 'validated' ? outcome.finished.size : entries.length;
-    switch (outcome.kind) {
-      case 'validated':
-        for (const entry of entries) if (outcome.finished.has(entry.job)) queue.remove(entry);
-        transactionCounts.jobs += outcome.finished.size;
-        for (const [job, deliver] of outcome.finished) {
-          try {
-            deliver(outcome.position);
-          } catch (error) {
-            job.reject(toKvError(error));
-          }
-        }
-        break;
-      case 'unknown':
-        for (const entry of entries)
-          if (outcome.finished.has(entry.job) && !entry.job.isReadOnly)
-            queue.reject(entry, outcome.error);
-        break;
-      case 'conflict':
-        transactionCounts.conflicts++;
-        queue.regroupAfterConflict(entries);
-        break;
-      case 'wounded':
-        transactionCounts.wounds++;
-        break;
-      case 'blocked':
-        queue.block(entries, outcome, (job) => round.reader.listUndeclaredKeys(job));
-        break;
-      case 'failed':
-        queue.splitOrReject(entries, outcome.error);
-    }
   }
 }
 

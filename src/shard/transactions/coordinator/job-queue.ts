@@ -1,6 +1,6 @@
 /**
- * The jobs that wait at a coordinator, in order of arrival. A job stays in the queue until it is
- * answered, so it keeps its place and its priority when its round fails.
+ * The jobs that wait in one lane of a coordinator, in order of arrival. A job stays in the queue until
+ * it is answered, so it keeps its place and its priority when its round fails.
  *
  * Invariant (D241): a job suffers a bounded number of conflicts that other jobs cause. After one, its
  * round takes no new jobs, and each further one halves the round. A wound does neither, because
@@ -10,11 +10,11 @@ import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
 import { TransientSet } from '../../../transient-map.js';
 import { findGiveUpMs } from '../../../wire/give-up-time.js';
+import type { RoundLane } from '../../apply/transactions/part.js';
 import { isAbandonedWait, listDeclaredKeys, type RoundExecutor, type RoundJob } from '../job.js';
 import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js';
-import type { Blockage } from './round-calls.js';
+import { keysPerCallMax, type Blockage } from './round-calls.js';
 import { callEndedError } from './round-errors.js';
-import { jobKeysMax } from './coordinator-reader.js';
 
 export interface QueuedJob {
   readonly job: RoundJob;
@@ -28,12 +28,20 @@ export interface QueuedJob {
    * wait for the full call timeout, because the shard may only be slow.
    */
   isPatient: boolean;
+  /** The conflicts that the job has had in rounds of its own. */
+  ownConflicts: number;
+  hasWaitedForSkew: boolean;
+  /** True while no round may take the job; see `holdUntil`. */
+  isHeld: boolean;
   obstacle: Obstacle | undefined;
   /** The monotonic time at which the job stops waiting for obstacles. It is set at the first obstacle. */
   giveUpMs: number | undefined;
 }
 
 export interface JobQueueOptions extends ObstaclesOptions {
+  readonly lane: RoundLane;
+  /** A round takes no further job beyond this many declared keys. */
+  readonly roundKeysMax: number;
   /** Returns the error for a job whose first key this shard does not serve. */
   readonly checkOwnership: (job: RoundJob) => KvError | undefined;
   /** Called when a waiting job may have become ready, or may have waited too long. */
@@ -49,13 +57,13 @@ const blockedMsMax = 1000;
 export class JobQueue {
   private readonly entries = new TransientSet<QueuedJob>();
   private readonly clock: Clock;
-  private readonly checkOwnership: JobQueueOptions['checkOwnership'];
   private readonly obstacles: Obstacles;
+  private readonly options: JobQueueOptions;
   private lastCohort = 0;
 
   constructor(options: JobQueueOptions) {
+    this.options = options;
     this.clock = options.clock;
-    this.checkOwnership = options.checkOwnership;
     this.obstacles = new Obstacles(options, options.onChange);
   }
 
@@ -70,9 +78,35 @@ export class JobQueue {
       arrivedAtMs: Math.floor(this.clock.wallMs() - (job.waitedMs ?? 0)),
       cohort: 0,
       isPatient: false,
+      ownConflicts: 0,
+      hasWaitedForSkew: false,
+      isHeld: false,
       obstacle: undefined,
       giveUpMs: undefined,
     });
+  }
+
+  has(entry: QueuedJob): boolean {
+    return this.entries.has(entry);
+  }
+
+  /** Takes over a job of the other lane, with its priority. */
+  adopt(entry: QueuedJob, from: JobQueue): void {
+    if (from.entries.delete(entry)) this.entries.add(entry);
+  }
+
+  /** Keeps jobs out of all rounds until `released`, which must not reject, has resolved. */
+  holdUntil(entries: readonly QueuedJob[], released: Promise<unknown>): void {
+    for (const entry of entries) entry.isHeld = true;
+    void released.then(() => {
+      for (const entry of entries) Object.assign(entry, { isHeld: false, giveUpMs: undefined });
+      this.options.onChange();
+    });
+  }
+
+  /** Repeats what is left of a round without new jobs, each of which could interrupt it again. */
+  closeCohort(entries: readonly QueuedJob[]): void {
+    this.formCohort(entries.filter(({ isHeld }) => !isHeld));
   }
 
   remove(entry: QueuedJob): void {
@@ -97,10 +131,10 @@ export class JobQueue {
     for (const entry of this.entries) {
       const [first = entry] = selected;
       if (entry.executor !== first.executor || entry.cohort !== first.cohort) continue;
-      if (!this.admit(entry)) continue;
+      if (entry.isHeld || !this.admit(entry)) continue;
       keys += entry.job.keys.length;
-      if (entry !== first && keys > jobKeysMax) break;
-      if (selected.push(entry) === roundLengthMax) break;
+      if (entry !== first && keys > this.options.roundKeysMax) break;
+      if (selected.push(entry) === roundLengthMax || this.options.lane === 'heavy') break;
     }
     return selected;
   }
@@ -119,7 +153,9 @@ export class JobQueue {
     this.obstacles.add(blockage);
     for (const entry of entries) {
       const { job } = entry;
-      entry.obstacle = this.obstacles.find([...listDeclaredKeys(job), ...listUndeclaredKeys(job)]);
+      entry.obstacle =
+        this.findObstacle(listDeclaredKeys(job), blockage.keys) ??
+        this.findObstacle(listUndeclaredKeys(job), blockage.keys);
     }
     if (blockage.isSilent !== true) return;
     // If no job is held back, the shard was asked only for predicted keys, which any job may need.
@@ -155,6 +191,14 @@ export class JobQueue {
     }
   }
 
+  /** Locating all keys of a large job would hold the event loop, so it is held only for `blocked` ones. */
+  private findObstacle(
+    keys: readonly Uint8Array[],
+    blocked: readonly Uint8Array[],
+  ): Obstacle | undefined {
+    return this.obstacles.find(keys.length > keysPerCallMax ? blocked : keys);
+  }
+
   private halve(entries: readonly QueuedJob[]): void {
     const middle = Math.ceil(entries.length / 2);
     this.formCohort(entries.slice(0, middle));
@@ -170,9 +214,11 @@ export class JobQueue {
   private admit(entry: QueuedJob): boolean {
     const { job } = entry;
     if (entry.obstacle === undefined || !this.obstacles.has(entry.obstacle))
-      entry.obstacle = this.obstacles.find(listDeclaredKeys(job));
+      entry.obstacle = this.findObstacle(listDeclaredKeys(job), []);
     const error =
-      job.call.ended === true ? callEndedError() : (this.checkOwnership(job) ?? this.wait(entry));
+      job.call.ended === true
+        ? callEndedError()
+        : (this.options.checkOwnership(job) ?? this.wait(entry));
     if (error !== undefined) this.reject(entry, error);
     return error === undefined && entry.obstacle === undefined;
   }

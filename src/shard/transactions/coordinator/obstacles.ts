@@ -2,6 +2,7 @@
  * Tracks *obstacles*, the slots and shards that rounds could not reach, and probes them until they
  * answer. Only the jobs that need one wait in the queue, so a dead shard delays no other job.
  */
+import { hasFeature } from '../../../config/level.js';
 import type { KvError } from '../../../errors.js';
 import type { Cancel, Clock } from '../../../observe/clock.js';
 import type { TransactionLink } from '../calls.js';
@@ -22,6 +23,7 @@ export interface Obstacle {
 export interface ObstaclesOptions {
   readonly clock: Clock;
   readonly link: Pick<TransactionLink, 'locate' | 'leaderOf'>;
+  readonly level: () => number;
 }
 
 const probeIntervalMs = 20;
@@ -98,13 +100,16 @@ export class Obstacles {
     this.onChange();
   }
 
-  /** Reads the obstacle's key without reserving it, and returns what is out of reach, if anything. */
+  /** Asks for the obstacle's key without reserving it, and returns what is out of reach, if anything. */
   private async findBlockedScope(obstacle: Obstacle): Promise<Blockage['scope'] | undefined> {
-    const { link } = this.options;
+    const { link, level } = this.options;
     const { key, name, scope } = obstacle;
     const shard = link.locate(key)?.shard;
     if (shard === undefined || this.getNames(key)?.[scope] !== name) return undefined;
     try {
+      if (hasFeature(level(), 'largeCommits'))
+        return (await link.leaderOf(shard).probe({ key, round: undefined })) ? undefined : 'slot';
+      // Below that level, a read waits for any lock of its slot, and so serves as a probe.
       const request = { claim: undefined, keys: [key], withoutValues: true };
       return (await link.leaderOf(shard).reserve(request)).kind === 'busy' ? 'slot' : undefined;
     } catch (error) {

@@ -5,6 +5,7 @@
  * If that fails, the job is rejected with `RoundInterrupted`, and must be sent to its coordinator.
  */
 import { KiB } from '../../../bytes.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
 import type { Clock } from '../../../observe/clock.js';
 import { RunQueue } from '../../../observe/run-queue.js';
 import { abandonedError } from '../../base/shard-errors.js';
@@ -12,7 +13,7 @@ import { TimeScale, type ShardTime } from '../../base/time-scale.js';
 import type { TransactionLink } from '../calls.js';
 import { RoundInterrupted, type RoundExecutor, type RoundJob, type RoundRunner } from '../job.js';
 import { RoundCalls } from './round-calls.js';
-import { jobKeysMax, CoordinatorReader } from './coordinator-reader.js';
+import { CoordinatorReader } from './coordinator-reader.js';
 
 export interface ReadOnlyRunnerOptions {
   readonly link: Pick<TransactionLink, 'locate' | 'nearestOf'>;
@@ -40,7 +41,7 @@ export class ReadOnlyRunner implements RoundRunner {
   }
 
   private async run<J extends RoundJob>(job: J, executor: RoundExecutor<J>): Promise<void> {
-    if (job.keys.length > jobKeysMax) throw new RangeError('the job has too many keys');
+    requireWithinBudget('keys', job.keys.length);
     const { link, clock } = this.options;
     const calls = new RoundCalls(() => undefined);
     const lane = RunQueue.of(clock).reads;
@@ -57,6 +58,7 @@ export class ReadOnlyRunner implements RoundRunner {
       reach: (shard) => link.nearestOf(shard),
       now: () => readWallTime(clock),
       waitToQuery: waitForTurn,
+      isAbandoned: () => job.call.ended === true,
     });
     await reader.loadDeclared([job]);
     await waitForTurn(0);
@@ -65,7 +67,7 @@ export class ReadOnlyRunner implements RoundRunner {
     const deliver = finished.get(job);
     if (deliver === undefined || parts.some(({ changes }) => changes.length > 0))
       throw new Error('the job has written, or has not finished');
-    await reader.check(reader.groupByShard(parts));
+    await reader.check(parts);
     // Delivery encodes the replies, which can take as long as the execution.
     await lane.wait();
     deliver(undefined);

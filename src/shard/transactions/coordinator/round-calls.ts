@@ -8,7 +8,7 @@ import type { GroupId } from '../../../../raft/index.js';
 import type { KvError } from '../../../errors.js';
 import { toKvError } from '../../../wire/status.js';
 import type { RoundVote } from '../calls.js';
-import { RoundInterrupted } from '../job.js';
+import { RoundInterrupted, type RoundJob } from '../job.js';
 import { participantUnavailableError, toJobError } from './round-errors.js';
 
 /** The reason why a round did not commit. */
@@ -18,6 +18,12 @@ export type Setback =
   /** An older round has taken a reservation. The jobs run again at once. */
   | { readonly kind: 'wounded' }
   | Blockage
+  /** The jobs that need these keys wait until their slots are vacant, and the others run again. */
+  | { readonly kind: 'occupied'; readonly shard: GroupId; readonly keys: readonly Uint8Array[] }
+  /** Two shards disagree on whether an expiry has passed, so the jobs that read this key wait (T17). */
+  | { readonly kind: 'skewed'; readonly key: Uint8Array; readonly waitMs: number }
+  /** A job is too large or slow for a light round. */
+  | { readonly kind: 'heavy'; readonly job: RoundJob }
   /** Waiting does not help, but a smaller round may. */
   | { readonly kind: 'failed'; readonly error: Error };
 
@@ -49,6 +55,8 @@ interface PendingCall {
   ticksLeft: number;
 }
 
+/** Limits the keys that a round reads in one step, which takes an event-loop tick of about 10 ms. */
+export const keysPerCallMax = 1024;
 export const roundTickMs = 100;
 /** A call that logs an entry or reads the disk may take a second. */
 const ticksMaxDefault = 10;
@@ -76,6 +84,11 @@ export class RoundCalls {
     this.controller ??= new AbortController();
     if (this.reason !== undefined) this.controller.abort();
     return this.controller.signal;
+  }
+
+  /** True while a call is in flight. */
+  get isWaiting(): boolean {
+    return this.pending.size > 0;
   }
 
   /** The shards that the round has called. */

@@ -1,5 +1,6 @@
 /** Builds the errors with which a coordinator rejects jobs. None of them has applied anything. */
 import type { GroupId } from '../../../../raft/index.js';
+import { upgradeRemedy } from '../../../config/job-budget.js';
 import { KvError } from '../../../errors.js';
 import { movingRetryMs, writeError } from '../../base/shard-errors.js';
 
@@ -23,6 +24,22 @@ export function jobTooLargeError(unit: string, size: number, limit: number): KvE
     limit,
     size,
   });
+}
+
+export function needsLargeCommitsError(size: number, limit: number): KvError {
+  return new KvError(`the transaction reads more than ${limit} keys: split it, ${upgradeRemedy}`, {
+    code: 'KV_TOO_LARGE',
+    outcome: 'notApplied',
+    limit,
+    size,
+  });
+}
+
+export function tooManySlotsError(size: number, limit: number): KvError {
+  return new KvError(
+    `the transaction uses more than ${limit} slots, which the setting transactionSlotsMax forbids: split it, or use a hash tag`,
+    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
+  );
 }
 
 export function coordinatorFullError(shard: GroupId, what: string, limit: number): KvError {

@@ -7,24 +7,29 @@
  * 4. Commit: this shard validates and applies its own parts, and stores a decision record.
  *
  * decisions.ts then finishes the round at the participants, and forgets it. A round that writes
- * nothing replaces steps 3 and 4 with a check of its reads (T8).
+ * nothing replaces steps 3 and 4 with a check of its reads (T8). A heavy round that exceeds one log
+ * entry, or keeps losing to expiry, is staged: all its shards take step 3, in pieces (staging.ts).
  *
  * Invariant: `commit` is proposed only after every participant has prepared. From then on, only the
  * log decides (T3).
  */
 import type { GroupId } from '../../../../raft/index.js';
+import { jobBudget, overBudgetError } from '../../../config/job-budget.js';
+import { hasFeature } from '../../../config/level.js';
 import type { KvError } from '../../../errors.js';
 import type { ProposeOutcome } from '../../../group/group.js';
 import type { Clock } from '../../../observe/clock.js';
 import { noKey } from '../../../slots/slot.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import {
+  isHeavyRound,
   listMutations,
   type Commit,
   type Decision,
   type Part,
   type RoundId,
 } from '../../apply/transactions/part.js';
+import type { Decide } from '../../apply/transactions/stage.js';
 import { asError } from '../../executor/optimistic-executor.js';
 import { checkWriteSetSize } from '../../executor/write-set.js';
 import { writeError } from '../../base/shard-errors.js';
@@ -45,6 +50,11 @@ import {
   type Setback,
 } from './round-calls.js';
 import { CoordinatorReader } from './coordinator-reader.js';
+import type { RoundLimits } from '../round-limits.js';
+import { JobMeter } from './job-meter.js';
+import { arePartsWithin } from './pieces.js';
+import { callEndedError } from './round-errors.js';
+import { Staging } from './staging.js';
 
 export interface RoundOptions {
   readonly machine: Pick<ShardMachine, 'logTimeMs'>;
@@ -56,6 +66,11 @@ export interface RoundOptions {
    * aborts a round (T9). Rejects only if the commit cannot be encoded.
    */
   readonly commit: (commit: Commit) => Promise<ProposeOutcome<RoundVote>>;
+  readonly decide: (decide: Decide) => Promise<ProposeOutcome<RoundVote>>;
+  readonly level: () => number;
+  readonly limits: RoundLimits;
+  /** Returns the setting `transactionSlotsMax`. */
+  readonly getSlotsMax: () => number;
 }
 
 export interface Batch {
@@ -64,6 +79,9 @@ export interface Batch {
   readonly executor: RoundExecutor<RoundJob>;
   /** True if the round waits for each call's own timeout, instead of giving up early on a slow shard. */
   readonly isPatient: boolean;
+  /** True if a heavy round is staged whatever its size, so that no expiry can invalidate it. */
+  readonly mustLock: boolean;
+  readonly acceptsSkew: boolean;
   readonly findBlockage: (keys: readonly Uint8Array[]) => Blockage | undefined;
 }
 
@@ -86,13 +104,17 @@ export class Round {
   readonly id: RoundId;
   readonly reader: CoordinatorReader;
   readonly batch: Batch;
+  /** Undefined in the heavy lane, and while the cluster has no such lane. */
+  readonly meter: JobMeter | undefined;
+  private readonly isHeavy: boolean;
+  private readonly startMs: number;
   private readonly options: RoundOptions;
   private readonly calls: RoundCalls;
   private isProposed = false;
   private ticks = 0;
 
   constructor(options: RoundOptions, batch: Batch) {
-    const { clock, link, now } = options;
+    const { clock, link, now, level, limits } = options;
     this.id = batch.claim.round;
     this.options = options;
     this.batch = batch;
@@ -100,15 +122,26 @@ export class Round {
       // A read that no job awaits may fail after the commit is proposed, and must not abort it (T3).
       if (!this.isProposed) this.release(shard, 'aborted');
     });
+    this.isHeavy = isHeavyRound(this.id);
+    this.startMs = clock.monotonicMs();
+    const isLight = !this.isHeavy && hasFeature(level(), 'largeCommits');
+    this.meter = isLight ? new JobMeter(clock, this.calls, limits) : undefined;
     this.reader = new CoordinatorReader({
       clock,
       now,
       calls: this.calls,
       claim: batch.claim,
+      meter: this.meter,
+      acceptsSkew: batch.acceptsSkew,
+      slotsMax: this.isHeavy ? options.getSlotsMax() : Infinity,
       findBlockage: batch.findBlockage,
       locate: (key) => link.locate(key),
       reach: (shard) => link.leaderOf(shard),
     });
+  }
+
+  get elapsedMs(): number {
+    return this.options.clock.monotonicMs() - this.startMs;
   }
 
   /** Runs the round. It never rejects, and leaves it to the caller to answer the jobs. */
@@ -126,18 +159,19 @@ export class Round {
   }
 
   private async attempt(): Promise<RoundOutcome> {
-    const { jobs, executor } = this.batch;
+    const { jobs, mustLock } = this.batch;
     const stopTicks = this.options.clock.every(roundTickMs, () => {
       this.tick();
     });
     try {
       await this.reader.loadDeclared(jobs);
-      const { parts, finished } = await executor.execute(jobs, this.reader);
-      this.calls.throwIfInterrupted();
-      if (finished.size === 0) throw new Error('the executor has finished no job');
-      if (parts.every(({ changes }) => changes.length === 0))
-        return await this.check(parts, finished);
-      return await this.commit(await this.prepare(parts), finished);
+      const execution = await this.execute();
+      const { parts, finished } = execution;
+      if (mustLock) return await this.commitStaged(execution);
+      if (!parts.some(isWritten)) return await this.check(parts, finished);
+      if (!this.fitsOneEntry(execution)) return await this.commitStaged(execution);
+      const commit = await this.prepare(parts);
+      return await this.commit(() => this.options.commit(commit), commit.participants, finished);
     } catch (thrown) {
       return this.calls.interrupt({ kind: 'failed', error: asError(thrown) });
     } finally {
@@ -150,10 +184,47 @@ export class Round {
     this.calls.interrupt({ kind: 'failed', error });
   }
 
+  private async execute(): Promise<Execution<RoundJob>> {
+    const running = this.batch.executor.execute(this.batch.jobs, this.reader);
+    const execution = await (this.meter?.watch(running) ?? running);
+    this.calls.throwIfInterrupted();
+    if (execution.finished.size === 0) throw new Error('the executor has finished no job');
+    return execution;
+  }
+
+  /** Returns false if the round must be staged. A light round cannot be, and is interrupted instead. */
+  private fitsOneEntry({ parts, finished }: Execution<RoundJob>): boolean {
+    if (!this.isHeavy && this.meter === undefined) return true;
+    const { entryRecordsMax, entryBytesMax } = this.options.limits;
+    // An executor ends a batch after the job that fills an entry, so a batch may be twice as large.
+    const factor = Math.min(finished.size, 2);
+    const size = { records: factor * entryRecordsMax, bytes: factor * entryBytesMax };
+    if (arePartsWithin(parts, size, this.reader)) return true;
+    if (this.isHeavy) return false;
+    const [job, second] = finished.keys();
+    if (job === undefined || second !== undefined) throw new Error('the batch must be halved');
+    return this.calls.fail({ kind: 'heavy', job });
+  }
+
+  private async commitStaged(first: Execution<RoundJob>): Promise<RoundOutcome> {
+    const { calls, reader, id: round } = this;
+    const staging = new Staging({ ...this.options, round, calls, reader });
+    await staging.lock(this.groupWithAnchor(first.parts));
+    const { parts, finished } = (await staging.adoptLockTime()) ? await this.execute() : first;
+    const partsByShard = reader.groupByShard(parts);
+    if (parts !== first.parts) await staging.requireLocked(partsByShard);
+    await staging.storePieces(partsByShard, this.batch.executor.needsWholeChanges === true);
+    if (!parts.some(isWritten)) {
+      // The votes prove that all locks were held at once, which validates the reads.
+      this.releaseExcept([], 'aborted');
+      return { kind: 'validated', finished, position: undefined };
+    }
+    const participants = staging.shards;
+    return this.commit(() => this.options.decide({ round, participants }), participants, finished);
+  }
+
   private async check(parts: readonly Part[], finished: FinishedJobs): Promise<RoundOutcome> {
-    const partsByShard = this.reader.groupByShard(parts);
-    await this.reader.check(partsByShard, this.id);
-    this.releaseExcept([...partsByShard.keys()], 'committed');
+    this.releaseExcept(await this.reader.check(parts, this.id), 'committed');
     return { kind: 'validated', finished, position: undefined };
   }
 
@@ -162,8 +233,8 @@ export class Round {
     const { calls, id: round } = this;
     const { link } = this.options;
     checkWriteSetSize(listMutations(allParts), 0);
-    const partsByShard = this.reader.groupByShard(allParts);
-    const ownParts = partsByShard.get(round.shard) ?? [this.buildAnchorPart()];
+    const partsByShard = this.groupWithAnchor(allParts);
+    const ownParts = partsByShard.get(round.shard) ?? [];
     partsByShard.delete(round.shard);
     const prepares = [...partsByShard].map(async ([shard, parts]) => {
       const send = (): Promise<RoundVote> => link.leaderOf(shard).prepare({ round, parts });
@@ -172,6 +243,11 @@ export class Round {
     });
     await Promise.all(prepares);
     return { round, parts: ownParts, participants: [...partsByShard.keys()] };
+  }
+
+  private groupWithAnchor(parts: readonly Part[]): Map<GroupId, Part[]> {
+    const groups = this.reader.groupByShard(parts);
+    return groups.has(this.id.shard) ? groups : groups.set(this.id.shard, [this.buildAnchorPart()]);
   }
 
   /**
@@ -184,7 +260,11 @@ export class Round {
     return { slot: loaded.slot.slot, change: loaded.slot.change, readSet: [], changes: [] };
   }
 
-  private async commit(commit: Commit, finished: FinishedJobs): Promise<RoundOutcome> {
+  private async commit(
+    propose: () => Promise<ProposeOutcome<RoundVote>>,
+    participants: readonly GroupId[],
+    finished: FinishedJobs,
+  ): Promise<RoundOutcome> {
     const writers = [...finished.keys()].filter(({ isReadOnly }) => !isReadOnly);
     this.calls.throwIfInterrupted();
     // An element that is popped for a client that has stopped waiting would be lost (D66).
@@ -195,14 +275,14 @@ export class Round {
       this.releaseExcept([], 'aborted');
       return setback;
     };
-    const outcome = await this.options.commit(commit).catch(asError);
+    const outcome = await propose().catch(asError);
     if (outcome instanceof Error) return abort({ kind: 'failed', error: outcome });
     // The entry may still be committed, so the participants must keep their locks (T3).
     if (outcome.kind === 'unknown')
       return { kind: 'unknown', finished, error: writeError(outcome) };
     if (outcome.kind === 'notApplied') return abort({ kind: 'failed', error: writeError(outcome) });
     if (outcome.result !== 'valid') return abort(classifyRefusal(outcome.result));
-    this.releaseExcept([this.id.shard, ...commit.participants], 'committed');
+    this.releaseExcept([this.id.shard, ...participants], 'committed');
     const position = { index: outcome.index, logTimeMs: this.options.machine.logTimeMs };
     return { kind: 'validated', finished, position };
   }
@@ -225,7 +305,8 @@ export class Round {
   /** Times out unanswered calls, and renews the reservations of a long round. */
   private tick(): void {
     const { claim, isPatient } = this.batch;
-    if (!isPatient) this.calls.tick();
+    if (this.isHeavy) this.limitHeavyJob();
+    else if (!isPatient) this.calls.tick();
     const isReserving = !this.isProposed && this.calls.setback === undefined;
     if (++this.ticks % ticksPerRenewal !== 0 || !isReserving) return;
     for (const shard of this.calls.shards) {
@@ -234,4 +315,15 @@ export class Round {
       renewal.catch(() => undefined);
     }
   }
+
+  /** A heavy job runs alone, so its round can stop for its sake without harm to others. */
+  private limitHeavyJob(): void {
+    if (this.elapsedMs > jobBudget.milliseconds)
+      this.abort(overBudgetError('milliseconds', Math.ceil(this.elapsedMs)));
+    else if (this.batch.jobs.every(({ call }) => call.ended === true)) this.abort(callEndedError());
+  }
+}
+
+function isWritten({ changes }: Part): boolean {
+  return changes.length > 0;
 }

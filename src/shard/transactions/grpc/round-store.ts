@@ -46,8 +46,10 @@ export class RoundStore implements WriteStore {
     return this.read(key)?.type === 'lease';
   }
 
+  /** TTLs count from the coordinator's wall-clock time, so that equal ones end together (T17). */
   computeExpiry(key: Uint8Array, ttlMs: number): number {
-    return computeExpiry(this.records.getSlot(key).time.logMs, ttlMs);
+    const { scale } = this.records.getSlot(key).time;
+    return computeExpiry(scale.toLogTime(this.records.reader.time.wallMs), ttlMs);
   }
 
   getChangeNumber(key: Uint8Array): number {

@@ -61,9 +61,11 @@ interface TxnJob extends RoundJob {
 }
 
 /** A round takes no further job once the leases that it revokes or shows have this many keys in total. */
-const leaseMembersMax = 10_000;
+const leaseMembersMax = 1000;
+const stepsPerPause = 256;
 
 const txnExecutor: RoundExecutor<TxnJob> = {
+  needsWholeChanges: true,
   async execute(queued, reader) {
     const records = new WorkingSet(reader);
     const jobs: TxnJob[] = [];
@@ -108,7 +110,7 @@ export function writeInRound(
       const bytesBefore = budget?.bytes ?? 0;
       const reserveBytes: ReserveBytes = (bytes) => tryReserve(budget, bytes);
       const store = new RoundStore(records, namesLeases);
-      const result = executeWrite(
+      const result = await executeWrite(
         { records, store, reserveBytes },
         { operation, session, keepsLargeResult },
       );
@@ -161,7 +163,7 @@ interface WriteContext {
 }
 
 /** Answers a retry from its session record, or else evaluates the write and records its result. */
-function executeWrite(context: WriteContext, write: Write): WriteResult | KvError {
+async function executeWrite(context: WriteContext, write: Write): Promise<WriteResult | KvError> {
   const { records, store } = context;
   const { operation } = write;
   const [key = noKey] = listWriteKeys(operation);
@@ -182,7 +184,7 @@ function executeWrite(context: WriteContext, write: Write): WriteResult | KvErro
   if (verdict.kind === 'refused') return refused(verdict.refusal);
   if (verdict.kind === 'repeated') return answerRetry(operation, verdict.result);
 
-  const result = evaluate(context, operation);
+  const result = await evaluate(context, operation);
   const isKeptWhole = write.keepsLargeResult === true && hasRoomForResult(record, session, result);
   const kept = isKeptWhole ? result : trimRoundResult(result, store.changedKeys.length > 0);
   store.storeSessionResult(key, { session, fingerprint, result: encodeResult(kept), isKeptWhole });
@@ -197,13 +199,14 @@ function executeWrite(context: WriteContext, write: Write): WriteResult | KvErro
   return result;
 }
 
-/** Runs all steps at once, because every record is in memory. */
-function evaluate(
-  { store, reserveBytes }: WriteContext,
+/** Runs the steps without loading anything, because every record is in memory. */
+async function evaluate(
+  { records, store, reserveBytes }: WriteContext,
   operation: Write['operation'],
-): WriteResult {
+): Promise<WriteResult> {
   const steps = evaluateWrite(store, operation, reserveBytes);
-  for (;;) {
+  for (let count = 1; ; count++) {
+    if (count % stepsPerPause === 0) await records.reader.pause();
     const step = steps.next();
     if (step.done === true) return step.value;
   }

@@ -29,7 +29,7 @@ interface SlotRecords {
 }
 
 export class WorkingSet {
-  private readonly reader: RoundReader;
+  readonly reader: RoundReader;
   private readonly slots = new Map<Slot, SlotRecords>();
   /** The keys that were loaded without their content. */
   private readonly heads = new Map<string, LoadedKey>();

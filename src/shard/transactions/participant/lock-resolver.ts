@@ -38,6 +38,7 @@ export class LockResolver {
     this.options = options;
     options.machine.onRoundEvent((event) => {
       if (event.kind === 'finished') this.logIfInherited(event.prepared, event.decision);
+      if (event.kind === 'prepared' || event.kind === 'advanced') this.noteProgress(event.prepared);
       this.schedule();
     });
   }
@@ -45,9 +46,14 @@ export class LockResolver {
   setLeading(isLeading: boolean): void {
     this.isLeading = isLeading;
     this.electedAtMs = isLeading ? this.options.nowMs() : 0;
+    if (isLeading) for (const each of this.options.machine.locks.rounds()) this.noteProgress(each);
     this.cancelTimer?.();
     this.cancelTimer = undefined;
     this.schedule();
+  }
+
+  private noteProgress({ round }: PreparedRound): void {
+    this.options.machine.locks.noteProgress(round, this.options.clock.monotonicMs());
   }
 
   /**
@@ -55,11 +61,11 @@ export class LockResolver {
    * forced recovery of either shard and may have lost a part, because a recovery restarts all
    * nodes. A recovered shard logs it as a warning.
    */
-  private logIfInherited({ round, parts, preparedAtMs }: PreparedRound, decision: Decision): void {
+  private logIfInherited({ round, slots, preparedAtMs }: PreparedRound, decision: Decision): void {
     if (preparedAtMs >= this.electedAtMs) return;
     this.options.log(
       this.options.group.generation > 0 ? 'warn' : 'info',
-      { round: formatRoundId(round), decision, slots: parts.map(({ slot }) => slot).join() },
+      { round: formatRoundId(round), decision, slots: slots.join() },
       'finished a transaction that an earlier leader had prepared',
     );
   }
@@ -80,15 +86,21 @@ export class LockResolver {
 
   private async resolve(prepared: PreparedRound): Promise<void> {
     const { machine, link, log, finish } = this.options;
-    const { round, parts } = prepared;
+    const { round, slots } = prepared;
     this.asked.add(prepared);
     try {
+      if (prepared.isFinishing) {
+        // The first piece has stored the decision here, so the rest needs no coordinator (T14).
+        await finish({ round, decision: 'committed' });
+        return;
+      }
       const decision = await link.leaderOf(round.shard).status(round);
+      if (decision === 'pending') this.noteProgress(prepared);
       if (decision === 'pending' || machine.locks.find(round) === undefined) return;
       await finish({ round, decision });
       log(
         'info',
-        { round: formatRoundId(round), decision, slots: parts.map(({ slot }) => slot).join() },
+        { round: formatRoundId(round), decision, slots: slots.join() },
         'resolved a transaction whose coordinator had not sent its decision',
       );
     } catch (error) {

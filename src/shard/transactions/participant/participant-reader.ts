@@ -1,12 +1,13 @@
 /**
  * Reads slots for rounds and for read-only jobs, on any replica. Nothing is kept between calls.
  *
- * Invariant (T2, T8): every record comes from an unlocked slot, at the change number that the reply
- * reports or the request names. For example, if a put is applied between two queries of a script,
- * the second one is answered with `changed`.
+ * Invariant (T2, T8): no key is read under another round's lock on it, and every record has the change
+ * number that the reply reports or the request names. For example, if a put is applied between two
+ * queries of a script, the second one is answered with `changed`.
  */
 import { decodeSlotKey, kindRange, slotKey } from '../../../../storage/index.js';
 import { MiB } from '../../../bytes.js';
+import { hasFeature } from '../../../config/level.js';
 import { KvError } from '../../../errors.js';
 import type { Clock } from '../../../observe/clock.js';
 import { timeSlice } from '../../../observe/time-slice.js';
@@ -20,7 +21,14 @@ import { createSlotHistory } from '../../executor/slot-history.js';
 import { isMoving, isServing } from '../../migration/slot-state.js';
 import type { ReadGate } from '../../reads/read-gate.js';
 import { notServedError, readError } from '../../base/shard-errors.js';
-import type { ReadRequest, RecordRange, ReservedSlot, SlotAnswer } from '../calls.js';
+import {
+  measureAnswer,
+  needsWholeSlot,
+  type ReadRequest,
+  type RecordRange,
+  type ReservedSlot,
+  type SlotAnswer,
+} from '../calls.js';
 
 /** Limits the bytes of the records in one reply. It equals the read limit of one job. */
 const replyBytesMax = 40 * MiB;
@@ -37,17 +45,20 @@ export interface ParticipantReaderOptions {
   readonly machine: ShardMachine;
   readonly clock: Clock;
   readonly gate: ReadGate;
+  readonly level: () => number;
 }
 
 export class ParticipantReader {
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
   private readonly gate: ReadGate;
+  private readonly level: () => number;
 
-  constructor({ machine, clock, gate }: ParticipantReaderOptions) {
+  constructor({ machine, clock, gate, level }: ParticipantReaderOptions) {
     this.machine = machine;
     this.clock = clock;
     this.gate = gate;
+    this.level = level;
   }
 
   /** Returns a key with its slot. Throws KvError if this shard does not serve it. */
@@ -71,12 +82,18 @@ export class ParticipantReader {
     return { slot, epoch, change, historyPosition, ...(pinStart && { pinStart }) };
   }
 
-  /** Returns true if the slot is served, unlocked and unchanged, counting a batch that is being written. */
+  /** Returns true if a key must not be read now. Older nodes expect that of all keys of a locked slot. */
+  isLocked({ slot, key }: SlotKey): boolean {
+    const { locks } = this.machine;
+    if (!locks.has(slot)) return false;
+    return locks.coversKey(slot, key) || !hasFeature(this.level(), 'largeCommits');
+  }
+
+  /** Returns true if the slot is served and unchanged, counting a batch that is being written. */
   isCurrent({ slot, change }: SlotVersion): boolean {
     const { machine } = this;
     return (
       isServing(machine.live.slotState(slot)) &&
-      !machine.locks.has(slot) &&
       !machine.isFlushing &&
       machine.getNewestChangeNumber(slot) === change
     );
@@ -107,7 +124,7 @@ export class ParticipantReader {
   }
 
   /** Answers the queries, or returns undefined if one of their slots has changed. */
-  async answer(queries: ReadRequest['queries']): Promise<readonly SlotAnswer[] | undefined> {
+  async answer({ claim, queries }: ReadRequest): Promise<readonly SlotAnswer[] | undefined> {
     const { loadCount } = this.machine;
     const pause = timeSlice(this.clock);
     const answers: SlotAnswer[] = [];
@@ -115,6 +132,10 @@ export class ParticipantReader {
     for (const each of queries) {
       const answer = await this.answerOne(each);
       if (!this.isCurrent(each)) return undefined;
+      const lock = this.machine.locks.get(each.slot);
+      const isForeign =
+        lock !== undefined && lock !== (claim && this.machine.locks.find(claim.round));
+      if (isForeign && needsWholeSlot(each.query)) return undefined;
       answers.push(answer);
       bytes += measureAnswer(answer);
       if (bytes > replyBytesMax) throw replyTooLargeError();
@@ -124,15 +145,23 @@ export class ParticipantReader {
     return answers;
   }
 
-  /** Returns true if the reads are still valid, by the same rules that `apply` uses for parts (T1). */
-  async areValid(reads: readonly SlotRead[]): Promise<boolean> {
+  /**
+   * Returns true if the reads are still valid (T8). A key that is due by `nowMs` is not, because
+   * another shard may already have removed a key with the same expiry (T17).
+   */
+  async areValid(reads: readonly SlotRead[], nowMs: number): Promise<boolean> {
     const { machine } = this;
     const keys = reads.flatMap(({ slot, readSet }) => readSet.map((read) => ({ slot, ...read })));
     const heads = await this.readValues(keys, true);
+    const isSameAt = (timeMs: number): boolean =>
+      keys.every(({ revision }, n) => findVisibleRevision(heads[n], timeMs) === revision);
     return (
       reads.every((read) => this.isCurrent(read)) &&
+      reads.every(({ slot, readSet }) => readSet.length > 0 || !machine.locks.has(slot)) &&
+      !keys.some((key) => this.isLocked(key)) &&
       keys.every(({ slot, key }) => machine.findSlot(key) === slot) &&
-      keys.every(({ revision }, n) => findVisibleRevision(heads[n], machine.logTimeMs) === revision)
+      isSameAt(machine.logTimeMs) &&
+      (nowMs <= machine.logTimeMs || isSameAt(nowMs))
     );
   }
 
@@ -188,12 +217,6 @@ export class ParticipantReader {
 export function findVisibleRevision(record: StoredRecord, logTimeMs: number): number {
   if (record === undefined) return 0;
   return isExpired({ expiresAtMs: readExpiry(record) }, logTimeMs) ? 0 : readRevision(record);
-}
-
-function measureAnswer(answer: SlotAnswer): number {
-  if (answer.kind === 'record') return answer.record?.length ?? 0;
-  if (answer.kind === 'history') return 0;
-  return answer.pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
 }
 
 function replyTooLargeError(): KvError {

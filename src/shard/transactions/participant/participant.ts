@@ -3,6 +3,8 @@
  *
  * A round first calls `reserve` and `read`, which log nothing. If it has written, `prepare` then
  * turns its reservation into locks, and `finish` ends them. Otherwise `check` validates its reads.
+ * A staged round calls `stage` several times instead of `prepare`.
+ *
  * Any call may be late or repeated. For example, a `prepare` that arrives after its `finish` finds no
  * reservation, and is refused without a log entry.
  */
@@ -23,8 +25,10 @@ import {
   type Commit,
   type Finish,
   type Prepare,
+  type RoundId,
   type Vote,
 } from '../../apply/transactions/part.js';
+import type { Decide, Stage } from '../../apply/transactions/stage.js';
 import type { ReadGate } from '../../reads/read-gate.js';
 import { notBootstrappedError, readError, writeError } from '../../base/shard-errors.js';
 import type { SlotLoad } from '../../base/slot-load.js';
@@ -32,11 +36,13 @@ import type { ShardTime } from '../../base/time-scale.js';
 import type {
   AwaitRequest,
   CheckRequest,
+  ProbeRequest,
   ReadReply,
   ReadRequest,
   ReserveReply,
   ReserveRequest,
   RoundVote,
+  StageReply,
   TransactionCalls,
   TransactionLink,
 } from '../calls.js';
@@ -78,9 +84,11 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   private readonly roundLog: RoundLog;
   private readonly resolver: LockResolver;
   private readonly keyWaits: KeyWaits;
-  /** The prepares that are not applied yet, by round. */
+  /** The prepares and locks that are not applied yet, by round. */
   private readonly preparing = new TransientMap<string, Promise<ProposeOutcome<Vote>>>();
   private preparingBytes = 0;
+  /** The staged rounds whose pieces are being applied or dropped. */
+  private readonly finishing = new TransientMap<string, Promise<void>>();
   /** The latest term in which this leader is known to have applied all entries of earlier leaders. */
   private caughtUpTerm = 0;
 
@@ -109,16 +117,22 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     if (moving.length > 0) return { kind: 'busy', keyIndexes: moving, lockedBy: undefined };
     const located = keys.map((key) => this.reader.locate(key));
     const slots = [...new Set(located.map(({ slot }) => slot))];
+    const listLocked = (): Slot[] =>
+      located.filter((key) => this.reader.isLocked(key)).map(({ slot }) => slot);
+    const needed = claim === undefined ? listLocked() : slots;
     // A follower applies entries in large batches, and might never see a busy slot unlocked.
-    if (slots.some((slot) => machine.locks.has(slot))) this.requireLeading();
-    const grant = await reservations.reserve(claim, slots);
+    if (needed.length > 0) this.requireLeading();
+    const grant = await reservations.reserve(claim, needed);
     if (grant.kind === 'busy') return this.toBusyReply(located, grant.slots);
+    if (grant.kind === 'occupied')
+      return { kind: 'occupied', keyIndexes: findKeyIndexes(located, grant.slots) };
     if (grant.kind === 'wounded') return { kind: 'wounded' };
     const described = slots.map((slot) => this.reader.describe(slot));
     const records = await this.reader.readValues(located, withoutValues);
     const changed = new Set(
       described.filter((each) => !this.reader.isCurrent(each)).map(({ slot }) => slot),
     );
+    for (const slot of listLocked()) changed.add(slot);
     // The slot of a key may have moved or been pinned during the wait or the read (D23).
     for (const { slot, key } of located)
       if (this.reader.locate(key).slot !== slot) changed.add(slot);
@@ -141,9 +155,10 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   }
 
   async read({ claim, queries }: ReadRequest): Promise<ReadReply> {
-    if (claim !== undefined && !this.options.reservations.renew(claim.round))
+    const { reservations, machine } = this.options;
+    if (claim && !reservations.renew(claim.round) && machine.locks.find(claim.round) === undefined)
       return { kind: this.woundedVote };
-    const answers = await this.reader.answer(queries);
+    const answers = await this.reader.answer({ claim, queries });
     if (answers === undefined) return { kind: 'changed' };
     const values = queries.map(({ query }, n) => {
       const answer = answers[n];
@@ -157,11 +172,14 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
   async check({ round, reads }: CheckRequest): Promise<RoundVote> {
     try {
       await this.waitForReadIndex();
-      if (await this.reader.areValid(reads)) return 'valid';
+      if (await this.reader.areValid(reads, this.estimateLogTime())) return 'valid';
       const isWounded = round !== undefined && !this.options.reservations.renew(round);
       return isWounded ? this.woundedVote : 'changed';
     } finally {
-      if (round !== undefined) this.options.reservations.release(round);
+      if (round !== undefined) {
+        this.options.reservations.onCompleted(round);
+        this.options.reservations.release(round);
+      }
     }
   }
 
@@ -175,22 +193,50 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     return outcome.result;
   }
 
-  /** Proposes the prepare. Returns undefined if the round has lost a slot, for example to a backup (T9). */
   private startPrepare(request: Prepare): Promise<ProposeOutcome<Vote>> | undefined {
-    const { machine, reservations } = this.options;
     const encoded = encodePrepare(request);
-    if (machine.locks.bytes + this.preparingBytes + encoded.length > preparedBytesMax)
+    if (this.options.machine.locks.bytes + this.preparingBytes + encoded.length > preparedBytesMax)
       throw tooManyPreparedError();
-    const release = reservations.holdForProposal(request.round, listSlots(request));
+    const propose = (): Promise<ProposeOutcome<Vote>> => this.roundLog.prepare(encoded);
+    return this.proposeLock(request.round, listSlots(request), propose, encoded.length);
+  }
+
+  async stage(request: Stage): Promise<StageReply> {
+    const { locks } = this.options.machine;
+    const { round, step } = request;
+    this.requireLeading();
+    const propose = (): Promise<ProposeOutcome<Vote>> => this.roundLog.stage(request);
+    const outcome = await (step.kind === 'lock' && locks.find(round) === undefined
+      ? (this.preparing.get(formatRoundId(round)) ??
+        this.proposeLock(
+          round,
+          step.slots.map(({ slot }) => slot),
+          propose,
+        ))
+      : propose());
+    if (outcome === undefined) return { vote: 'wounded', logTimeMs: 0 };
+    if (outcome.kind !== 'applied') throw writeError(outcome);
+    const prepared = locks.find(round);
+    return { vote: prepared ? outcome.result : 'changed', logTimeMs: prepared?.preparedAtMs ?? 0 };
+  }
+
+  /** Turns a reservation into locks. Returns undefined if it has lost a slot, for example to a backup (T9). */
+  private proposeLock(
+    round: RoundId,
+    slots: readonly Slot[],
+    propose: () => Promise<ProposeOutcome<Vote>>,
+    bytes = 0,
+  ): Promise<ProposeOutcome<Vote>> | undefined {
+    const release = this.options.reservations.holdForProposal(round, slots);
     if (release === undefined) return undefined;
-    const id = formatRoundId(request.round);
-    const outcome = this.roundLog.prepare(encoded).finally(() => {
+    const id = formatRoundId(round);
+    const outcome = propose().finally(() => {
       this.preparing.delete(id);
-      this.preparingBytes -= encoded.length;
+      this.preparingBytes -= bytes;
       release();
     });
     this.preparing.set(id, outcome);
-    this.preparingBytes += encoded.length;
+    this.preparingBytes += bytes;
     return outcome;
   }
 
@@ -205,6 +251,18 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     return { kind: 'applied', index: group.appliedIndex, term: group.term, result: 'wounded' };
   }
 
+  /**
+   * Proposes the decision of a staged round that this shard coordinates. It resolves once this
+   * shard's pieces are applied too, with the index of the last one, as a commit would.
+   */
+  async decide(decide: Decide): Promise<ProposeOutcome<RoundVote>> {
+    const outcome = await this.roundLog.decide(decide);
+    if (outcome.kind !== 'applied' || outcome.result !== 'valid') return outcome;
+    // The round has committed even if this leader is deposed now, since its successor then finishes it.
+    await this.finish({ round: decide.round, decision: 'committed' }).catch(() => undefined);
+    return { ...outcome, index: this.options.group.appliedIndex };
+  }
+
   async finish(request: Finish): Promise<void> {
     const { machine, reservations } = this.options;
     const { round, decision } = request;
@@ -216,8 +274,35 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     // applied the prepare yet (T6). An aborted round needs no such care: `status` ends its locks.
     if (!isLocked() && decision === 'committed') await this.waitForReadIndex();
     if (!isLocked()) return;
+    if (machine.locks.find(round)?.progress !== undefined) return this.finishPieces(request);
     const outcome = await this.roundLog.finish(request);
     if (outcome.kind !== 'applied') throw writeError(outcome);
+  }
+
+  /** Proposes one entry at a time until the round's lock ends. A repeated call joins the first. */
+  private finishPieces(request: Finish): Promise<void> {
+    const id = formatRoundId(request.round);
+    const proposeAll = async (): Promise<void> => {
+      while (this.options.machine.locks.find(request.round) !== undefined) {
+        const outcome = await this.roundLog.finishPiece(request);
+        if (outcome.kind !== 'applied') throw writeError(outcome);
+      }
+    };
+    const finished =
+      this.finishing.get(id) ?? proposeAll().finally(() => this.finishing.delete(id));
+    this.finishing.set(id, finished);
+    return finished;
+  }
+
+  async probe({ key, round }: ProbeRequest): Promise<boolean> {
+    const { group, reservations } = this.options;
+    this.requireLeading();
+    if (this.caughtUpTerm !== group.term) await this.catchUp();
+    // A moving slot is not occupied, so the job runs again, and waits for it as for any obstacle.
+    if (this.reader.isMoving(key)) return round !== undefined;
+    const { slot } = this.reader.locate(key);
+    if (round !== undefined) return reservations.waitUntilVacant(round, slot);
+    return (await reservations.reserve(undefined, [slot])).kind === 'granted';
   }
 
   async awaitChange(request: AwaitRequest): Promise<'changed' | 'timedOut'> {
@@ -231,13 +316,18 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
    * treat the key as absent, while a later reader could still see it (D22).
    */
   private async logExpiries(records: readonly (Uint8Array | undefined)[]): Promise<void> {
-    const { machine, clock, isLeading, nowMs, commitLogTime } = this.options;
-    const timeMs = isLeading() ? nowMs() : clock.wallMs();
+    const { machine, commitLogTime } = this.options;
+    const timeMs = this.estimateLogTime();
     const isDue = (record: Uint8Array | undefined): boolean =>
       findVisibleRevision(record, timeMs) < findVisibleRevision(record, machine.logTimeMs);
     if (!records.some(isDue)) return;
     this.requireLeading();
     await commitLogTime();
+  }
+
+  private estimateLogTime(): number {
+    const { clock, isLeading, nowMs } = this.options;
+    return isLeading() ? nowMs() : clock.wallMs();
   }
 
   private get woundedVote(): Exclude<RoundVote, 'valid'> {
@@ -246,7 +336,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
 
   private toBusyReply(keys: readonly SlotKey[], busy: ReadonlySet<Slot>): ReserveReply {
     const { locks } = this.options.machine;
-    const keyIndexes = keys.flatMap(({ slot }, n) => (busy.has(slot) ? [n] : []));
+    const keyIndexes = findKeyIndexes(keys, busy);
     const lock = Array.from(busy, (slot) => locks.get(slot)).find((each) => each !== undefined);
     return { kind: 'busy', keyIndexes, lockedBy: lock?.round.shard };
   }
@@ -279,6 +369,10 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
       ...(leaderNode !== undefined && { leaderNode }),
     });
   }
+}
+
+function findKeyIndexes(keys: readonly SlotKey[], slots: ReadonlySet<Slot>): readonly number[] {
+  return keys.flatMap(({ slot }, n) => (slots.has(slot) ? [n] : []));
 }
 
 function listSlots({ parts }: Prepare | Commit): readonly Slot[] {

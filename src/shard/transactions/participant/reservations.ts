@@ -1,29 +1,34 @@
 /**
  * Reserves slots for rounds, with wound-wait to prevent deadlocks: an older round takes a slot from
- * a younger one that has not proposed yet, and a younger round waits.
+ * a younger one that has not proposed yet, and a younger round waits. No round waits for a heavy
+ * round, and no light round wounds one: it is told at once that the slots are occupied (T15).
  *
  * Reservations live in the leader's memory. Losing one costs a retry, because `apply` validates
- * every part (T1). A coordinator runs one round at a time, so only its latest round counts: the
+ * every part (T1). A lane runs one round at a time, so only its latest round counts: the
  * first call of round 8 ends the reservation of round 7, and a late call of round 7 is refused.
  */
-import type { GroupId } from '../../../../raft/index.js';
-import type { KvError } from '../../../errors.js';
+import { hasFeature } from '../../../config/level.js';
 import { runAsMicrotask, type Cancel, type Clock } from '../../../observe/clock.js';
 import type { Slot } from '../../../slots/slot.js';
-import { TransientMap } from '../../../transient-map.js';
+import { TransientMap, TransientSet } from '../../../transient-map.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
-import type { RoundId } from '../../apply/transactions/part.js';
-import { slotLockedError, writeError } from '../../base/shard-errors.js';
-import { slotWaitMsMax, type SlotTurns } from '../../locks/slot-turns.js';
+import { isHeavyRound, type RoundId } from '../../apply/transactions/part.js';
+import { writeError } from '../../base/shard-errors.js';
+import type { SlotTurns } from '../../locks/slot-turns.js';
 import type { Claim } from '../calls.js';
+import { Exclusions, type Exclusion, type SlotFilter, type SlotHolder } from './exclusions.js';
+
+export type { Exclusion } from './exclusions.js';
 
 /** The longest wait for a slot that another round holds. */
 export const reserveWaitMsMax = 200;
-/** The longest wait for a slot's writes in flight, which may exceed `reserveWaitMsMax` on a slow disk. */
+/** The longest wait for a slot's writes in flight, and of a heavy round, which is costly to repeat. */
 export const idleWaitMsMax = 1000;
 /** A reservation ends after this time without a call of its round. */
 export const reservationMsMax = 1000;
 const expiryIntervalMs = 100;
+/** After a heavy round, the light jobs that have waited for it have this long to take their slots. */
+const lightTurnMs = 100;
 /** Each waiting request slows every grant, so beyond this many, readers are answered without waiting. */
 export const waitingRequestsMax = 256;
 /** An older round's calls are refused for this long after a newer round's. All calls time out sooner. */
@@ -41,7 +46,7 @@ interface Reservation {
 
 export type Grant =
   | { readonly kind: 'granted' | 'wounded' }
-  | { readonly kind: 'busy'; readonly slots: ReadonlySet<Slot> };
+  | { readonly kind: 'busy' | 'occupied'; readonly slots: ReadonlySet<Slot> };
 
 interface Request {
   /** Undefined for a reader, which only waits until the slots are unlocked. */
@@ -52,42 +57,41 @@ interface Request {
   cancelTimer?: Cancel;
 }
 
-/** Prevents rounds from reserving some slots; see `Reservations.exclude`. */
-export interface Exclusion {
-  /** Resolves once no round holds any of the slots. Rejects with KvError if that takes too long. */
-  readonly whenFree: Promise<void>;
-  end(): void;
-}
-
-interface ActiveExclusion {
-  readonly covers: (slot: Slot) => boolean;
-  /** Settles `whenFree`. Undefined afterwards. */
-  settle: ((error?: KvError) => void) | undefined;
-}
-
 export interface ReservationsOptions {
   readonly machine: ShardMachine;
   readonly clock: Clock;
   readonly turns: SlotTurns;
   readonly isLeading: () => boolean;
+  readonly level: () => number;
 }
 
 export class Reservations {
   private readonly options: ReservationsOptions;
-  private readonly latestByCoordinator = new Map<GroupId, Reservation>();
+  private readonly latestByLane = new Map<number, Reservation>();
   private readonly holders = new TransientMap<Slot, Reservation>();
+  /** The reservations that have taken a slot, and have not ended. */
+  private readonly holding = new TransientSet<Reservation>();
   /** The waiting requests, oldest round first. */
   private requests: readonly Request[] = [];
-  private readonly exclusions = new Set<ActiveExclusion>();
+  private readonly exclusions: Exclusions;
+  /** Each of these answers a waiting probe if its slot has become free. */
+  private readonly probes = new Map<() => void, { readonly round: RoundId; readonly slot: Slot }>();
   private isAdvanceScheduled = false;
   private cancelExpiryTimer: Cancel | undefined;
 
   constructor(options: ReservationsOptions) {
     this.options = options;
     const { machine, turns } = options;
+    this.exclusions = new Exclusions({
+      ...options,
+      listHolders: () => this.listHolders(),
+      onEnd: () => {
+        this.advance();
+      },
+    });
     turns.onIdle = () => {
       // One log entry completes many writes, so a single `advance` handles them all.
-      if (this.isAdvanceScheduled || this.requests.length === 0) return;
+      if (this.isAdvanceScheduled || this.requests.length + this.probes.size === 0) return;
       this.isAdvanceScheduled = true;
       runAsMicrotask(() => {
         this.isAdvanceScheduled = false;
@@ -96,7 +100,8 @@ export class Reservations {
     };
     machine.onRoundEvent((event) => {
       if (event.kind !== 'finished') return;
-      for (const { slot } of event.prepared.parts) turns.giveTurn(slot);
+      for (const slot of event.prepared.slots) turns.giveTurn(slot);
+      this.onCompleted(event.prepared.round);
       this.advance();
     });
   }
@@ -123,6 +128,38 @@ export class Reservations {
     });
   }
 
+  /** Waits for up to `reserveWaitMsMax`, and returns true once a slot is no longer occupied. */
+  waitUntilVacant(round: RoundId, slot: Slot): Promise<boolean> {
+    const isVacant = (): boolean => this.findOccupant(round, slot) === undefined;
+    return new Promise((resolve) => {
+      const end = (): void => {
+        cancelTimer();
+        this.probes.delete(probe);
+        resolve(isVacant());
+      };
+      const probe = (): void => {
+        if (isVacant()) end();
+      };
+      const cancelTimer = this.options.clock.after(reserveWaitMsMax, end);
+      if (this.probes.size < waitingRequestsMax) this.probes.set(probe, { round, slot });
+      probe();
+    });
+  }
+
+  /** Gives light jobs a turn after a heavy round, since a series of heavy ones would starve them. */
+  onCompleted(completed: RoundId): void {
+    if (!isHeavyRound(completed)) return;
+    const waiting = [...this.probes.values()].filter(({ round }) => !isHeavyRound(round));
+    const slots = new Set(waiting.map(({ slot }) => slot));
+    if (slots.size === 0) return;
+    const exclusion = this.exclusions.add((slot) => slots.has(slot), 'heavy');
+    // Nobody waits for this exclusion, so it does not matter if a change of leader fails it.
+    exclusion.whenFree.catch(() => undefined);
+    this.options.clock.after(lightTurnMs, () => {
+      exclusion.end();
+    });
+  }
+
   /** Renews a round's reservation, and returns false if it has none. */
   renew(round: RoundId): boolean {
     const reservation = this.findOpen(round);
@@ -141,6 +178,7 @@ export class Reservations {
     reservation.state = 'proposed';
     return () => {
       this.end(reservation);
+      if (this.options.machine.locks.find(round) === undefined) this.onCompleted(round);
       this.advance();
     };
   }
@@ -157,56 +195,44 @@ export class Reservations {
    * have proposed may finish, but no other round can reserve or prepare these slots until `end`.
    * Single-slot work continues.
    */
-  exclude(covers: (slot: Slot) => boolean): Exclusion {
-    const exclusion: ActiveExclusion = { covers, settle: undefined };
-    let cancelTimer: Cancel | undefined;
-    const whenFree = new Promise<void>((resolve, reject) => {
-      exclusion.settle = (error) => {
-        exclusion.settle = undefined;
-        cancelTimer?.();
-        if (error === undefined) resolve();
-        else reject(error);
-      };
-    });
-    this.exclusions.add(exclusion);
+  exclude(covers: SlotFilter): Exclusion {
+    const exclusion = this.exclusions.add(covers, 'all');
     for (const [slot, holder] of this.holders)
       if (holder.state === 'open' && covers(slot)) this.end(holder);
-    // A follower proposes nothing, so its caller fails without waiting.
-    if (!this.options.isLeading()) exclusion.settle?.();
     this.advance();
-    if (exclusion.settle !== undefined)
-      cancelTimer = this.options.clock.after(slotWaitMsMax, () => {
-        const coordinator = this.findBlockingCoordinator(exclusion);
-        exclusion.settle?.(coordinator === undefined ? undefined : slotLockedError(coordinator));
-      });
-    const end = (): void => {
-      exclusion.settle?.();
-      this.exclusions.delete(exclusion);
-      this.advance();
-    };
-    return { whenFree, end };
+    return exclusion;
+  }
+
+  /**
+   * Keeps new heavy rounds from the covered slots, and lets those that hold one finish. Call it
+   * before `exclude`, which would discard their work, and hold up light rounds while it waits.
+   */
+  excludeHeavy(covers: SlotFilter): Exclusion {
+    const exclusion = this.exclusions.add(covers, 'heavy');
+    this.advance();
+    return exclusion;
   }
 
   onLeadershipLost(): void {
     const error = writeError({ kind: 'notApplied', reason: 'notLeader' });
-    for (const { settle } of this.exclusions) settle?.(error);
+    this.exclusions.rejectAll(error);
     for (const request of this.requests) this.answer(request, { kind: 'wounded' });
-    for (const holder of this.holders.values()) this.end(holder);
-    this.latestByCoordinator.clear();
+    for (const holder of this.holding) this.end(holder);
+    this.latestByLane.clear();
     this.cancelExpiryTimer?.();
     this.cancelExpiryTimer = undefined;
   }
 
   private findOpen(round: RoundId): Reservation | undefined {
-    const latest = this.latestByCoordinator.get(round.shard);
+    const latest = this.latestByLane.get(toLaneKey(round));
     const isOpen = latest?.state === 'open' && compareRounds(round, latest.claim.round) === 0;
     return isOpen ? latest : undefined;
   }
 
-  /** Returns the round's reservation, or undefined if its coordinator has begun a newer round. */
+  /** Returns the round's reservation, or undefined if its lane has begun a newer round. */
   private renewOrCreate(claim: Claim): Reservation | undefined {
     const renewedAtMs = this.options.clock.monotonicMs();
-    const latest = this.latestByCoordinator.get(claim.round.shard);
+    const latest = this.latestByLane.get(toLaneKey(claim.round));
     if (latest !== undefined) {
       const order = compareRounds(claim.round, latest.claim.round);
       if (order === 0) return Object.assign(latest, { renewedAtMs });
@@ -215,7 +241,7 @@ export class Reservations {
     }
     const [slots, granted] = [new Set<Slot>(), new Set<Slot>()];
     const reservation: Reservation = { claim, slots, granted, state: 'open', renewedAtMs };
-    this.latestByCoordinator.set(claim.round.shard, reservation);
+    this.latestByLane.set(toLaneKey(claim.round), reservation);
     return reservation;
   }
 
@@ -224,28 +250,70 @@ export class Reservations {
     for (const request of this.requests) {
       const { reservation, slots } = request;
       if (reservation?.state === 'open') for (const slot of slots) this.tryTake(reservation, slot);
-      if (!slots.every((slot) => this.isReady(reservation, slot))) continue;
+      if (!slots.every((slot) => this.isReady(reservation, slot))) {
+        this.refuseIfOccupied(request);
+        continue;
+      }
       for (const slot of slots) reservation?.granted.add(slot);
       this.answer(request, { kind: 'granted' });
     }
-    for (const exclusion of this.exclusions)
-      if (exclusion.settle !== undefined && this.findBlockingCoordinator(exclusion) === undefined)
-        exclusion.settle();
+    this.exclusions.resolveFree();
+    for (const probe of this.probes.keys()) probe();
+  }
+
+  /** Refuses a request that needs an occupied slot, and names its slots with the same occupant. */
+  private refuseIfOccupied(request: Request): void {
+    const { reservation, slots } = request;
+    if (reservation?.state !== 'open') return;
+    const findOccupant = (slot: Slot): unknown =>
+      this.findOccupant(reservation.claim.round, slot, reservation);
+    const first = slots.find((slot) => findOccupant(slot) !== undefined);
+    if (first === undefined) return;
+    const occupant = findOccupant(first);
+    const occupied = new Set(slots.filter((slot) => findOccupant(slot) === occupant));
+    this.refuse(request, { kind: 'occupied', slots: occupied });
+    if (occupant === first) this.options.turns.keepForRound(first, reservation.claim.round);
+  }
+
+  /** Identifies what keeps a slot from a round for long, if anything. A slow job is known by its slot. */
+  private findOccupant(round: RoundId, slot: Slot, own?: Reservation): object | Slot | undefined {
+    const { machine, clock, turns, level } = this.options;
+    const lock = machine.locks.get(slot);
+    if (lock !== undefined && isHeavyRound(lock.round))
+      return machine.locks.isAdvancing(lock, clock.monotonicMs()) ? lock : undefined;
+    const holder = this.holders.get(slot);
+    if (holder !== undefined && holder !== own && isHeavyRound(holder.claim.round)) return holder;
+    if (!hasFeature(level(), 'largeCommits')) return undefined;
+    if (this.exclusions.excludes(round, slot)) return this.exclusions;
+    return turns.hasSlowJob(slot) ? slot : undefined;
+  }
+
+  /** Answers a request without its slots, and frees those that it has taken so far. */
+  private refuse(request: Request, grant: Grant): void {
+    const { reservation, slots } = request;
+    this.answer(request, grant);
+    if (reservation?.state !== 'open') return;
+    for (const slot of slots)
+      if (reservation.slots.has(slot) && !reservation.granted.has(slot))
+        this.free(reservation, slot);
   }
 
   private tryTake(reservation: Reservation, slot: Slot): void {
     const { machine, turns } = this.options;
     const holder = this.holders.get(slot);
     if (holder === reservation || machine.locks.has(slot)) return;
-    for (const { covers } of this.exclusions) if (covers(slot)) return;
+    const { round } = reservation.claim;
+    if (this.exclusions.excludes(round, slot)) return;
     if (holder !== undefined) {
+      if (isHeavyRound(holder.claim.round) && !isHeavyRound(round)) return;
       if (holder.state === 'proposed' || compareClaims(holder.claim, reservation.claim) < 0) return;
       if (holder.granted.has(slot)) this.end(holder);
       else this.free(holder, slot);
     }
     this.holders.set(slot, reservation);
+    if (reservation.slots.size === 0) this.holding.add(reservation);
     reservation.slots.add(slot);
-    turns.reserve(slot, reservation.claim.round.shard);
+    turns.reserve(slot, round);
     this.scheduleExpiry();
   }
 
@@ -260,15 +328,12 @@ export class Reservations {
     const { reservation, slots } = request;
     const giveUp = (): void => {
       const busy = new Set(slots.filter((slot) => !this.isReady(reservation, slot)));
-      this.answer(request, { kind: 'busy', slots: busy });
-      if (reservation?.state !== 'open') return;
-      for (const slot of slots)
-        if (reservation.slots.has(slot) && !reservation.granted.has(slot))
-          this.free(reservation, slot);
+      this.refuse(request, { kind: 'busy', slots: busy });
       this.advance();
     };
     request.cancelTimer = clock.after(reserveWaitMsMax, () => {
-      if (!slots.every((slot) => reservation?.slots.has(slot) === true)) giveUp();
+      const isHeavy = reservation !== undefined && isHeavyRound(reservation.claim.round);
+      if (!isHeavy && !slots.every((slot) => reservation?.slots.has(slot) === true)) giveUp();
       else request.cancelTimer = clock.after(idleWaitMsMax - reserveWaitMsMax, giveUp);
     });
   }
@@ -283,6 +348,7 @@ export class Reservations {
   /** Ends a reservation. The caller then calls `advance`, so that other rounds get the slots. */
   private end(reservation: Reservation): void {
     reservation.state = 'ended';
+    this.holding.delete(reservation);
     for (const request of this.requests)
       if (request.reservation === reservation) this.answer(request, { kind: 'wounded' });
     for (const slot of reservation.slots) this.free(reservation, slot);
@@ -295,11 +361,15 @@ export class Reservations {
     this.options.turns.release(slot);
   }
 
-  private findBlockingCoordinator({ covers }: ActiveExclusion): GroupId | undefined {
-    for (const { round, parts } of this.options.machine.locks.rounds())
-      if (parts.some(({ slot }) => covers(slot))) return round.shard;
-    for (const [slot, { claim }] of this.holders) if (covers(slot)) return claim.round.shard;
-    return undefined;
+  private listHolders(): readonly SlotHolder[] {
+    const { locks } = this.options.machine;
+    const nowMs = this.options.clock.monotonicMs();
+    const holders: SlotHolder[] = [];
+    for (const lock of locks.rounds())
+      holders.push({ ...lock, isAdvancing: locks.isAdvancing(lock, nowMs) });
+    for (const { claim, slots } of this.holding)
+      holders.push({ round: claim.round, slots, isAdvancing: isHeavyRound(claim.round) });
+    return holders;
   }
 
   /** One timer serves all reservations, and runs only while there are any. */
@@ -309,7 +379,7 @@ export class Reservations {
       this.cancelExpiryTimer = undefined;
       const limitMs = clock.monotonicMs() - reservationMsMax;
       const waiting = new Set(this.requests.map(({ reservation }) => reservation));
-      for (const each of this.latestByCoordinator.values())
+      for (const each of this.latestByLane.values())
         if (each.state === 'open' && each.renewedAtMs <= limitMs && !waiting.has(each))
           this.end(each);
       this.advance();
@@ -321,10 +391,15 @@ export class Reservations {
 /** Orders claims by priority, with the older one first. Readers have no claim and come before all. */
 function compareClaims(a: Claim | undefined, b: Claim | undefined): number {
   if (a === undefined || b === undefined) return Number(b === undefined) - Number(a === undefined);
-  return a.arrivedAtMs - b.arrivedAtMs || a.round.shard - b.round.shard;
+  return a.arrivedAtMs - b.arrivedAtMs || toLaneKey(a.round) - toLaneKey(b.round);
 }
 
-/** Orders two rounds of one coordinator by their start. */
+/** Numbers the lanes of all coordinators, with each heavy lane before its light one. */
+function toLaneKey(round: RoundId): number {
+  return 2 * round.shard + (isHeavyRound(round) ? 0 : 1);
+}
+
+/** Orders two rounds of one lane by their start. */
 function compareRounds(a: RoundId, b: RoundId): number {
   return a.generation - b.generation || a.term - b.term || a.counter - b.counter;
 }

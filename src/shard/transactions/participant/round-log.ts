@@ -7,10 +7,14 @@ import type { Clock } from '../../../observe/clock.js';
 import type { CommandResult } from '../../apply/command.js';
 import {
   encodeCommitCommand,
+  encodeDecideCommand,
   encodeFinishCommand,
+  encodeFinishPieceCommand,
   encodePrepareCommand,
+  encodeStageCommand,
 } from '../../apply/transactions/commands.js';
 import type { Commit, Finish, Vote } from '../../apply/transactions/part.js';
+import type { Decide, Stage } from '../../apply/transactions/stage.js';
 import { ProposalBatcher } from '../../base/proposal-batcher.js';
 
 /** The delay before finishes are proposed again while the group's queue is full. */
@@ -51,13 +55,34 @@ export class RoundLog {
     return this.prepares.add(encoded);
   }
 
-  /** Proposes a commit at once, in an entry of its own. Rejects with RangeError if it cannot be encoded. */
   commit(commit: Commit): Promise<ProposeOutcome<Vote>> {
+    return this.proposeAlone((logTimeMs) => encodeCommitCommand(commit, logTimeMs));
+  }
+
+  stage(stage: Stage): Promise<ProposeOutcome<Vote>> {
+    return this.proposeAlone((logTimeMs) => encodeStageCommand(stage, logTimeMs));
+  }
+
+  decide(decide: Decide): Promise<ProposeOutcome<Vote>> {
+    return this.proposeAlone((logTimeMs) => encodeDecideCommand(decide, logTimeMs));
+  }
+
+  finish(finish: Finish): Promise<ProposeOutcome<Vote>> {
+    return this.retryWhileFull(() => this.finishes.add(finish));
+  }
+
+  finishPiece(finish: Finish): Promise<ProposeOutcome<Vote>> {
+    const encode = (logTimeMs: number): Uint8Array => encodeFinishPieceCommand(finish, logTimeMs);
+    return this.retryWhileFull(() => this.proposeAlone(encode));
+  }
+
+  /** Proposes a command at once, in an entry of its own. Rejects with RangeError if it cannot be encoded. */
+  private proposeAlone(encode: (logTimeMs: number) => Uint8Array): Promise<ProposeOutcome<Vote>> {
     const { group, nowMs, isLeading } = this.options;
     return new Promise((done) => {
       if (!isLeading()) done({ kind: 'notApplied', reason: 'notLeader' });
       else
-        group.propose(encodeCommitCommand(commit, nowMs()), (outcome) => {
+        group.propose(encode(nowMs()), (outcome) => {
           if (outcome.kind !== 'applied') done(outcome);
           else done({ ...outcome, result: pickVote(outcome.result, 0) });
         });
@@ -65,9 +90,11 @@ export class RoundLog {
   }
 
   /** A full queue delays a finish but never refuses it, because its locks hold up other work (T4). */
-  async finish(finish: Finish): Promise<ProposeOutcome<unknown>> {
+  private async retryWhileFull(
+    propose: () => Promise<ProposeOutcome<Vote>>,
+  ): Promise<ProposeOutcome<Vote>> {
     for (;;) {
-      const outcome = await this.finishes.add(finish);
+      const outcome = await propose();
       if (outcome.kind !== 'notApplied' || outcome.reason !== 'overloaded') return outcome;
       await new Promise<void>((resolve) => this.options.clock.after(finishRetryMs, resolve));
     }

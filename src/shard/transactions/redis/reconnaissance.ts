@@ -36,6 +36,7 @@ export async function predictKeys(
   await run({
     time: reader.time,
     isFull: false,
+    listOnce: (name, list) => reader.listOnce(name, list),
     signal: reader.signal,
     beginJob: () => undefined,
     pause: () => reader.pause(),

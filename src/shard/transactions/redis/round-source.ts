@@ -126,7 +126,10 @@ export class RoundSource implements KeySource, ReadBudget {
 
   async listKeys(range: KeyPageRange): Promise<KeyPage> {
     if (this.job === undefined) throw new Error('keys were listed outside of a job');
-    const page = await this.options.listKeys(range, this.job.call);
+    const { call } = this.job;
+    const { prefix, after, lengthMax } = range;
+    const name = JSON.stringify([toMapKey(prefix), after && toMapKey(after), lengthMax]);
+    const page = await this.reader.listOnce(name, () => this.options.listKeys(range, call));
     this.countScanned(page.keys.length);
     return page;
   }

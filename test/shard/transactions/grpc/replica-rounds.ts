@@ -69,6 +69,7 @@ export class ReplicaRounds implements RoundRunner {
       prefetch: () => Promise.resolve(),
       signal: new AbortController().signal,
       beginJob: () => undefined,
+      listOnce: (_, list) => list(),
       pause: () => Promise.resolve(),
       discardQueries: () => undefined,
       loadHeads: (keys) => Promise.all(keys.map((key) => this.load(key, time))),

@@ -1,0 +1,61 @@
+/**
+ * The log commands of a *staged round*, which commits a job that is too large for one log entry.
+ * Each of its shards logs a lock, then the round's writes in *pieces*, and after the decision one
+ * entry that applies each piece. Other work of the shard runs between these entries.
+ */
+import type { Slot } from '../../../slots/slot.js';
+import type { Commit, Finish, Part, RoundId } from './part.js';
+
+/** A slot as the round has read it. The lock is valid only if the slot still has this state (T11). */
+export interface SlotVersion {
+  readonly slot: Slot;
+  readonly change: number;
+  /** Reveals a new pin, which takes keys out of the slot without a change number. */
+  readonly lastPin: number;
+}
+
+/** As many of a round's writes as one log entry should apply. */
+export interface Piece {
+  /** Each part has its slot's change number from before the round, and no read set. */
+  readonly parts: readonly Part[];
+  /** The ids of collections that lose their key in this piece and get another elsewhere, as by RENAME. */
+  readonly keptCollections: readonly Uint8Array[];
+}
+
+export interface LockStep {
+  readonly kind: 'lock';
+  readonly slots: readonly SlotVersion[];
+  /** The hashes of the keys whose reads must wait; see footprint.ts. */
+  readonly footprint: readonly number[];
+}
+
+export type StageStep =
+  | LockStep
+  /** Moves the time at which the round judges expiry forward, but not beyond the shard's log time. */
+  | { readonly kind: 'time'; readonly logTimeMs: number }
+  | { readonly kind: 'piece'; readonly piece: Piece; readonly isLast: boolean };
+
+/** A round's steps on one shard are numbered from 0, which is the lock, and count only in order (T12). */
+export interface Stage {
+  readonly round: RoundId;
+  readonly number: number;
+  readonly step: StageStep;
+}
+
+/** The commit point of a staged round. The participants include the coordinator's own shard (T13). */
+export type Decide = Pick<Commit, 'round' | 'participants'>;
+
+export type StagedCommand =
+  | { readonly kind: 'stage'; readonly stage: Stage; readonly encoded: Uint8Array }
+  | { readonly kind: 'decide'; readonly decide: Decide }
+  /** Applies the round's next piece, or drops all. `piece` is read from the engine before that. */
+  | { readonly kind: 'finishPiece'; readonly finish: Finish; piece?: Piece | undefined };
+
+/** How far a staged round has come on one shard. */
+export interface StageProgress {
+  readonly nextNumber: number;
+  readonly storedPieces: number;
+  readonly appliedPieces: number;
+  /** True once the last piece is stored, which is the shard's vote to commit. */
+  readonly isComplete: boolean;
+}

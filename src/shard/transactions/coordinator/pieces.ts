@@ -1,0 +1,145 @@
+/** Measures the writes of a round, and cuts those of one shard into the pieces of a staged round. */
+import type { Slot } from '../../../slots/slot.js';
+import { decodeValue, getCollectionId } from '../../apply/codecs/value-codec.js';
+import { isElementMutation, type Mutation } from '../../apply/commands/optimistic-commit.js';
+import { isTransient, listCollectionIds } from '../../apply/state/stored-values.js';
+import type { Part, PartChange } from '../../apply/transactions/part.js';
+import type { Piece } from '../../apply/transactions/stage.js';
+import { toMapKey } from '../../values/packed.js';
+import type { RoundReader } from '../job.js';
+
+type KeyFinder = Pick<RoundReader, 'find'>;
+
+export interface Size {
+  readonly records: number;
+  readonly bytes: number;
+}
+
+/** Returns whether the parts read and write at most `size`. It stops counting once they exceed it. */
+export function arePartsWithin(parts: readonly Part[], size: Size, keys: KeyFinder): boolean {
+  let [reads, writes, bytes] = [0, 0, 0];
+  for (const { readSet, changes } of parts) {
+    reads += readSet.length;
+    if (reads > size.records) return false;
+    for (const { writeSet } of changes) {
+      writes += writeSet.length;
+      if (writes > size.records) return false;
+      for (const mutation of writeSet) bytes += measureMutation(mutation, keys);
+    }
+  }
+  return bytes <= size.bytes;
+}
+
+function measureMutation(mutation: Mutation, keys: KeyFinder): number {
+  const { key } = mutation;
+  switch (mutation.kind) {
+    case 'store':
+      return key.length + mutation.value.length;
+    case 'put':
+      return key.length + mutation.content.length;
+    // A new expiry rewrites the whole value, which a migration must then send.
+    case 'expiry':
+      return key.length + (keys.find(key)?.record?.length ?? 0);
+    case 'remove':
+    case 'take':
+      return key.length;
+  }
+}
+
+export interface CutOptions {
+  /** A piece exceeds this only if it cannot be divided. */
+  readonly size: Size;
+  readonly keys: KeyFinder;
+  /** See `RoundExecutor.needsWholeChanges`. */
+  readonly needsWholeChanges: boolean;
+}
+
+/** Yields at least one piece, which is empty if the shard's slots were only read. */
+export function* cutIntoPieces(
+  parts: readonly Part[],
+  { size, keys, needsWholeChanges }: CutOptions,
+): Generator<{ readonly piece: Piece; readonly isLast: boolean }> {
+  let builder = new PieceBuilder();
+  for (const part of parts)
+    for (const change of part.changes) {
+      const live = listCollectionIds(change.writeSet);
+      for (const unit of needsWholeChanges ? [change] : listUnits(change)) {
+        const bytes = unit.writeSet.reduce((sum, each) => sum + measureMutation(each, keys), 0);
+        if (!builder.hasRoom({ records: unit.writeSet.length, bytes }, size)) {
+          yield { piece: builder.build(), isLast: false };
+          builder = new PieceBuilder();
+        }
+        builder.add(part, change, unit, bytes);
+        if (live.size === 0 || needsWholeChanges) continue;
+        // Without this list, the piece that removes the old key of a RENAME would delete the elements.
+        const id = findReplacedCollection(unit.writeSet[0], keys);
+        if (id !== undefined && live.has(toMapKey(id))) builder.keptCollections.push(id);
+      }
+    }
+  yield { piece: builder.build(), isLast: true };
+}
+
+/**
+ * Divides a change into the units that must stay together. Elements come first, so that watchers,
+ * who see only keys, learn of a collection once it is complete. The receipt comes last.
+ */
+function* listUnits(change: PartChange): Generator<PartChange> {
+  const { writeSet, receipts = [], sessionResult } = change;
+  for (const mutation of writeSet) if (isElementMutation(mutation)) yield { writeSet: [mutation] };
+  for (let n = 0; n < writeSet.length; n++) {
+    const mutation = writeSet[n];
+    if (mutation === undefined || isElementMutation(mutation)) continue;
+    const length = isTransient(writeSet, n) ? 2 : 1;
+    yield { writeSet: writeSet.slice(n, n + length) };
+    n += length - 1;
+  }
+  if (receipts.length > 0 || sessionResult !== undefined) yield { ...change, writeSet: [] };
+}
+
+function findReplacedCollection(
+  mutation: Mutation | undefined,
+  keys: KeyFinder,
+): Uint8Array | undefined {
+  if (mutation === undefined || isElementMutation(mutation)) return undefined;
+  const { record, isHead = false } = keys.find(mutation.key) ?? {};
+  // A job that has not read a key's value cannot have given it another key.
+  return record === undefined || isHead ? undefined : getCollectionId(decodeValue(record));
+}
+
+class PieceBuilder {
+  readonly keptCollections: Uint8Array[] = [];
+  private readonly parts = new Map<Slot, Part & { readonly changes: PartChange[] }>();
+  /** The latest change of this piece, and the round's change whose units it collects. */
+  private last: { source: PartChange; change: { writeSet: Mutation[] } } | undefined;
+  private records = 0;
+  private bytes = 0;
+
+  hasRoom({ records, bytes }: Size, size: Size): boolean {
+    if (this.records === 0 || records === 0) return true;
+    return this.records + records <= size.records && this.bytes + bytes <= size.bytes;
+  }
+
+  add({ slot, change }: Part, source: PartChange, unit: PartChange, bytes: number): void {
+    if (this.last?.source !== source) {
+      this.last = { source, change: { writeSet: [] } };
+      const part = this.parts.get(slot) ?? {
+        slot,
+        change,
+        readSet: [],
+        changes: [] as PartChange[],
+      };
+      part.changes.push(this.last.change);
+      this.parts.set(slot, part);
+    }
+    const { writeSet, receipts = [], sessionResult } = unit;
+    for (const mutation of writeSet) this.last.change.writeSet.push(mutation);
+    if (receipts.length > 0 || sessionResult !== undefined)
+      Object.assign(this.last.change, { receipts, sessionResult });
+    this.records += writeSet.length;
+    this.bytes += bytes;
+  }
+
+  build(): Piece {
+    return { parts: [...this.parts.values()], keptCollections: this.keptCollections };
+  }
+}

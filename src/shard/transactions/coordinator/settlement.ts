@@ -1,0 +1,161 @@
+/** Answers the jobs that a round has ended, and decides when and in which lane the others run again. */
+import type { GroupId } from '../../../../raft/index.js';
+import type { Clock } from '../../../observe/clock.js';
+import { transactionCounts } from '../../../observe/transaction-counts.js';
+import { noKey } from '../../../slots/slot.js';
+import { findGiveUpMs } from '../../../wire/give-up-time.js';
+import { toKvError } from '../../../wire/status.js';
+import { isHeavyRound, type RoundLane } from '../../apply/transactions/part.js';
+import { toMapKey } from '../../values/packed.js';
+import type { ProbeRequest, TransactionLink } from '../calls.js';
+import { isAbandonedWait, listDeclaredKeys } from '../job.js';
+import { reserveWaitMsMax } from '../participant/reservations.js';
+import type { JobQueue, QueuedJob } from './job-queue.js';
+import type { Setback } from './round-calls.js';
+import { callEndedError, slotBusyError } from './round-errors.js';
+import type { Round, RoundOutcome } from './round.js';
+
+export interface SettlementOptions {
+  readonly clock: Clock;
+  readonly link: Pick<TransactionLink, 'leaderOf'>;
+  readonly queues: Readonly<Record<RoundLane, JobQueue>>;
+}
+
+/** A job that has conflicted alone this often runs in a staged round, where nothing expires (T11). */
+export const conflictsBeforeLock = 2;
+/** The longest wait for a shard whose clock is behind (T17). */
+const skewWaitMsMax = 100;
+
+type Entries = readonly QueuedJob[];
+
+export class Settlement {
+  private readonly options: SettlementOptions;
+
+  constructor(options: SettlementOptions) {
+    this.options = options;
+  }
+
+  settle(round: Round, entries: Entries, outcome: RoundOutcome): void {
+    const queue = this.getQueue(round);
+    transactionCounts.rounds++;
+    if (isHeavyRound(round.id)) transactionCounts.heavy_rounds++;
+    // The jobs that a full round has left for the next one were not attempted.
+    transactionCounts.attempts +=
+      outcome.kind === 'validated' ? outcome.finished.size : entries.length;
+    if (outcome.kind === 'validated') {
+      for (const entry of entries) if (outcome.finished.has(entry.job)) queue.remove(entry);
+      transactionCounts.jobs += outcome.finished.size;
+      for (const [job, deliver] of outcome.finished) {
+        try {
+          deliver(outcome.position);
+        } catch (error) {
+          job.reject(toKvError(error));
+        }
+      }
+    } else if (outcome.kind === 'unknown') {
+      for (const entry of entries)
+        if (outcome.finished.has(entry.job) && !entry.job.isReadOnly)
+          queue.reject(entry, outcome.error);
+    } else {
+      // A slow job leaves the lane even if something else has interrupted the round first.
+      const job = round.meter?.slowJob;
+      this.repeat(round, entries, job === undefined ? outcome : { kind: 'heavy', job });
+    }
+  }
+
+  private repeat(round: Round, entries: Entries, setback: Setback): void {
+    const queue = this.getQueue(round);
+    switch (setback.kind) {
+      case 'conflict': {
+        transactionCounts.conflicts++;
+        queue.regroupAfterConflict(entries);
+        const [alone, other] = entries;
+        if (alone === undefined || other !== undefined || isAbandonedWait(alone.job)) break;
+        if (++alone.ownConflicts >= conflictsBeforeLock) this.moveToHeavyLane(round, entries);
+        break;
+      }
+      case 'wounded':
+        transactionCounts.wounds++;
+        break;
+      case 'blocked':
+        queue.block(entries, setback, (job) => round.reader.listUndeclaredKeys(job));
+        break;
+      case 'occupied': {
+        const held = findUsers(round, entries, setback.keys);
+        const probe = { key: setback.keys[0] ?? noKey, round: round.id };
+        queue.holdUntil(held, this.waitUntilVacant(queue, held, setback.shard, probe));
+        queue.closeCohort(entries);
+        break;
+      }
+      case 'skewed': {
+        const held = findUsers(round, entries, [setback.key]);
+        const waitMs = Math.min(Math.ceil(setback.waitMs) + 1, skewWaitMsMax);
+        for (const entry of held) entry.hasWaitedForSkew = true;
+        queue.holdUntil(held, new Promise<void>((end) => this.options.clock.after(waitMs, end)));
+        queue.closeCohort(entries);
+        break;
+      }
+      case 'heavy':
+        this.moveToHeavyLane(
+          round,
+          entries.filter(({ job }) => job === setback.job),
+        );
+        queue.closeCohort(entries);
+        break;
+      case 'failed':
+        queue.splitOrReject(entries, setback.error);
+    }
+  }
+
+  private moveToHeavyLane({ meter }: Round, entries: Entries): void {
+    if (meter === undefined) return;
+    const { light, heavy } = this.options.queues;
+    for (const entry of entries) heavy.adopt(entry, light);
+    // Two executions of a job must not overlap, because they share its buffers.
+    heavy.holdUntil(entries, meter.whenSettled);
+  }
+
+  /** Probes an occupied slot until it is vacant, and rejects each job just before its deadline. */
+  private async waitUntilVacant(
+    queue: JobQueue,
+    entries: Entries,
+    shard: GroupId,
+    probe: ProbeRequest,
+  ): Promise<void> {
+    const { clock, link } = this.options;
+    const startMs = clock.monotonicMs();
+    while (entries.some((entry) => queue.has(entry))) {
+      // If the shard does not answer, the jobs' next round finds that too, and handles it.
+      if (
+        await link
+          .leaderOf(shard)
+          .probe(probe)
+          .catch(() => true)
+      )
+        return;
+      const nextAnswerMs = clock.monotonicMs() + reserveWaitMsMax;
+      for (const entry of entries) {
+        const { ended, deadlineMs } = entry.job.call;
+        if (ended === true) queue.reject(entry, callEndedError());
+        else if (nextAnswerMs >= findGiveUpMs(startMs, deadlineMs))
+          queue.reject(entry, slotBusyError(shard, undefined));
+      }
+    }
+  }
+
+  private getQueue({ id }: Round): JobQueue {
+    return this.options.queues[isHeavyRound(id) ? 'heavy' : 'light'];
+  }
+}
+
+/** Returns the jobs that have asked for one of the keys, or all if the keys were only predicted. */
+function findUsers({ reader }: Round, entries: Entries, keys: readonly Uint8Array[]): Entries {
+  if (entries.length === 1) return entries;
+  const names = new Set(keys.map(toMapKey));
+  const isNamed = (key: Uint8Array): boolean => names.has(toMapKey(key));
+  const users = entries.filter(
+    ({ job }) =>
+      listDeclaredKeys(job).some(isNamed) || reader.listUndeclaredKeys(job).some(isNamed),
+  );
+  return users.length > 0 ? users : entries;
+}
