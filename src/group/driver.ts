@@ -35,7 +35,7 @@ import type { DriverDependencies, GroupContext } from './group-context.js';
 import type { Group, GroupStats, HashAt, ProposeOutcome, ReplicaHash } from './group.js';
 import { WriteBarrier } from './write-barrier.js';
 import { GroupTicker } from './group-ticker.js';
-import { ReplicaMemory } from './log-memory.js';
+import { backloggedShare, ReplicaMemory } from './log-memory.js';
 import { ReplicaNodes } from './replica-nodes.js';
 import { Proposals, getRejectionReason } from './proposals.js';
 import { Reads, type ReadCallback } from './reads.js';
@@ -215,6 +215,12 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       hold.markApplied();
     });
     return hold;
+  }
+
+  get isBacklogged(): boolean {
+    const countShare = this.pendingCommandCount / this.dependencies.limits.proposalsMax;
+    const bytesShare = this.memory.measurePendingShare(this.raftOptions.uncommittedBytesMax);
+    return Math.max(countShare, bytesShare) >= backloggedShare;
   }
 
   private get pendingCommandCount(): number {

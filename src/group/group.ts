@@ -68,6 +68,11 @@ export interface Group<R> {
    */
   readonly generation: Generation;
   readonly isLeader: boolean;
+  /**
+   * True if pending proposals have nearly reached a limit. New writes of clients must then be refused,
+   * which leaves the rest to lease renewals and to the entries that end transactions (D304).
+   */
+  readonly isBacklogged: boolean;
   readonly term: Term;
   /** The leader's node, as far as this replica knows. */
   readonly leaderNode: NodeId | undefined;

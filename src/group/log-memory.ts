@@ -14,6 +14,8 @@ import type { QueueSample } from '../observe/metrics.js';
 const unneededBytesMax = 64 * KiB;
 /** After a restart, every group may have to read its log, on this node and on the leaders. */
 const concurrentReadsMax = 16;
+/** The part of a group's room for proposals that the writes of clients may fill. */
+export const backloggedShare = 7 / 8;
 
 export type LogMemoryLimits = Pick<
   MemoryBudget,
@@ -113,6 +115,11 @@ export class ReplicaMemory {
 
   private get pendingBytes(): number {
     return this.node.entryCache.pinnedBytes + this.countDeferredBytes();
+  }
+
+  /** Returns the used part of the room for proposals, of which the group may have `groupBytesMax`. */
+  measurePendingShare(groupBytesMax: number): number {
+    return this.pendingBytes / Math.min(this.pending.bytesMax, groupBytesMax);
   }
 
   /** Reserves room for a proposal, or returns false. A group may always have one proposal pending. */

@@ -6,6 +6,8 @@ import { groupId } from '../../raft/index.js';
 import { BatchService } from '../api/services/batch-service.js';
 import { TxnAdmission } from '../api/services/txn-admission.js';
 import { DenialLog } from '../auth/denial-log.js';
+import { measureIdleMs } from '../observe/clock.js';
+import { AdmissionQueue } from '../router/admission/admission-queue.js';
 import { CallMemory } from '../router/call-memory.js';
 import { Deadlines } from '../router/deadlines.js';
 import { Dispatch, type OwnerHint, type Route } from '../router/dispatch.js';
@@ -64,6 +66,7 @@ export interface ClientServicesOptions {
 export class ClientServices {
   readonly limits: ApiLimits;
   readonly deadlines: Deadlines;
+  readonly admission: AdmissionQueue;
   readonly callMemory: CallMemory;
   readonly unaryMethods: UnaryMethods;
   readonly streamMethods: StreamMethods;
@@ -94,7 +97,8 @@ export class ClientServices {
     const dispatch = this.createDispatch();
     const txnAdmission = new TxnAdmission(memory.bytesMax / 2, clock);
     const kv = new KvService({ dispatch, limits, txnAdmission });
-    const terms = { dispatch, limits, clock, deadlines, memory };
+    const admission = (this.admission = new AdmissionQueue(clock, measureIdleMs));
+    const terms = { dispatch, limits, clock, deadlines, memory, admission };
     const { meters } = components.infrastructure;
     const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
     const scans = new ScanService(terms);

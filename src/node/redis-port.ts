@@ -78,7 +78,7 @@ export class RedisPorts {
     const { redisInputBytes, redisRunningBytes, redisOutputBytes } = divideMemory(config);
     // The other half of the output's share is for the pub/sub relay.
     const bytesMax = redisInputBytes + redisRunningBytes + redisOutputBytes / 2;
-    this.buffers = new BufferBudget({ bytesMax, clock, log });
+    this.buffers = new BufferBudget({ bytesMax, clock, log, admission: services.admission });
     const { meters } = components.infrastructure;
     const parameters = new ConfigParameters();
     this.slowLog = new SlowLog(parameters);

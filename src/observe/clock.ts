@@ -71,6 +71,11 @@ export function createStopwatch(clock: Clock): Pick<Clock, 'monotonicMs'> {
   return clock === systemClock ? { monotonicMs: () => performance.now() } : clock;
 }
 
+/** Returns the total time for which the event loop has waited for work. */
+export function measureIdleMs(): number {
+  return performance.nodeTiming.idleTime;
+}
+
 const resolvedPromise = Promise.resolve();
 
 /**

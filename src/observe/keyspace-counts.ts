@@ -30,6 +30,9 @@ export const trackingCounts = {
 /** How often this process has slowed or dropped Redis clients, by the names of the metrics. */
 export const redisFlowCounts = { memory_waits: 0, evicted_clients: 0, dropped_messages: 0 };
 
+/** The gRPC calls and batches that this process has refused because it was overloaded. */
+export const admissionCounts = { refused: 0 };
+
 export function countLookup(isFound: boolean): void {
   if (isFound) keyspaceCounts.hits++;
   else keyspaceCounts.misses++;

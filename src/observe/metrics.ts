@@ -4,7 +4,12 @@
  * every scrape, so they disappear when a shard leaves the node.
  */
 import { Counter, Gauge, Registry, collectDefaultMetrics } from 'prom-client';
-import { keyspaceCounts, redisFlowCounts, trackingCounts } from './keyspace-counts.js';
+import {
+  admissionCounts,
+  keyspaceCounts,
+  redisFlowCounts,
+  trackingCounts,
+} from './keyspace-counts.js';
 import { transactionCountHelp, transactionCounts } from './transaction-counts.js';
 import { listLockGauges, type LockSample } from './lock-gauges.js';
 import type { AddSample, MetricFamily } from './metric-family.js';
@@ -88,6 +93,7 @@ export const nodeGaugeHelp = {
   redis_connections: 'Open connections on the Redis ports',
   watchers: 'Open KV.Watch streams, and watches of the dashboard and of Redis clients',
   watchers_stalled: 'Watches that are paused because their client has not read its replies',
+  admission_delay_seconds: 'The wait of the oldest new request that the node has not yet started',
   redis_buffer_bytes: 'Memory of the input, running commands and unread replies of Redis clients',
   redis_tracking_clients: 'Redis connections with CLIENT TRACKING on',
   redis_tracking_keys: 'Keys in the tracking table of client-side caching',
@@ -550,6 +556,11 @@ export class Metrics {
       ['dropped_messages', 'Pub/sub messages that this node gave up relaying, per receiving node'],
     ] as const)
       this.addCounter(`redis_${name}_total`, help, () => redisFlowCounts[name]);
+    this.addCounter(
+      'admission_refused_total',
+      'gRPC calls and batches refused because the node was overloaded',
+      () => admissionCounts.refused,
+    );
     const helpByCount = {
       changed: 'Cached keys that were invalidated because they changed',
       evicted: 'Cached keys that were invalidated because the tracking table was full',

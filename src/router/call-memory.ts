@@ -102,7 +102,7 @@ export class CallMemory {
 
 /** The memory of one call, from its complete request until its reply. */
 export class CallReservation implements MemoryReservation {
-  private bytes = 0;
+  bytes = 0;
   private isReleased = false;
   private readonly memory: CallMemory;
 

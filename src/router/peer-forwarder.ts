@@ -67,6 +67,8 @@ export const unsentBytesMax = 256 * KiB;
  * delays heartbeats no more than the log entry that it becomes.
  */
 export const unsentPeerCallBytesMax = 16 * MiB;
+/** `finish`, `status` and the renewal of a reservation are small, and have room beyond that (D304). */
+const [smallCallBytesMax, smallCallReserveBytes] = [KiB, 16 * MiB];
 
 /**
  * A connection takes no requests this long before its certificate expires, which would leave their
@@ -126,10 +128,12 @@ export class PeerForwarder {
   /** Like `forward`, for a call that only the peer port serves. It fails if there is no channel. */
   callPeer(request: PeerForwardRequest, done: UnaryDone): void {
     const caller = this.callers.get(request.node);
+    const reservedBytes = request.request.length <= smallCallBytesMax ? smallCallReserveBytes : 0;
     const refuse = (why: string): void => done(unreachableError(request.address, why), undefined);
     if (caller === undefined) refuse('it is not connected');
     else if (caller.isPeerStopping) refuse('it is shutting down');
-    else if (caller.unsentBytes > unsentPeerCallBytesMax) refuse('its connection is congested');
+    else if (caller.unsentBytes > unsentPeerCallBytesMax + reservedBytes)
+      refuse('its connection is congested');
     else caller.send(peerMethodPaths.indexOf(request.path), request, done);
   }
 }

@@ -6,6 +6,7 @@ import type { UserPermissions, AccessControl } from '../auth/access.js';
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { ReplyBudget } from '../shard/shard.js';
+import type { AdmissionQueue } from './admission/admission-queue.js';
 import type { CallMemory, CallReservation } from './call-memory.js';
 import type { Deadlines } from './deadlines.js';
 import type { ApiLimits } from '../config/limits.js';
@@ -17,6 +18,8 @@ export interface RpcEnvironment {
   readonly deadlines: Deadlines;
   /** Bounds the memory of all calls. It is absent for calls that another node has admitted. */
   readonly memory?: CallMemory | undefined;
+  /** Orders the new requests of clients. It is absent whenever `memory` is. */
+  readonly admission?: AdmissionQueue | undefined;
   /** Returns this node's cluster identity. It is empty or absent before bootstrap. */
   readonly cluster?: () => string;
   /** Undefined if access control is disabled. */

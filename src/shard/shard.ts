@@ -169,6 +169,8 @@ export class Shard {
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
     const commits = new ProposalBatcher<Uint8Array, CommitResult>({
       group,
+      pacingClock: clock,
+      isFull: () => group.isBacklogged,
       encode: (encoded) => encodeCommitsCommand(encoded, nowMs()),
       measureBytes: ({ length }) => length,
       pickResult: ({ commitResults }, n) => commitResults?.[n] ?? 'changed',

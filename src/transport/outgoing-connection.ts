@@ -11,8 +11,9 @@ import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { parseAddress, type Address } from '../config/address.js';
 import { decodeClusterLevel, hasFeature } from '../config/level.js';
-import { ByteReader, ByteWriter } from '../bytes.js';
+import { ByteReader, ByteWriter, MiB } from '../bytes.js';
 import { explainTlsFailure } from '../wire/tls-problem.js';
+import { BulkQueue } from './bulk-queue.js';
 import { CallChannel, type CallHandlers } from './call-channel.js';
 import {
   frameBytesMax,
@@ -34,11 +35,8 @@ import {
 import { encodeMessage, MalformedMessage, decodeOrReject } from './message-codec.js';
 import type { GroupMessage, PeerState } from './transport.js';
 
-/**
- * A frame is flushed early once it exceeds this size. Even with the largest entry added, it then stays below
- * the receiver's limit (32 + 256 < 320 MiB).
- */
-const flushThresholdBytes = 32 * 1024 * 1024;
+/** Bulk waits while this much is unsent, which bounds what a heartbeat has to wait for (R80). */
+const congestedBytes = MiB;
 
 export interface PeerAddress {
   readonly host: string;
@@ -124,6 +122,7 @@ export class OutgoingConnection {
   private parser = new FrameParser(smallFrameBytesMax);
   private readonly pendingFrame = new FrameWriter();
   private pendingMessageCount = 0;
+  private bulk = new BulkQueue();
   private calls: CallChannel | undefined;
   private backoffMs: number;
   /**
@@ -146,14 +145,28 @@ export class OutgoingConnection {
     this.open();
   }
 
-  /** Adds a message to the next frame. Returns false if there is no connection. */
+  /** Adds a message to the next frame. Returns false if it is dropped. */
   add(message: GroupMessage): boolean {
     if (!this.connected) return false;
-    if (this.pendingFrame.size > flushThresholdBytes) this.flush();
+    if (message.message.type !== 'append' || !this.mustBulkWait) this.addToFrame(message);
+    else if (this.queuedBytes > this.options.limits.queueBytesMax) return false;
+    else this.bulk.add({ kind: 'append', append: message });
+    return true;
+  }
+
+  private get isCongested(): boolean {
+    const frameBytes = this.pendingFrame.isEmpty ? 0 : this.pendingFrame.size;
+    return (this.socket?.writableLength ?? 0) + frameBytes >= congestedBytes;
+  }
+
+  private get mustBulkWait(): boolean {
+    return !this.bulk.isEmpty || this.isCongested;
+  }
+
+  private addToFrame(message: GroupMessage): void {
     if (this.pendingFrame.isEmpty) this.pendingFrame.begin(FrameKind.messages);
     encodeMessage(this.pendingFrame.payload, message);
     this.pendingMessageCount++;
-    return true;
   }
 
   /** Sends the queued Raft messages, and then the queued requests, in one write. */
@@ -164,6 +177,17 @@ export class OutgoingConnection {
     this.flushMessages();
     calls?.flush();
     if (hasTwoFrames) socket?.uncork();
+    if (!this.bulk.isEmpty) this.sendBulk();
+  }
+
+  /** Sends waiting bulk until the socket is congested, whose `drain` event then continues. */
+  private sendBulk(): void {
+    while (!this.bulk.isEmpty && !this.isCongested) {
+      const next = this.bulk.take();
+      if (next?.kind === 'append') this.addToFrame(next.append);
+      else if (next !== undefined) this.socket?.write(next.frame, next.onSent);
+      if (this.bulk.isEmpty || this.isCongested) this.flushMessages();
+    }
   }
 
   private flushMessages(): void {
@@ -189,7 +213,7 @@ export class OutgoingConnection {
   }
 
   get queuedBytes(): number {
-    return this.socket?.writableLength ?? 0;
+    return (this.socket?.writableLength ?? 0) + this.bulk.bytes;
   }
 
   /**
@@ -250,6 +274,7 @@ export class OutgoingConnection {
     socket.on('data', (chunk) => {
       this.onData(socket, chunk);
     });
+    socket.on('drain', this.options.scheduleFlush);
     socket.on('error', (error) => {
       this.onError(error);
     });
@@ -337,7 +362,8 @@ export class OutgoingConnection {
     this.parser.payloadBytesMax = frameBytesMax;
     const write = (frame: Buffer, onSent: () => void): void => {
       count('bytesOut', frame.length);
-      socket.write(frame, onSent);
+      if (this.mustBulkWait) this.bulk.add({ kind: 'calls', frame, onSent });
+      else socket.write(frame, onSent);
     };
     const certificate = socket instanceof TLSSocket ? socket.getX509Certificate() : undefined;
     const expiresAtMs = certificate && Date.parse(certificate.validTo);
@@ -374,6 +400,7 @@ export class OutgoingConnection {
     this.redisAddress = undefined;
     this.ledShards = [];
     this.socket = undefined;
+    this.bulk = new BulkQueue();
     this.calls?.close();
     this.calls = undefined;
     if (this.closed) return;

@@ -11,6 +11,7 @@ import {
 import type { AccessControl } from '../../src/auth/access.js';
 import { GrpcPort } from '../../src/api/grpc/grpc-port.js';
 import { createMethodTable, type AdminMethods } from '../../src/api/grpc/method-table.js';
+import type { AdmissionQueue } from '../../src/router/admission/admission-queue.js';
 import type { CallMemory } from '../../src/router/call-memory.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import type { StreamMethods } from '../../src/api/grpc/stream-methods.js';
@@ -36,13 +37,14 @@ export async function openPort(options: {
   readonly port?: number;
   readonly limits?: Partial<ApiLimits>;
   readonly clock?: Clock;
+  readonly admission?: AdmissionQueue;
   readonly memory?: CallMemory;
   /** Cluster name that callers must use. */
   readonly cluster?: () => string;
   readonly accessControl?: AccessControl;
   readonly adminMethods?: AdminMethods;
 }): Promise<TestPort> {
-  const { kind, unaryMethods, memory, clock = systemClock } = options;
+  const { kind, unaryMethods, memory, admission, clock = systemClock } = options;
   const limits = { ...defaultLimits, ...options.limits };
   const deadlines = new Deadlines(clock);
   const access = options.accessControl && { accessControl: options.accessControl };
@@ -65,7 +67,15 @@ export async function openPort(options: {
     server: kind,
     host: '127.0.0.1',
     port: options.port ?? 0,
-    terms: { limits, clock, deadlines, memory, cluster: options.cluster ?? (() => ''), ...access },
+    terms: {
+      limits,
+      clock,
+      deadlines,
+      memory,
+      admission,
+      cluster: options.cluster ?? (() => ''),
+      ...access,
+    },
     methods,
     onCall: () => (code) => counted.push(code),
   });

@@ -211,6 +211,15 @@ describe('a Raft proposal', () => {
       await expectTexts(cluster, texts);
     }));
 
+  it('D304: still finds room when the group reports a backlog', () =>
+    withCluster({ limits: { proposalsMax: 8 } }, async (cluster) => {
+      const leader = await cluster.leader();
+      const proposals = [];
+      while (!leader.group().isBacklogged) proposals.push(propose(leader, 'put'));
+      expect(proposals).to.have.length(7);
+      expect((await cluster.outcome(propose(leader, 'renewal'))).kind).to.equal('applied');
+    }));
+
   it('R14: is rejected, without stopping the node, if the proposal queue is full or the command is too large', () =>
     withCluster({ limits: { proposalsMax: 4 } }, async (cluster) => {
       const leader = await cluster.leader();

@@ -78,3 +78,18 @@ export class ManualClock implements Clock {
     };
   }
 }
+
+/** A manual clock whose current event-loop tick does not end until `release` is called. */
+export class HeldTicks extends ManualClock {
+  private held: (() => void)[] | undefined = [];
+
+  override atEndOfTick(run: () => void): void {
+    if (this.held === undefined) super.atEndOfTick(run);
+    else this.held.push(run);
+  }
+
+  release(): void {
+    for (const run of this.held ?? []) super.atEndOfTick(run);
+    this.held = undefined;
+  }
+}

@@ -65,7 +65,7 @@ describe('the node-to-node transport over TCP', () => {
       const [one, two] = await stage.pair({ queueBytesMax: 512 * MiB });
       for (let index = 1; index <= 4; index++) one.send(2, 1, bulky(17 * MiB, index));
       await until('they are there', () => two.receiver.messages.length >= 4);
-      expect(two.receiver.frames.map((frame) => frame.length)).to.deep.equal([2, 2]);
+      expect(two.receiver.frames.map((frame) => frame.length)).to.deep.equal([1, 1, 1, 1]);
       const same = two.receiver.messages.map(({ message }, n) => {
         const [was, is] = [bulky(17 * MiB, n + 1), message].map((each) =>
           each.type === 'append' ? (each.entries[0]?.data ?? []) : [],
@@ -73,6 +73,19 @@ describe('the node-to-node transport over TCP', () => {
         return Buffer.compare(Buffer.from(was ?? []), Buffer.from(is ?? [1])) === 0;
       });
       expect(same).to.deep.equal([true, true, true, true]);
+    });
+
+    it('R80: overtake appends, which keep their order and take turns by group', async () => {
+      const [one, two] = await stage.pair({ silenceMsMax: 60_000 });
+      for (let index = 1; index <= 4; index++) one.send(2, 1, bulky(MiB, index));
+      for (let repeat = 0; repeat < 3; repeat++) one.send(2, 2, bulky(10));
+      one.send(2, 1, bulky(10, 5));
+      one.send(2, 1, numbered(7));
+      await until('they are there', () => two.receiver.messages.length >= 7);
+      const order = two.receiver.messages.map(({ group, message }) =>
+        message.type === 'append' ? `${group}.${message.prevIndex + 1}` : message.type,
+      );
+      expect(order).to.deep.equal(['1.1', 'heartbeat', '1.2', '2.1', '1.3', '1.4', '1.5']);
     });
 
     it('are dropped and counted if there is no connection', async () => {
@@ -92,13 +105,15 @@ describe('the node-to-node transport over TCP', () => {
       const bytes = 128 * KiB;
       let queuedMost = 0;
       for (let turn = 0; turn < 250; turn++) {
-        node.send(2, 1, bulky(bytes));
+        node.send(2, 1, bulky(bytes, turn + 1));
         await atEndOfTick();
         queuedMost = Math.max(queuedMost, node.figure('queuedBytes'));
       }
       // 31 MiB were sent. The kernel takes some of them; one frame may go over the limit.
       expect(queuedMost).to.be.within(queueBytesMax, queueBytesMax + bytes + KiB);
       expect(node.figure('messagesDropped')).to.be.above(50);
+      fake.peers[0]?.socket.resume();
+      await until('the queue is empty', () => node.figure('queuedBytes') === 0);
       expect(node.figure('messagesDropped') + node.figure('messagesOut')).to.equal(250);
     });
 

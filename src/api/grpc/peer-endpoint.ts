@@ -120,6 +120,7 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
   readonly mayBeLarge: boolean;
   mayHaveApplied = false;
   waiterIndex = 0;
+  generation = 0;
   private isAnswered = false;
   private readonly server: ChannelServer;
   private readonly request: CallRecord;

@@ -5,6 +5,7 @@
  * example, a client that stops reading 1 MiB values soon has its further gets queued instead of
  * executed.
  */
+import { ConnectionQueue } from '../../router/admission/admission-queue.js';
 import { UnreadReplies, type CallMemory, type ReplyReader } from '../../router/call-memory.js';
 import type { DeadlineWaiter } from '../../router/deadlines.js';
 import type { RpcEnvironment } from '../../router/unary.js';
@@ -25,6 +26,10 @@ const smallReplyFactor = 4;
 const latestReplyWeight = 1 / 8;
 /** While the node's memory is contended, a connection gets this part of `unreadBytesMax`. */
 const contendedFraction = 1 / 16;
+/** A call that keeps others waiting for two intervals is parked: it probably waits for a lock or a leader. */
+export const parkIntervalMs = 50;
+/** The quota of parked calls, and of their expected replies as a multiple of `unreadBytesMax`. */
+const [parkedCallsMax, parkedBytesFactor] = [768, 8];
 
 /**
  * Tracks a connection's unread reply bytes, and estimates the size of the replies that running
@@ -33,6 +38,11 @@ const contendedFraction = 1 / 16;
 export class ReplyBudget {
   unreadBytes = 0;
   private runningLargeCalls = 0;
+  private parkedCalls = 0;
+  /** Advances whenever calls are parked. Those that began two or more generations ago are the parked ones. */
+  private generation = 0;
+  /** The running calls of the previous generation, which are the next to be parked. */
+  private agingCalls = 0;
   private averageReplyBytes: number;
   private readonly bytesMax: number;
   private readonly memory: CallMemory | undefined;
@@ -57,11 +67,26 @@ export class ReplyBudget {
     if (!mayBeLarge) return this.unreadBytes < smallReplyFactor * this.bytesMax;
     const replyBytes = Math.max(this.averageReplyBytes, this.bytesMax / runningCallsMax);
     const bytesMax = this.bytesMax * (this.memory?.isContended === true ? contendedFraction : 1);
-    return this.unreadBytes + this.runningLargeCalls * replyBytes < bytesMax;
+    return this.unreadBytes + (this.runningLargeCalls - this.parkedCalls) * replyBytes < bytesMax;
   }
 
-  begin(mayBeLarge: boolean): void {
+  /** Returns the generation that the caller must pass to `end`. */
+  begin(mayBeLarge: boolean): number {
     if (mayBeLarge) this.countLargeCalls(1);
+    return this.generation;
+  }
+
+  /**
+   * Moves the calls that have run for a whole interval to a quota of their own, so that they do not
+   * block the connection (D305). Called every `parkIntervalMs` while other calls wait.
+   */
+  parkSlowCalls(): void {
+    const parked = this.parkedCalls + this.agingCalls;
+    const fits = parked * this.averageReplyBytes <= parkedBytesFactor * this.bytesMax;
+    if (parked > parkedCallsMax || !fits || this.memory?.isContended === true) return;
+    this.parkedCalls = parked;
+    this.agingCalls = this.runningLargeCalls - parked;
+    this.generation++;
   }
 
   private countLargeCalls(change: 1 | -1): void {
@@ -75,8 +100,12 @@ export class ReplyBudget {
    * Records the end of a call. `bytes` is the size of its reply, which now counts as unread, or
    * undefined if it has no reply.
    */
-  end(mayBeLarge: boolean, bytes: number | undefined): void {
-    if (mayBeLarge) this.countLargeCalls(-1);
+  end(mayBeLarge: boolean, bytes: number | undefined, generation: number): void {
+    if (mayBeLarge) {
+      this.countLargeCalls(-1);
+      if (generation === this.generation - 1) this.agingCalls--;
+      else if (generation < this.generation) this.parkedCalls--;
+    }
     if (bytes === undefined) return;
     this.unreadBytes += bytes;
     if (mayBeLarge) this.averageReplyBytes += (bytes - this.averageReplyBytes) * latestReplyWeight;
@@ -92,12 +121,16 @@ export class ReplyBudget {
 export interface ThrottledCall {
   /** True if the call returns values, so that its reply may be large. */
   readonly mayBeLarge: boolean;
+  /** Set by flow control when the call starts. */
+  generation: number;
   run(): void;
 }
 
 export class ReplyFlowControl {
   /** The limits and services that all RPCs share. */
   readonly terms: RpcEnvironment;
+  /** The connection's part of the admission queue, which a call passes first. */
+  readonly queue: ConnectionQueue | undefined;
   /**
    * True if the connection carries requests forwarded by another node. Such a connection is never
    * closed for slow reading, because that would affect all of that node's clients.
@@ -113,10 +146,12 @@ export class ReplyFlowControl {
    */
   private waitingCalls: Record<'large' | 'small', Set<ThrottledCall>> | undefined;
   private isRunScheduled = false;
+  private isParkingScheduled = false;
   private readTimeout: DeadlineWaiter | undefined;
 
   constructor(terms: RpcEnvironment, connection: ReplyReader | undefined) {
     this.terms = terms;
+    this.queue = terms.admission && new ConnectionQueue(terms.admission);
     this.connection = connection;
     this.budget = new ReplyBudget(terms);
     this.unread = connection && new UnreadReplies(terms.memory, connection);
@@ -128,6 +163,7 @@ export class ReplyFlowControl {
     if (mustQueue || !this.budget.hasCapacity(call.mayBeLarge)) {
       this.waitingCalls ??= { large: new Set(), small: new Set() };
       this.findQueue(call)?.add(call);
+      this.scheduleParking();
     } else this.run(call);
   }
 
@@ -141,7 +177,7 @@ export class ReplyFlowControl {
       this.budget.unreadBytes += bytes ?? 0;
       return;
     }
-    this.budget.end(call.mayBeLarge, bytes);
+    this.budget.end(call.mayBeLarge, bytes, call.generation);
     this.countUnreadBytes();
     if (this.budget.isFull) this.startReadTimeout();
     this.scheduleWaitingCalls();
@@ -158,6 +194,17 @@ export class ReplyFlowControl {
     this.scheduleWaitingCalls();
   }
 
+  private scheduleParking(): void {
+    if (this.isParkingScheduled || this.waitingCalls?.large.size === 0) return;
+    this.isParkingScheduled = true;
+    this.terms.clock.after(parkIntervalMs, () => {
+      this.isParkingScheduled = false;
+      this.budget.parkSlowCalls();
+      this.scheduleWaitingCalls();
+      this.scheduleParking();
+    });
+  }
+
   private countUnreadBytes(): void {
     this.unread?.set(this.isFromNode ? 0 : this.budget.unreadBytes);
   }
@@ -167,7 +214,7 @@ export class ReplyFlowControl {
   }
 
   private run(call: ThrottledCall): void {
-    this.budget.begin(call.mayBeLarge);
+    call.generation = this.budget.begin(call.mayBeLarge);
     call.run();
   }
 

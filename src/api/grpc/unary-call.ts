@@ -6,6 +6,14 @@
  */
 import type { UserPermissions } from '../../auth/access.js';
 import { KvError } from '../../errors.js';
+import {
+  callCost,
+  estimateCost,
+  overloadError,
+  tickCostMax,
+  type AdmissionWaiter,
+} from '../../router/admission/admission-queue.js';
+import type { Cohort } from '../../router/admission/concurrency-limit.js';
 import type { CallReservation } from '../../router/call-memory.js';
 import type { DeadlineWaiter } from '../../router/deadlines.js';
 import { tooLargeError } from './call-status.js';
@@ -82,7 +90,26 @@ export const largeReplyPaths: ReadonlySet<string> = new Set(
   ['Get', 'Txn', 'Batch', 'ScanPage', 'ShardView'].map((method) => `/quorate.v1.KV/${method}`),
 );
 
-export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Evictable {
+/** The RPCs that wait for admission. All others, such as lease renewals, are never shed (D304). */
+const admittedPaths: ReadonlySet<string> = new Set(
+  [
+    rpc.get,
+    rpc.put,
+    rpc.delete,
+    rpc.increment,
+    rpc.txn,
+    rpc.batch,
+    rpc.scanPage,
+    rpc.command,
+    rpc.grant,
+  ].map(({ path }) => path),
+);
+/** Estimates the operations of a batch or transaction, which is decoded only after its admission. */
+const bytesPerOperation = 128;
+
+export class UnaryCall
+  implements AdmissionWaiter, CallContext, DeadlineWaiter, ThrottledCall, Evictable
+{
   deadlineMs = 0;
   /** The call's position in the `Deadlines.waiters` array. */
   waiterIndex = 0;
@@ -94,6 +121,10 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   /** True if the call returns values, so that its reply may be large. */
   mayBeLarge = false;
   reservation: CallReservation | undefined;
+  generation = 0;
+  /** The call's cost in the admission queue, or 0 if it does not pass through that. */
+  private cost = 0;
+  private cohort: Cohort | undefined;
   private path = '';
   /** The complete request message, once it has been received. */
   private request: Uint8Array | undefined;
@@ -203,7 +234,22 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
     if (!this.forwarded && this.path !== rpc.renew.path)
       this.reservation = this.replyFlow.terms.memory?.reserve(request.length);
     if (this.failIfRefused()) return;
-    this.request = request;
+    const { queue } = this.replyFlow;
+    if (queue === undefined || this.forwarded || !admittedPaths.has(this.path)) {
+      this.request = request;
+      this.replyFlow.begin(this);
+    } else if (queue.refuses(this.deadlineMs)) this.fail(overloadError);
+    else {
+      const hasMany = this.path === rpc.batch.path || this.path === rpc.txn.path;
+      const operations = hasMany ? Math.ceil(request.length / bytesPerOperation) : 1;
+      this.cost = callCost + estimateCost(Math.min(operations, tickCostMax), request.length);
+      this.request = request;
+      if (queue.request(this, this.cost)) this.onAdmitted();
+    }
+  }
+
+  onAdmitted(): void {
+    this.cohort = this.replyFlow.queue?.begin(this.cost);
     this.replyFlow.begin(this);
   }
 
@@ -278,7 +324,11 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
     this.dropChunks();
     this.replyFlow.terms.deadlines.remove(this);
     this.unreadBytes = replyBytes ?? 0;
-    if (this.request !== undefined) this.replyFlow.end(this, replyBytes);
+    const { queue } = this.replyFlow;
+    if (this.request !== undefined && queue?.remove(this) !== true) {
+      queue?.end(this.cohort, this.cost);
+      this.replyFlow.end(this, replyBytes);
+    }
     // The call lives on until the client has read the reply, and must not keep its request that long.
     this.request = undefined;
     this.reservation?.release();

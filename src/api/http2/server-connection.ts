@@ -54,6 +54,8 @@ export interface ServerConnectionOptions {
    */
   readonly onStream: (stream: ServerStream, head: RequestHead) => StreamConsumer;
   readonly onClosed: () => void;
+  /** Returns true if it has given a received chunk back to the socket, to be parsed later. */
+  readonly deferInput?: (chunk: Buffer) => boolean;
 }
 
 export class ServerConnection implements StreamOwner {
@@ -213,9 +215,9 @@ export class ServerConnection implements StreamOwner {
   }
 
   private registerSocketHandlers(): void {
-    const { socket, onClosed } = this.options;
+    const { socket, onClosed, deferInput } = this.options;
     socket.on('data', (chunk: Buffer) => {
-      this.onBytes(chunk);
+      if (deferInput?.(chunk) !== true) this.onBytes(chunk);
     });
     socket.on('error', () => {
       // Nothing to do here, because a 'close' event always follows.

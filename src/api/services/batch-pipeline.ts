@@ -5,13 +5,20 @@
 import type { BatchReply, BatchRequest, OperationResultMessage } from '../../../proto/messages.js';
 import type { UserPermissions } from '../../auth/access.js';
 import type { KvError } from '../../errors.js';
+import {
+  callCost,
+  ConnectionQueue,
+  estimateCost,
+  overloadError,
+} from '../../router/admission/admission-queue.js';
+import type { Cohort } from '../../router/admission/concurrency-limit.js';
 import type { CallReservation } from '../../router/call-memory.js';
 import type { DeadlineWaiter } from '../../router/deadlines.js';
 import type { ExactId } from '../../wire/exact-ids.js';
 import { unwrapOperation } from '../../wire/operations.js';
 import { withFields } from '../../wire/own-fields.js';
 import type { PipelineSink } from '../grpc/stream-methods.js';
-import { ReplyBudget } from '../grpc/reply-flow.js';
+import { parkIntervalMs, ReplyBudget } from '../grpc/reply-flow.js';
 import { fitResultsToLimit, getReplyBytesMax, returnsValue, sumValueBytes } from './reply-size.js';
 import { toErrorDetail, toKvError } from '../../wire/status.js';
 import { deadlineError, computeDeadline } from '../grpc/unary-call.js';
@@ -45,7 +52,9 @@ export class BatchPipeline {
   /** The stream to which replies are sent. */
   private readonly sink: PipelineSink;
   private readonly replyBudget: ReplyBudget;
+  private readonly queue: ConnectionQueue | undefined;
   private readonly batchesInFlight = new TransientSet<Promise<void>>();
+  private onCapacity: () => void = () => undefined;
   private onStreamError: (error: unknown) => void = () => undefined;
 
   constructor(terms: RpcEnvironment, run: BatchExecutor, sink: PipelineSink) {
@@ -53,6 +62,7 @@ export class BatchPipeline {
     this.executor = run;
     this.sink = sink;
     this.replyBudget = new ReplyBudget(terms);
+    this.queue = terms.admission && new ConnectionQueue(terms.admission);
   }
 
   /**
@@ -71,8 +81,7 @@ export class BatchPipeline {
     for await (const request of requests) {
       const mayBeLarge = request.operations?.some(returnsValue) === true;
       const reservation = this.environment.memory?.reserve(estimateBatchBytes(request));
-      while (batchesInFlight.size > 0 && !this.hasCapacity(mayBeLarge))
-        await Promise.race(batchesInFlight);
+      if (!this.hasCapacity(mayBeLarge)) await this.waitForCapacity(mayBeLarge);
       // Start no more work if the client has disconnected or stopped reading.
       if (this.sink.ended) {
         reservation?.release();
@@ -83,10 +92,21 @@ export class BatchPipeline {
         .finally(() => {
           reservation?.release();
           batchesInFlight.delete(work);
+          this.onCapacity();
         });
       batchesInFlight.add(work);
     }
     await Promise.all(batchesInFlight);
+  }
+
+  private async waitForCapacity(mayBeLarge: boolean): Promise<void> {
+    const stopParking = this.environment.clock.every(parkIntervalMs, () => {
+      this.replyBudget.parkSlowCalls();
+      this.onCapacity();
+    });
+    while (this.batchesInFlight.size > 0 && !this.hasCapacity(mayBeLarge))
+      await new Promise<void>((resolve) => (this.onCapacity = resolve));
+    stopParking();
   }
 
   private hasCapacity(mayBeLarge: boolean): boolean {
@@ -101,11 +121,11 @@ export class BatchPipeline {
     reservation: CallReservation | undefined,
   ): Promise<void> {
     const { replyBudget, sink } = this;
-    replyBudget.begin(mayBeLarge);
+    const generation = replyBudget.begin(mayBeLarge);
     const reply = await this.executeBatch(request, reservation);
     const results = this.fitResultsToReplyLimit(reply.results ?? [], request);
     const bytes = sumValueBytes(results);
-    replyBudget.end(mayBeLarge, bytes);
+    replyBudget.end(mayBeLarge, bytes, generation);
     const { id = 0, exactId } = request;
     await sink.send(withFields(reply, { results, id, ...(exactId && { exactId }) }));
     replyBudget.releaseBytes(bytes);
@@ -126,26 +146,41 @@ export class BatchPipeline {
     request: BatchRequest,
     reservation: CallReservation | undefined,
   ): Promise<BatchReply> {
+    const { queue } = this;
     const { clock, limits, deadlines } = this.environment;
+    const deadlineMs = computeDeadline(request.timeoutMs || undefined, clock.monotonicMs(), limits);
+    if (queue?.refuses(deadlineMs) === true)
+      return Promise.resolve(failAllOperations(request, overloadError));
+    const cost = callCost + estimateCost(request.operations?.length ?? 0, reservation?.bytes ?? 0);
     return new Promise((resolve) => {
-      const timeoutMs = request.timeoutMs || undefined;
-      const deadlineMs = computeDeadline(timeoutMs, clock.monotonicMs(), limits);
+      let cohort: Cohort | undefined;
       const call = new PipelineCall(deadlineMs, (reply) => {
         deadlines.remove(call);
+        if (queue?.remove(waiter) === false) queue.end(cohort, cost);
         resolve(reply);
       });
-      const failAll = (error: KvError): void => {
-        call.answer(failAllOperations(request, error));
+      const waiter = {
+        onAdmitted: (): void => {
+          cohort = queue?.begin(cost);
+          this.startBatch(request, call);
+        },
       };
       call.reservation = reservation;
-      call.onExpire = failAll;
+      call.fail = (error) => {
+        call.answer(failAllOperations(request, error));
+      };
       deadlines.add(call);
-      try {
-        call.access = this.sink.access();
-      } catch (error) {
-        failAll(toKvError(error));
-        return;
-      }
+      if (queue?.request(waiter, cost) !== false) waiter.onAdmitted();
+    });
+  }
+
+  private startBatch(request: BatchRequest, call: PipelineCall): void {
+    if (this.sink.ended) {
+      call.expire();
+      return;
+    }
+    try {
+      call.access = this.sink.access();
       this.executor(
         request,
         call,
@@ -153,10 +188,12 @@ export class BatchPipeline {
           call.answer(reply);
         },
         (error) => {
-          failAll(toKvError(error));
+          call.fail(toKvError(error));
         },
       );
-    });
+    } catch (error) {
+      call.fail(toKvError(error));
+    }
   }
 }
 
@@ -181,8 +218,8 @@ class PipelineCall implements CallContext, DeadlineWaiter {
   reservation: CallReservation | undefined;
   ended = false;
   mayHaveApplied = false;
-  /** Called with the deadline error if the batch times out. */
-  onExpire: (error: KvError) => void = () => undefined;
+  /** Answers all operations of the batch with the error. */
+  fail: (error: KvError) => void = () => undefined;
   readonly deadlineMs: number;
   private readonly onReply: (reply: BatchReply) => void;
 
@@ -192,7 +229,7 @@ class PipelineCall implements CallContext, DeadlineWaiter {
   }
 
   expire(): void {
-    this.onExpire(deadlineError(this.mayHaveApplied));
+    this.fail(deadlineError(this.mayHaveApplied));
   }
 
   answer(reply: BatchReply): void {

@@ -9,6 +9,7 @@
  * `GET a`, both SETs run concurrently and the GET waits for the first.
  */
 import type { Socket } from 'node:net';
+import { estimateCost } from '../../router/admission/admission-queue.js';
 import { AdmissionControl } from './admission.js';
 import type { BufferBudget } from './buffers/buffer-budget.js';
 import { FlowControl } from './buffers/flow-control.js';
@@ -426,6 +427,8 @@ export class RespConnection implements ConnectedClient {
     const argumentBytes = measureArgv(argv) + (queued?.memoryBytes ?? 0);
     const values = countReplyValues(command, argv, keys.length);
     const expectedBytes = this.flow.beginCommand(argumentBytes, values);
+    const cost = estimateCost(Math.max(1, keys.length), argumentBytes);
+    const cohort = this.flow.queue?.begin(cost);
     const recordResult = this.context.onCommand?.(command.name, isBlocked);
     const { user } = this.login;
     const done = (answer: Reply): void => {
@@ -439,6 +442,7 @@ export class RespConnection implements ConnectedClient {
       const sent = encodeReply(isDropped ? noReply : answer, changesLogin ? this.version : version);
       this.flow.replies.finish(pending, sent);
       this.flow.endCommand(argumentBytes, values, expectedBytes, sent.length);
+      this.flow.queue?.end(cohort, cost);
       this.keysInFlight -= weight;
       if (isBlocked) this.markUnblocked(answer);
       this.commandOrder.endCommand(inFlight, this.waitingCommands.closeBatch);
@@ -487,6 +491,7 @@ export class RespConnection implements ConnectedClient {
   }
 
   private queueReply(reply: Reply): void {
+    this.flow.chargeImmediateReply();
     this.countError(reply);
     const bytes = encodeReply(this.replyMode.isMuted ? noReply : reply, this.version);
     this.flow.replies.add({ reply: bytes });

@@ -6,12 +6,17 @@
  */
 import { KiB } from '../../bytes.js';
 import type { Group, ProposeOutcome } from '../../group/group.js';
+import type { Cancel, Clock } from '../../observe/clock.js';
 import type { CommandResult } from '../apply/command.js';
 
 export interface ProposalBatcherOptions<Item, Result> {
   readonly group: Pick<Group<CommandResult>, 'propose' | 'atEndOfTick'>;
   /** If this returns false when an entry is due, its items fail with `notLeader`. */
   readonly isLeading?: () => boolean;
+  /** If this returns true when an item is added, the item fails with `overloaded`. */
+  readonly isFull?: () => boolean;
+  /** With a clock, items wait briefly for the entry in flight, as puts do, so that more share the next. */
+  readonly pacingClock?: Pick<Clock, 'after'>;
   /** Encodes the entry of these items. Called just before it is proposed, and must not throw. */
   readonly encode: (items: readonly Item[]) => Uint8Array;
   readonly measureBytes: (item: Item) => number;
@@ -21,6 +26,12 @@ export interface ProposalBatcherOptions<Item, Result> {
 
 /** The approximate size limit of a shared entry. A larger item is proposed alone. */
 const entryBytesMax = 64 * KiB;
+/**
+ * The maximum time that writes wait for the previous entry to finish. After it they are proposed
+ * anyway, which pipelines entries when a replica is distant or a disk is slow. Otherwise one entry at
+ * a time is best: with two in flight, unary puts from 64 clients take 1.16 times the CPU.
+ */
+export const batchDelayMsMax = 10;
 
 interface Pending<Item, Result> {
   readonly item: Item;
@@ -31,6 +42,9 @@ export class ProposalBatcher<Item, Result> {
   private readonly options: ProposalBatcherOptions<Item, Result>;
   private pending: Pending<Item, Result>[] = [];
   private pendingBytes = 0;
+  private entriesInFlight = 0;
+  /** Set while items are waiting for an entry in flight. */
+  private cancelTimer: Cancel | undefined;
 
   constructor(options: ProposalBatcherOptions<Item, Result>) {
     this.options = options;
@@ -38,22 +52,34 @@ export class ProposalBatcher<Item, Result> {
 
   /** Adds an item to the next entry, and resolves to its own outcome. */
   add(item: Item): Promise<ProposeOutcome<Result>> {
-    const { group, measureBytes } = this.options;
+    const { isFull, measureBytes } = this.options;
+    if (isFull?.() === true) return Promise.resolve({ kind: 'notApplied', reason: 'overloaded' });
     const bytes = measureBytes(item);
     if (this.pendingBytes + bytes > entryBytesMax) this.flush();
     this.pendingBytes += bytes;
     return new Promise((done) => {
-      if (this.pending.push({ item, done }) === 1) group.atEndOfTick(this.flush);
+      if (this.pending.push({ item, done }) === 1) this.scheduleFlush();
     });
+  }
+
+  private scheduleFlush(): void {
+    const { group, pacingClock } = this.options;
+    const canWait = this.entriesInFlight > 0 && this.pendingBytes < entryBytesMax;
+    if (pacingClock === undefined || !canWait) group.atEndOfTick(this.flush);
+    else this.cancelTimer = pacingClock.after(batchDelayMsMax, this.flush);
   }
 
   private readonly flush = (): void => {
     const { pending } = this;
     if (pending.length === 0) return;
+    this.cancelTimer?.();
+    this.cancelTimer = undefined;
+    this.entriesInFlight++;
     this.pending = [];
     this.pendingBytes = 0;
     const { group, isLeading, encode, pickResult } = this.options;
     const answer = (outcome: ProposeOutcome<CommandResult>): void => {
+      if (--this.entriesInFlight === 0 && this.cancelTimer !== undefined) this.scheduleFlush();
       for (const [n, { done }] of pending.entries()) {
         if (outcome.kind !== 'applied') done(outcome);
         else done({ ...outcome, result: pickResult(outcome.result, n) });

@@ -83,6 +83,10 @@ export class ShardWrites {
       return;
     }
     if (this.turns.hasBlockedSlots && this.deferIfBlocked({ writes, call, done })) return;
+    if (this.options.group.isBacklogged && !writes.every(isRenewal)) {
+      done(writeError({ kind: 'notApplied', reason: 'overloaded' }), undefined);
+      return;
+    }
     const hasSessions = writes.some(({ session }) => session !== undefined);
     const stamped = hasSessions ? fillSessionDeadlines(writes, this.options.nowMs()) : writes;
     if (stamped instanceof KvError) {
@@ -252,6 +256,10 @@ export class ShardWrites {
     this.slotLoad.count(slot);
     this.turns.noteWrite(slot);
   }
+}
+
+function isRenewal({ operation }: Write): boolean {
+  return operation.kind === 'renew';
 }
 
 function usesLease({ operation }: Write): boolean {

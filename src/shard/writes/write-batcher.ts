@@ -13,6 +13,7 @@ import type { Group, ProposeOutcome } from '../../group/group.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import { WritesEncoder } from '../apply/codecs/command-codec.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
+import { batchDelayMsMax } from '../base/proposal-batcher.js';
 import { tryReserve, type ReplyBudget } from '../base/reply-budget.js';
 import { LingerPolicy, lingerMsMax } from './linger-policy.js';
 
@@ -42,13 +43,6 @@ const commandGrowthFactorMax = 4;
  * writes blocks the event loop, however small they are.
  */
 const growableWriteCountMax = 1000;
-/**
- * The maximum time that writes wait for the previous command to finish. After it they are proposed
- * anyway, which pipelines commands when a replica is distant or a disk is slow. Otherwise one
- * command at a time is best: with two in flight, unary puts from 64 clients take 1.16 times the
- * CPU.
- */
-const batchDelayMsMax = 10;
 
 interface PendingRequest {
   /** The index of the request's first write within the command. */

@@ -10,8 +10,9 @@ import {
 import { reservationMsMax } from '../../../src/resp/connection/buffers/flow-control.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import { AdmissionQueue, tickCostMax } from '../../../src/router/admission/admission-queue.js';
 import { waitUntil } from '../../api/client-port.js';
-import { ManualClock } from '../../support/manual-clock.js';
+import { HeldTicks, ManualClock } from '../../support/manual-clock.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { HeldStore, passTurns } from '../support/held-store.js';
 
@@ -37,13 +38,18 @@ describe('the memory budget of Redis connections', () => {
   /** Ends the requests that `hold` delays. */
   let release: () => void;
 
-  async function listen(bytesMax: number, unreadBytesMax = limits.unreadBytesMax): Promise<void> {
+  async function listen(
+    bytesMax: number,
+    unreadBytesMax = limits.unreadBytesMax,
+    admission = new AdmissionQueue(new ManualClock(), () => 0),
+  ): Promise<void> {
     [store, clock, clients, evictions, peakBytes] = [new HeldStore(), new ManualClock(), [], [], 0];
     store.values.set('k', value);
     release = () => undefined;
     buffers = new BufferBudget({
       bytesMax,
       ceilingBytes: bytesMax,
+      admission,
       clock,
       log: (_, { reason }) => typeof reason === 'string' && evictions.push(reason),
     });
@@ -86,6 +92,20 @@ describe('the memory budget of Redis connections', () => {
     const held = new Promise<void>((resolve) => (release = resolve));
     store.hold = (key) => (isHeld(key) ? held : Promise.resolve());
   }
+
+  it('D302: delays commands while the node is overloaded, and refuses none', async () => {
+    const ticks = new HeldTicks();
+    const admission = new AdmissionQueue(ticks, () => 0);
+    await listen(64 * MiB, undefined, admission);
+    admission.charge(tickCostMax);
+    clients.push(...times(4, () => new RedisClient(listener.port)));
+    const replies = clients.map((client) => client.askAll(times(300, (n) => `SET k${n} v`)));
+    await waitUntil('all wait', () => admission.length === 4);
+    ticks.jump(20_000);
+    expect(store.begun).to.equal(0);
+    ticks.release();
+    expect((await Promise.all(replies)).flat()).to.deep.equal(times(1200, () => 'OK'));
+  });
 
   it('D250: answers a pipeline that its client writes and half-closes before it reads', async () => {
     await listen(256 * MiB, MiB);

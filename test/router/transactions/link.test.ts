@@ -203,7 +203,10 @@ describe('the link between the shards of a transaction', () => {
     expect(await settle(calls.reserve({ claim, keys: [Buffer.alloc(17 * MiB)] }))).to.eql(
       'waiting',
     );
-    expect(await settle(calls.status(round))).to.equal('KV_UNAVAILABLE notApplied');
+    const large = calls.reserve({ claim, keys: [Buffer.alloc(MiB)] });
+    expect(await settle(large)).to.equal('KV_UNAVAILABLE notApplied');
+    // Small calls have reserved room (D304).
+    expect(await settle(calls.status(round))).to.equal('waiting');
   });
 
   it('learns the new owner of a key before the slot map has it', async () => {

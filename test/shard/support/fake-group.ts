@@ -25,6 +25,7 @@ interface Waiting {
 }
 
 export class FakeGroup implements Group<CommandResult> {
+  isBacklogged = false;
   readonly id = groupId(1);
   isRestoring = false;
   readonly replica = replicaId(1);

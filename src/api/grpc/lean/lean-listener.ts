@@ -36,6 +36,7 @@ import { WatchAllowance } from '../watch-allowance.js';
 import { extractGrpcCallHeaders, type GrpcCallHeaders } from './call-fields.js';
 import { FragmentBudget } from './fragment-budget.js';
 import { encodeTrailersOnlyResponse } from './header-blocks.js';
+import { InputPacer } from './input-pacer.js';
 import { MessageStream } from './message-stream.js';
 import { Relay } from './relay/relay.js';
 import { StreamRelay } from './relay/stream-relay.js';
@@ -76,6 +77,7 @@ export class LeanListener implements Listener {
   private readonly limits: Http2Limits;
   /** The allocator for outgoing frames, shared by all connections. */
   private readonly slab = new Slab();
+  private readonly pacer = new InputPacer(systemClock);
 
   constructor(options: ListenerOptions, grpcJs: GrpcJsServer) {
     this.options = options;
@@ -125,6 +127,7 @@ export class LeanListener implements Listener {
       clock: this.options.terms.clock,
       limits: this.limits,
       slab: this.slab,
+      deferInput: (chunk) => this.pacer.defer(socket, chunk),
       onStream: (stream, head) =>
         this.onStream(stream, head, { fragments, flow, interceptor, watches }),
       onClosed: () => {
@@ -146,6 +149,7 @@ export class LeanListener implements Listener {
   ): StreamConsumer {
     const { fragments, flow, interceptor } = context;
     const { methods, onCall, requestBudget: budget } = this.options;
+    this.pacer.countCall();
     const incoming = extractGrpcCallHeaders(head);
     const recordStatus = onCall(head.path, incoming.forwarded);
     let access: UserPermissions | undefined;

@@ -1,6 +1,7 @@
 /** Carries a unary call on a stream of the lean listener. */
 import { copyBytes } from '../../../bytes.js';
 import { isRedirect, KvError } from '../../../errors.js';
+import { overloadError } from '../../../router/admission/admission-queue.js';
 import { frameMessage } from '../../../wire/grpc-frame.js';
 import { toGrpcStatusName, toStatusTrailers } from '../../../wire/status.js';
 import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js';
@@ -10,6 +11,8 @@ import type { RequestBudget } from '../request-budget.js';
 import { UnaryCall, type UnaryResponder } from '../unary-call.js';
 import type { FragmentBudget } from './fragment-budget.js';
 import { encodeTrailersOnlyResponse, okHeaders, okTrailers } from './header-blocks.js';
+
+const overloadResponse = encodeTrailersOnlyResponse(toStatusTrailers(overloadError));
 
 interface UnaryStreamOptions {
   readonly stream: ServerStream;
@@ -78,7 +81,11 @@ export class UnaryStream implements StreamConsumer, UnaryResponder {
   sendError(error: KvError): void {
     this.recordStatus(toGrpcStatusName(error.code), isRedirect(error.code, error.fields));
     this.releaseFragmentBudget();
-    this.stream.end(encodeTrailersOnlyResponse(toStatusTrailers(error)));
+    this.stream.end(
+      error === overloadError
+        ? overloadResponse
+        : encodeTrailersOnlyResponse(toStatusTrailers(error)),
+    );
   }
 
   sendErrorAfterRequest(error: KvError): void {

@@ -10,6 +10,7 @@ import { KiB, MiB } from '../../../bytes.js';
 import type { Cancel, Clock } from '../../../observe/clock.js';
 import { redisFlowCounts } from '../../../observe/keyspace-counts.js';
 import type { Log } from '../../../observe/log.js';
+import type { AdmissionQueue } from '../../../router/admission/admission-queue.js';
 
 /**
  * What a connection can wait for: to start one small command, to start any commands, to receive the
@@ -40,6 +41,8 @@ export interface BufferBudgetOptions {
   readonly ceilingBytes?: number;
   readonly clock: Clock;
   readonly log: Log;
+  /** Makes the connections take turns when CPU time is short, as the budget does for memory. */
+  readonly admission?: AdmissionQueue;
 }
 
 /** A connection may hold this much whatever the others do, so small requests are always served (D77). */

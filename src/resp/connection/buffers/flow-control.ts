@@ -9,6 +9,11 @@
 import type { Socket } from 'node:net';
 import { KiB, MiB } from '../../../bytes.js';
 import { redisFlowCounts } from '../../../observe/keyspace-counts.js';
+import {
+  ConnectionQueue,
+  estimateCost,
+  type AdmissionWaiter,
+} from '../../../router/admission/admission-queue.js';
 import { formatEndpoint } from '../client-registry.js';
 import { stallTimeoutMs, type ConnectionLimits } from '../limits.js';
 import { ReplyQueue } from '../reply-queue.js';
@@ -49,8 +54,13 @@ const reservationMsPerMib = 4000;
 const blockedInputBytesMin = MiB;
 /** A backlog is worked off over many event-loop ticks, as if it came from the socket. */
 const backlogBlocksPerTick = 2;
+/** Estimates the length of a pipeline that is not yet parsed. */
+const inputBytesPerCommand = 256;
 
-export class FlowControl implements BudgetUser {
+export class FlowControl implements BudgetUser, AdmissionWaiter {
+  readonly queue: ConnectionQueue | undefined;
+  /** True while the admission queue is giving this connection its turn. */
+  private hasTurn = false;
   readonly input: CommandInput;
   readonly replies: ReplyQueue;
   private readonly connection: ControlledConnection;
@@ -76,6 +86,7 @@ export class FlowControl implements BudgetUser {
     this.stallTimeoutMs = limits.stallTimeoutMs ?? stallTimeoutMs;
     this.input = new CommandInput(limits);
     this.replies = new ReplyQueue(socket, budget);
+    this.queue = budget.options.admission && new ConnectionQueue(budget.options.admission);
     budget.add(this);
     socket.on('close', () => {
       this.release();
@@ -109,7 +120,7 @@ export class FlowControl implements BudgetUser {
 
   /**
    * Returns whether the next command may start, after `started` others in the same turn. If not, a
-   * reply, a drained socket or the budget starts another turn.
+   * reply, a drained socket, the admission queue or the budget starts another turn.
    */
   mayStart(started: number): boolean {
     const { budget, input } = this;
@@ -119,6 +130,7 @@ export class FlowControl implements BudgetUser {
       return false;
     if (this.socket.writableNeedDrain && (isContended || !budget.acceptsUnreadReplies))
       return false;
+    if (started === 0 && !this.requestTurn()) return false;
     if (!isContended || this.granted === 'start') return this.enterLane('start');
     if (started > 0) return true;
     const isSingle = input.hasOneCommand && this.running.commands === 0;
@@ -130,6 +142,26 @@ export class FlowControl implements BudgetUser {
     if (bytes <= allowanceBytes && (isSingle || !budget.isFull)) return this.enterLane('exempt');
     const need = isSingle && bytes <= allowanceBytes + unknownValueBytes ? 'startOne' : 'start';
     return this.request(need) && this.enterLane(need);
+  }
+
+  /** Redis clients do not retry, so an overloaded node delays their commands and refuses none. */
+  private requestTurn(): boolean {
+    // A connection that the budget admits has had its turn before it began to wait there.
+    if (this.hasTurn || this.granted === 'start' || this.granted === 'startOne') return true;
+    const { hasOneCommand, bytes } = this.input;
+    const cost = hasOneCommand ? estimateCost(1, bytes) : Math.ceil(bytes / inputBytesPerCommand);
+    return this.queue?.request(this, cost) ?? true;
+  }
+
+  onAdmitted(): void {
+    this.hasTurn = true;
+    this.connection.startQueuedCommands();
+    this.hasTurn = false;
+  }
+
+  /** Counts a command that is answered at once, such as one that MULTI queues, towards this tick's work. */
+  chargeImmediateReply(): void {
+    this.budget.options.admission?.charge(1);
   }
 
   /** Moves the charge for the running commands to the lane that has admitted the next one. */
@@ -285,6 +317,7 @@ export class FlowControl implements BudgetUser {
     this.input.clear();
     this.replies.discard();
     this.budget.remove(this);
+    this.queue?.remove(this);
     // Commands in flight stay charged until they end, but nothing would expire their reservation.
     this.running.isOverdue = true;
     this.updateCharges();

@@ -1,0 +1,46 @@
+/**
+ * Bounds the new calls that the lean listener parses in one event-loop tick (D302). Even refusing a
+ * call takes time, and 100 connections may each send 1,024 at once. Beyond the limit, a socket keeps its
+ * input until a later tick, and the waiting sockets take turns.
+ */
+import type { Duplex } from 'node:stream';
+import { KiB } from '../../../bytes.js';
+import type { Clock } from '../../../observe/clock.js';
+
+export const callsPerTickMax = 1024;
+/** A chunk of this size holds few calls, such as a lease renewal, and never waits. */
+const smallChunkBytesMax = KiB / 2;
+
+export class InputPacer {
+  private calls = 0;
+  private readonly waiting = new Set<Duplex>();
+  private readonly clock: Pick<Clock, 'atEndOfTick'>;
+
+  constructor(clock: InputPacer['clock']) {
+    this.clock = clock;
+  }
+
+  countCall(): void {
+    if (++this.calls !== callsPerTickMax) return;
+    this.clock.atEndOfTick(() => {
+      this.calls = 0;
+      // A socket that finds the limit reached again keeps its place.
+      for (const socket of this.waiting) {
+        if (socket.destroyed) this.waiting.delete(socket);
+        else socket.resume();
+      }
+    });
+  }
+
+  /** Returns true if the chunk was given back to the socket, which emits it again later. */
+  defer(socket: Duplex, chunk: Buffer): boolean {
+    if (this.calls < callsPerTickMax || chunk.length <= smallChunkBytesMax) {
+      if (this.waiting.size > 0) this.waiting.delete(socket);
+      return false;
+    }
+    socket.pause();
+    socket.unshift(chunk);
+    this.waiting.add(socket);
+    return true;
+  }
+}

@@ -1,0 +1,237 @@
+/**
+ * Admission control for the new requests of all gRPC and Redis connections of a node.
+ *
+ * Invariant (D302): one event-loop tick starts a bounded amount of work, and waiting connections are
+ * served by deficit round robin. As in FQ-CoDel, connections that ask for little have a lane of their
+ * own. For example, a lone GET starts in the next tick although another client has 1,000 calls waiting.
+ *
+ * Invariant (D303): only a standing queue causes refusals, and only for the connections that fill it.
+ *
+ * A request's cost is roughly its CPU time, in units of one small operation. Lease renewals, admin
+ * calls and the requests of other nodes never enter this queue.
+ */
+import { KiB } from '../../bytes.js';
+import { KvError } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
+import { admissionCounts } from '../../observe/keyspace-counts.js';
+import { TransientMap, TransientSet } from '../../transient-map.js';
+import { ConcurrencyLimit, intervalMs, type Cohort } from './concurrency-limit.js';
+
+export const tickCostMax = 1024;
+/** A connection may run this much outside the concurrency limit. It is also the quantum of a round. */
+const lightCostMax = 32;
+/** The cost of a gRPC message, apart from its operations. */
+export const callCost = 3;
+const bytesPerCost = 4 * KiB;
+/** The node is overloaded once its queue has not been empty for this long. */
+const standingMsMin = 1000;
+const delayMsMax = 100;
+/** A shorter queue is tolerated, because on a slow machine a fixed number of workers causes one. */
+const toleratedLength = 384;
+/** The waiting connections divide this length equally. */
+const sharedLength = 512;
+
+/** All refusals share one error, because building and encoding it would cost as much as a put. */
+export const overloadError = new KvError(
+  'this node receives more requests than it can serve, and this connection is among the busiest: ' +
+    'try again later, send less at once, or add nodes',
+  { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 100 },
+);
+
+export function estimateCost(operations: number, bytes: number): number {
+  return operations + Math.floor(bytes / bytesPerCost);
+}
+
+export interface AdmissionWaiter {
+  /** Called when it is the waiter's turn. It must call `begin` for each request that it starts. */
+  onAdmitted(): void;
+}
+
+export class AdmissionQueue {
+  /** The waiting gRPC calls and batches, plus the waiting Redis connections. */
+  length = 0;
+  readonly clock: Clock;
+  readonly limit: ConcurrencyLimit;
+  private readonly light = new TransientSet<ConnectionQueue>();
+  private readonly heavy = new TransientSet<ConnectionQueue>();
+  private tickCost = 0;
+  private standingSinceMs = 0;
+  private isTickScheduled = false;
+  private isTimerSet = false;
+
+  constructor(clock: Clock, measureIdleMs: () => number) {
+    this.clock = clock;
+    this.limit = new ConcurrencyLimit(clock, measureIdleMs);
+  }
+
+  /** The wait of the oldest request in the queue. */
+  get delayMs(): number {
+    return [...this.light, ...this.heavy].reduce((ms, { delayMs }) => Math.max(ms, delayMs), 0);
+  }
+
+  get isOverloaded(): boolean {
+    return this.length > 0 && this.clock.monotonicMs() - this.standingSinceMs >= standingMsMin;
+  }
+
+  // ---- Called by `ConnectionQueue`
+
+  exceedsShare(length: number): boolean {
+    return this.length >= toleratedLength && length * this.heavy.size >= sharedLength;
+  }
+
+  hasRoom(isLight: boolean): boolean {
+    if (this.tickCost >= tickCostMax) return false;
+    return isLight || (this.heavy.size === 0 && this.limit.hasRoom);
+  }
+
+  charge(cost: number): void {
+    this.tickCost += cost;
+    // Light load adds up over many ticks, so that a lone request pays for no callback.
+    if (this.tickCost >= tickCostMax / 4) this.scheduleTick();
+  }
+
+  onAdded(connection: ConnectionQueue): void {
+    if (this.length++ === 0) this.standingSinceMs = this.clock.monotonicMs();
+    if (connection.length === 1) this.enterLane(connection);
+    else if (!connection.isLight && this.light.delete(connection)) this.heavy.add(connection);
+    this.wake();
+  }
+
+  onRemoved(connection: ConnectionQueue): void {
+    this.length--;
+    if (connection.length === 0) this.leaveLane(connection);
+  }
+
+  /** Arranges to serve the queue: in this tick if there is room, or else when the limit changes. */
+  wake(): void {
+    if (this.length === 0) return;
+    if (this.light.size > 0 || this.limit.hasRoom) this.scheduleTick();
+    else if (!this.isTimerSet) {
+      this.isTimerSet = true;
+      this.clock.after(intervalMs, () => {
+        this.isTimerSet = false;
+        this.scheduleTick();
+      });
+    }
+  }
+
+  private enterLane(connection: ConnectionQueue): void {
+    (connection.isLight ? this.light : this.heavy).add(connection);
+  }
+
+  private leaveLane(connection: ConnectionQueue): void {
+    if (!this.light.delete(connection)) this.heavy.delete(connection);
+  }
+
+  private scheduleTick(): void {
+    if (this.isTickScheduled) return;
+    this.isTickScheduled = true;
+    this.clock.atEndOfTick(() => {
+      this.isTickScheduled = false;
+      this.tickCost = 0;
+      this.limit.adjust();
+      // The lanes alternate, so that neither starves. Each pass serves a waiter or pays off a deficit.
+      for (let hasServed = true; hasServed && this.tickCost < tickCostMax;) {
+        hasServed = this.serveNext(this.light);
+        if (this.limit.hasRoom && this.serveNext(this.heavy)) hasServed = true;
+      }
+      this.wake();
+    });
+  }
+
+  private serveNext(lane: TransientSet<ConnectionQueue>): boolean {
+    const [connection] = lane;
+    if (connection === undefined) return false;
+    // The light lane forgives a deficit, because the requests that caused it have ended.
+    const deficit = lane === this.light ? 0 : Math.min(0, connection.credit);
+    connection.credit = deficit + lightCostMax;
+    while (connection.credit > 0 && connection.length > 0) {
+      const before = this.tickCost;
+      connection.admitNext();
+      this.tickCost = Math.max(this.tickCost, before + 1);
+      connection.credit -= Math.min(this.tickCost - before, tickCostMax);
+    }
+    this.leaveLane(connection);
+    if (connection.length > 0) this.enterLane(connection);
+    return true;
+  }
+}
+
+/** The waiting and running requests of one connection, or of one Pipeline stream. */
+export class ConnectionQueue {
+  /** The cost that the connection may still start in this round. A large request makes it negative. */
+  credit = 0;
+  /** The cost of the waiting and the running requests. */
+  private cost = 0;
+  private readonly waiters = new TransientMap<AdmissionWaiter, { cost: number; sinceMs: number }>();
+  private readonly node: AdmissionQueue;
+
+  constructor(node: AdmissionQueue) {
+    this.node = node;
+  }
+
+  get length(): number {
+    return this.waiters.size;
+  }
+
+  get isLight(): boolean {
+    return this.cost <= lightCostMax;
+  }
+
+  get delayMs(): number {
+    const [oldest] = this.waiters.values();
+    return oldest === undefined ? 0 : this.node.clock.monotonicMs() - oldest.sinceMs;
+  }
+
+  /** Returns true, and counts the refusal, if a new gRPC call should fail with `overloadError`. */
+  refuses(deadlineMs: number): boolean {
+    const { node, length } = this;
+    if (length === 0 || this.isLight || !node.isOverloaded) return false;
+    const { delayMs } = this;
+    // Even a short queue refuses a call that would probably time out after it has started.
+    const isHopeless = delayMs > (deadlineMs - node.clock.monotonicMs()) / 2;
+    if (delayMs <= delayMsMax || !(isHopeless || node.exceedsShare(length))) return false;
+    admissionCounts.refused++;
+    return true;
+  }
+
+  /** Returns true if the waiter may start now. Otherwise it is queued, unless it already waits. */
+  request(waiter: AdmissionWaiter, cost: number): boolean {
+    const { node, waiters } = this;
+    if (waiters.size === 0 && node.hasRoom(this.cost + cost <= lightCostMax)) return true;
+    if (waiters.has(waiter)) return false;
+    waiters.set(waiter, { cost, sinceMs: node.clock.monotonicMs() });
+    this.cost += cost;
+    node.onAdded(this);
+    return false;
+  }
+
+  /** Removes a waiter, and returns false if it was not waiting. */
+  remove(waiter: AdmissionWaiter): boolean {
+    const entry = this.waiters.size === 0 ? undefined : this.waiters.get(waiter);
+    if (entry === undefined) return false;
+    this.waiters.delete(waiter);
+    this.cost -= entry.cost;
+    this.node.onRemoved(this);
+    return true;
+  }
+
+  admitNext(): void {
+    const [waiter] = this.waiters.keys();
+    if (waiter !== undefined && this.remove(waiter)) waiter.onAdmitted();
+  }
+
+  /** Counts a request as running. The caller must pass the result to `end`. */
+  begin(cost: number): Cohort | undefined {
+    this.cost += cost;
+    this.node.charge(cost);
+    return this.isLight ? undefined : this.node.limit.begin(cost);
+  }
+
+  end(cohort: Cohort | undefined, cost: number): void {
+    this.cost -= cost;
+    if (cohort === undefined) return;
+    this.node.limit.end(cohort, cost);
+    this.node.wake();
+  }
+}

@@ -1,0 +1,85 @@
+/**
+ * An adaptive limit on the work that a node has started and not yet answered.
+ *
+ * By Little's law, requests take about 200 ms if the node runs as much work as it finishes in 200 ms.
+ * More would only wait further inside, where nobody can overtake it. The limit applies only while the
+ * event loop is busy, because requests that wait for a disk, a lock or a distant node do no harm.
+ */
+import type { Clock } from '../../observe/clock.js';
+
+export const intervalMs = 200;
+/** The limit always leaves enough concurrency for group commit. */
+const runningCostMin = 1024;
+/** One large request, which yields to others, must not fill the limit alone. */
+const requestCostMax = runningCostMin / 4;
+const busyShareMin = 0.7;
+/** Older requests no longer count, so that those for a locked slot or a dead shard stop no others. */
+const countedMsMax = 1000;
+
+/** The requests that started in one interval. */
+export interface Cohort {
+  readonly startMs: number;
+  cost: number;
+  isCounted: boolean;
+}
+
+export class ConcurrencyLimit {
+  private runningCost = 0;
+  private costMax = Infinity;
+  private finishedCost = 0;
+  private finishedPerInterval = 0;
+  private current: Cohort;
+  private earlier: Cohort[] = [];
+  private idleMs: number;
+  private readonly clock: Clock;
+  private readonly measureIdleMs: () => number;
+
+  /** `measureIdleMs` returns the total time for which the event loop has waited for work. */
+  constructor(clock: Clock, measureIdleMs: () => number) {
+    this.clock = clock;
+    this.measureIdleMs = measureIdleMs;
+    this.idleMs = measureIdleMs();
+    this.current = { startMs: clock.monotonicMs(), cost: 0, isCounted: true };
+  }
+
+  get hasRoom(): boolean {
+    return this.runningCost < this.costMax;
+  }
+
+  begin(requestCost: number): Cohort {
+    const cost = Math.min(requestCost, requestCostMax);
+    this.runningCost += cost;
+    this.current.cost += cost;
+    return this.current;
+  }
+
+  end(cohort: Cohort, requestCost: number): void {
+    const cost = Math.min(requestCost, requestCostMax);
+    this.finishedCost += cost;
+    cohort.cost -= cost;
+    if (cohort.isCounted) this.runningCost -= cost;
+  }
+
+  /** Sets a new limit if the current interval is over. */
+  adjust(): void {
+    const nowMs = this.clock.monotonicMs();
+    const elapsedMs = nowMs - this.current.startMs;
+    if (elapsedMs < intervalMs) return;
+    const idleMs = this.measureIdleMs();
+    const isBusy = 1 - (idleMs - this.idleMs) / elapsedMs >= busyShareMin;
+    const finished = (this.finishedCost * intervalMs) / elapsedMs;
+    this.finishedPerInterval = Math.max(finished, (this.finishedPerInterval + finished) / 2);
+    this.costMax = isBusy
+      ? Math.max(runningCostMin, this.finishedPerInterval)
+      : this.costMax * 2 ** (elapsedMs / intervalMs);
+    this.idleMs = idleMs;
+    this.finishedCost = 0;
+    this.earlier.push(this.current);
+    for (const cohort of this.earlier) {
+      cohort.isCounted = nowMs - cohort.startMs < countedMsMax;
+      if (!cohort.isCounted) this.runningCost -= cohort.cost;
+    }
+    this.earlier = this.earlier.filter(({ isCounted }) => isCounted);
+    this.current = { startMs: nowMs, cost: 0, isCounted: true };
+  }
+}

@@ -1,0 +1,156 @@
+import type { ClientHttp2Session } from 'node:http2';
+import { PassThrough } from 'node:stream';
+import { expect } from 'chai';
+import { callsPerTickMax, InputPacer } from '../../../src/api/grpc/lean/input-pacer.js';
+import { parkIntervalMs, ReplyBudget } from '../../../src/api/grpc/reply-flow.js';
+import { BatchPipeline, type BatchExecutor } from '../../../src/api/services/batch-pipeline.js';
+import { defaultLimits as limits } from '../../../src/config/limits.js';
+import { AdmissionQueue, tickCostMax } from '../../../src/router/admission/admission-queue.js';
+import { Deadlines } from '../../../src/router/deadlines.js';
+import type { UnaryMethod } from '../../../src/router/unary.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { HeldTicks, ManualClock } from '../../support/manual-clock.js';
+import {
+  connectTo,
+  endpointKinds,
+  framed,
+  openPort,
+  RawCall,
+  waitUntil,
+  type TestPort,
+} from '../client-port.js';
+
+const [answered, locked] = [Buffer.of(1), Buffer.of(0)];
+
+for (const kind of endpointKinds)
+  describe(`an overloaded ${kind} endpoint`, () => {
+    let clock: HeldTicks;
+    let admission: AdmissionQueue;
+    let port: TestPort;
+    let session: ClientHttp2Session;
+    let started: number;
+
+    beforeEach(async () => {
+      [clock, started] = [new HeldTicks(), 0];
+      admission = new AdmissionQueue(clock, () => 0);
+      const serve: UnaryMethod = (request, _call, done) => {
+        started++;
+        if (answered.equals(request)) done(undefined, request);
+      };
+      const terms = { clock, admission, limits, deadlines: new Deadlines(clock) };
+      const execute: BatchExecutor = (_request, _call, done) => {
+        started++;
+        done({ results: [] });
+      };
+      port = await openPort({
+        kind,
+        clock,
+        admission,
+        unaryMethods: new Map([rpc.get, rpc.put, rpc.renew].map(({ path }) => [path, serve])),
+        streamMethods: {
+          pipeline: (requests, sink) => new BatchPipeline(terms, execute, sink).serve(requests),
+        },
+      });
+      session = connectTo(port.port);
+    });
+
+    afterEach(async () => {
+      clock.release();
+      session.destroy();
+      await port.close();
+    });
+
+    const call = (path: string, request: Uint8Array = answered): RawCall =>
+      new RawCall(session, path, framed(request));
+    const awaitStatus = async (sent: RawCall): Promise<number> => {
+      await sent.closed;
+      return Number(sent.status);
+    };
+
+    async function fillQueue(): Promise<RawCall[]> {
+      admission.charge(tickCostMax);
+      const calls = Array.from({ length: 20 }, () => call(rpc.put.path));
+      await waitUntil('all wait', () => admission.length === 20);
+      return calls;
+    }
+
+    it('D304: refuses new puts, serves renewals at once, and the waiting calls later', async () => {
+      const waiting = await fillQueue();
+      clock.jump(6000);
+      expect(admission.delayMs).to.equal(6000);
+      expect(await awaitStatus(call(rpc.put.path))).to.equal(8);
+      expect(await awaitStatus(call(rpc.renew.path))).to.equal(0);
+      expect(started).to.equal(1);
+      clock.release();
+      for (const each of waiting) expect(await awaitStatus(each)).to.equal(0);
+    });
+
+    it('never starts the calls of a client that has gone', async () => {
+      await fillQueue();
+      session.destroy();
+      await waitUntil('none waits', () => admission.length === 0);
+      clock.release();
+      await clock.settle();
+      expect(started).to.equal(0);
+    });
+
+    it('queues the batches of a pipeline', async () => {
+      admission.charge(tickCostMax);
+      const stream = call(
+        rpc.pipeline.path,
+        rpc.pipeline.request.encode({ id: 1, operations: [] }),
+      );
+      await waitUntil('it waits', () => admission.length === 1);
+      expect(started).to.equal(0);
+      clock.release();
+      expect([await awaitStatus(stream), started]).to.deep.equal([0, 1]);
+    });
+
+    it('D305: serves a read behind many that wait for a lock', async () => {
+      clock.release();
+      for (let n = 0; n < 40; n++) call(rpc.get.path, locked);
+      const free = call(rpc.get.path);
+      await awaitStatus(call(rpc.put.path));
+      expect(started).to.equal(33);
+      for (let n = 0; n < 2; n++) clock.jump(parkIntervalMs);
+      expect(await awaitStatus(free)).to.equal(0);
+    });
+  });
+
+describe('the quota of parked calls', () => {
+  it('D305: is bounded, and is free again when they end', () => {
+    const clock = new ManualClock();
+    const budget = new ReplyBudget({ limits, clock, deadlines: new Deadlines(clock) });
+    for (let round = 0; round < 2; round++) {
+      const generations: number[] = [];
+      for (let n = 0; n < 100; n++) {
+        while (budget.hasCapacity(true)) generations.push(budget.begin(true));
+        budget.parkSlowCalls();
+      }
+      expect(generations).to.have.length(256 + 32);
+      for (const generation of generations) budget.end(true, undefined, generation);
+    }
+  });
+});
+
+describe('the input of many busy gRPC connections', () => {
+  it('D302: is parsed over several ticks, in turn and without loss', async () => {
+    const clock = new HeldTicks();
+    const pacer = new InputPacer(clock);
+    const parsed: string[] = [];
+    for (const name of 'abc') {
+      const socket = new PassThrough();
+      socket.on('data', (chunk: Buffer) => {
+        if (pacer.defer(socket, chunk)) return;
+        parsed.push(chunk.toString().trim());
+        for (let n = 0; n < callsPerTickMax; n++) pacer.countCall();
+      });
+      for (const n of '12') socket.write(`${name}${n}`.padEnd(1000));
+    }
+    await clock.settle();
+    expect(parsed).to.deep.equal(['a1']);
+    clock.release();
+    await clock.settle();
+    expect(parsed).to.deep.equal(['a1', 'a2', 'b1', 'c1', 'b2', 'c2']);
+  });
+});
