@@ -28,10 +28,10 @@ export class GrpcConnection {
     });
   }
 
-  /** Starts a call. `onEnd` is not called if this connection was closed first. */
+  /** Starts a call, with several requests if it is a stream. `onEnd` is not called if this connection was closed first. */
   open<Q extends object, R extends object>(
     method: RpcMethod<Q, R>,
-    request: Q,
+    request: Q | Q[],
     handlers: { onReply(reply: R): void; onEnd(error: Error | undefined): void },
   ): ClientHttp2Stream {
     const stream = this.session.request({
@@ -67,7 +67,8 @@ export class GrpcConnection {
       if (this.isClosed) return;
       handlers.onEnd(failure === undefined ? undefined : new Error(`${method.path}: ${failure}`));
     });
-    return stream.end(frameMessage(method.request.encode(request)));
+    const frame = (message: Q): Buffer => frameMessage(method.request.encode(message));
+    return stream.end(Array.isArray(request) ? Buffer.concat(request.map(frame)) : frame(request));
   }
 
   close(): void {

@@ -1,5 +1,5 @@
 /** The heavy requests of each RPC. The compiler requires an entry for every row of the RPC table. */
-import type { LeaseId, OperationMessage } from '../../../proto/messages.js';
+import { ReadLevel, type LeaseId, type OperationMessage } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/rpc-method.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { leaseKeysMax } from '../../../src/shard/apply/leases/lease-codec.js';
@@ -45,7 +45,7 @@ interface Listing {
 function countItems<Q extends object>(
   { grpc }: HeavyClient,
   method: RpcMethod<Q, object>,
-  request: Q,
+  request: Q | Q[],
 ): Promise<string> {
   return new Promise((resolve, reject) => {
     let count = 0;
@@ -63,7 +63,7 @@ function countItems<Q extends object>(
 function defineCall<Q extends object>(
   method: RpcMethod<Q, object>,
   label: string,
-  build: (client: HeavyClient) => NoInfer<Q> | Promise<NoInfer<Q>>,
+  build: (client: HeavyClient) => NoInfer<Q | Q[]> | Promise<NoInfer<Q>>,
   options?: Options,
 ): HeavyRequest {
   const prepare = async (client: HeavyClient): Promise<Send> => {
@@ -123,6 +123,12 @@ function defineOperationLists<Q extends object>(
       'of invalid operations',
       ({ sizes }) => wrap(generate(sizes.operations, () => ({}))),
       { refusal: /operation/ },
+    ),
+    defineCall(
+      method,
+      'with too large a reply',
+      ({ sizes }) => wrap(generate(sizes.operations, () => ({ get: { key: Buffer.from('b:0') } }))),
+      { ...onBlobs, refusal: /limit/ },
     ),
     // An empty operation takes two bytes.
     defineCall(
@@ -292,14 +298,36 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
   delete: oneRecord,
   increment: oneRecord,
   grant: oneRecord,
-  batch: defineOperationLists(rpc.batch, (operations) => ({
-    header: largeReplyHeader,
-    operations,
-  })),
-  pipeline: defineOperationLists(rpc.pipeline, (operations) => ({
-    header: { ...largeReplyHeader, returnToken: true },
-    operations,
-  })),
+  batch: [
+    ...defineOperationLists(rpc.batch, (operations) => ({
+      header: largeReplyHeader,
+      operations,
+    })),
+    defineCall(rpc.batch, 'of gets with a long token', async ({ grpc, sizes }) => {
+      const operations = listKeys('k:', sizes.operations).map((key) => ({
+        get: { key, level: ReadLevel.AT_LEAST },
+      }));
+      const { header } = await grpc.call(rpc.batch, { header: { returnToken: true }, operations });
+      return { header: { token: header?.token ?? Buffer.of() }, operations };
+    }),
+  ],
+  pipeline: [
+    ...defineOperationLists(rpc.pipeline, (operations) => ({
+      header: { ...largeReplyHeader, returnToken: true },
+      operations,
+    })),
+    ...Object.entries(operationBuilders).map(([label, build]) =>
+      defineCall(
+        rpc.pipeline,
+        `of 100 batches of ${label}`,
+        ({ sizes }) =>
+          generate(100, (n) => ({
+            operations: listKeys(`g${n}:`, sizes.operations / 20).map(build),
+          })),
+        { key: 'g0:0' },
+      ),
+    ),
+  ],
   txn: [
     ...defineOperationLists(rpc.txn, (then) => ({ header: largeReplyHeader, then })),
     defineCall(

@@ -77,7 +77,7 @@ class CaseRunner {
     try {
       await redis.run([['SELECT', String(database)]]);
       await store.prepare(uses, sizes, redis);
-      await observed.moveLeadersFrom(entryNode);
+      await observed.waitForPreferredLeaders();
       const prepared = await request.prepare({ sizes, redis, grpc, cluster });
       const sharedTag = findHashTag(getDatabasePrefix(database).toString() + prepared.key);
       const order = { groups: [this.reservedTags, [sharedTag]], keepsKeys: !isFlush };
@@ -115,6 +115,7 @@ export async function measureNeighbours(options: NeighbourOptions): Promise<void
   const requests = [control, ...chosen];
   await ObservedCluster.use(options, async (observed) => {
     const runner = new CaseRunner(observed, computeSizes(options.scale));
+    await observed.moveLeadersFrom(entryNode);
     // The first run warms the nodes up.
     await runner.run(control);
     console.log('Times are in ms. Bystanders are apart from the request, or share a slot with it.');

@@ -84,14 +84,24 @@ export class ObservedCluster {
     return { result, bystanders, elections, turns: await this.takeTurns() };
   }
 
-  /** Transfers leaderships until a node has none. */
-  async moveLeadersFrom(node: number): Promise<void> {
+  /** Divides the preferred leaders of all shards between the other nodes. */
+  async moveLeadersFrom(excluded: number): Promise<void> {
+    const { admin, ids } = this.cluster;
+    const others = ids.filter((id) => id !== excluded);
+    const leaders = (await admin.topology()).shards.map(({ shardId }, n) => ({
+      shard: shardId,
+      node: others[n % others.length],
+    }));
+    await admin.changeCluster({ kind: 'setLeaders', leaders });
+  }
+
+  /** After an election, a shard returns to its preferred leader, which must not count for the next load. */
+  async waitForPreferredLeaders(): Promise<void> {
     const { cluster } = this;
-    await cluster.waitFor(`node ${node} leads no shard`, timeoutMs, async () => {
-      const led = [...(await cluster.leaders())].filter(([, leader]) => leader === node);
-      // A transfer fails if an election overtakes it, and the next poll shows what is left to do.
-      await Promise.allSettled(led.map(([groupId]) => cluster.admin.transferLeader({ groupId })));
-      return led.length === 0 && (await cluster.isAvailable());
+    const topology = await cluster.admin.topology({ timeoutMs });
+    await cluster.waitFor('every shard has its preferred leader', timeoutMs, async () => {
+      const leaders = await cluster.leaders();
+      return topology.shards.every(({ shardId, nodes }) => leaders.get(shardId) === nodes[0]);
     });
   }
 

@@ -179,6 +179,7 @@ export async function measureOverload(options: OverloadOptions): Promise<void> {
       await runLoad(observed, load, { seconds: warmUpSeconds * scale });
       let peak = 0;
       const measure = async (label: string, rate: { perSecond?: number }): Promise<number> => {
+        await observed.waitForPreferredLeaders();
         const observation = await observed.observe(order, () =>
           runLoad(observed, load, { seconds, ...rate }),
         );
