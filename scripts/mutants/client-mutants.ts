@@ -20,6 +20,22 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('processes/security/write-only', 'D63')],
   },
   {
+    name: 'wave-outlives-caller',
+    breaks: 'A long batch starts more writes after its caller was told the outcome (D310)',
+    file: 'src/api/services/waves.ts',
+    find: 'if (!this.request.hasEnded()) this',
+    replace: 'this',
+    checks: [tests('api/long-requests', 'D310')],
+  },
+  {
+    name: 'long-list-decoded',
+    breaks: 'A request with millions of empty operations is decoded in one turn (D311)',
+    file: 'src/wire/list-length.ts',
+    find: 'length > lengthMax ? length : undefined',
+    replace: 'undefined',
+    checks: [tests('api/long-requests', 'D311')],
+  },
+  {
     name: 'client-keeps-fragments',
     breaks: 'A resumed watch repeats the fragments of a broken call (D163)',
     file: 'src/client/coordination/watch-stream.ts',

@@ -50,6 +50,8 @@ import { memoryBytesMax } from '../../src/resp/scripts/lua-values.js';
 import { prefixesMax } from '../../src/resp/tracking/tracking-commands.js';
 import { leasesPerTransactionMax, leaseTtlMsMax, leaseTtlMsMin } from '../../src/router/convert.js';
 import { permitsMax, waitingCallsMax } from '../../src/router/views/view-permits.js';
+import { tokenPositionsMax } from '../../src/router/session-token.js';
+import { refusedBatchLengthMax } from '../../src/api/grpc/stream-handlers.js';
 import { leaseKeyBytesMax, leaseKeysMax } from '../../src/shard/apply/leases/lease-codec.js';
 import { largeResultsBytesMax, resultBytesMax } from '../../src/shard/apply/sessions/sessions.js';
 import { sessionDeadlineMsMax } from '../../src/shard/base/shard-errors.js';
@@ -112,9 +114,10 @@ const requests: readonly Row[] = [
   [
     'operations in a batch or transaction',
     count(defaultLimits.batchLengthMax),
-    tooLarge,
+    `${tooLarge}. A batch that also exceeds ${count(refusedBatchLengthMax)} ends its Pipeline`,
     '--batch-length-max',
   ],
+  ['positions in a session token', count(tokenPositionsMax), tooLarge],
   [
     'reply to a batch or transaction',
     `${size(defaultLimits.replyBytesMax)}; on a Pipeline and in the client library ${size(defaultLimits.largeReplyBytesMax)}`,

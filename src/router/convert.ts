@@ -64,6 +64,14 @@ export function overLimitError(
   });
 }
 
+export function tooManyError(
+  what: 'operations' | 'leases',
+  length: number,
+  limits: ApiLimits,
+): KvError {
+  return overLimitError(`number of ${what}`, length, limits.batchLengthMax, '--batch-length-max');
+}
+
 export function isValidKey({ length }: Uint8Array, limits: ApiLimits): boolean {
   return length > 0 && length <= limits.keyBytesMax;
 }
@@ -243,13 +251,7 @@ export function parseTransaction(request: TxnRequest, limits: ApiLimits): Transa
   );
   const length = compare.length + whenTrue.length + whenFalse.length;
   if (length === 0) throw invalid('the transaction is empty: give compare, then or else');
-  if (length > limits.batchLengthMax)
-    throw overLimitError(
-      'number of operations',
-      length,
-      limits.batchLengthMax,
-      '--batch-length-max',
-    );
+  if (length > limits.batchLengthMax) throw tooManyError('operations', length, limits);
   const leases = groupKeysByLease([...whenTrue, ...whenFalse]).length;
   if (leases > leasesPerTransactionMax)
     throw overLimitError('number of leases', leases, leasesPerTransactionMax);
@@ -349,6 +351,17 @@ export function parseOutcome(message: OperationResultMessage | undefined): Opera
     case 'increment':
       return { kind: 'increment', value: result.reply.value, revision: result.reply.revision };
   }
+}
+
+/** Converts the results of a transaction. Its omitted values share their errors, which are costly to create. */
+export function parseTxnOutcomes(messages: readonly OperationResultMessage[]): OperationOutcome[] {
+  const failures = new Map<string, OperationOutcome>();
+  return messages.map((message) => {
+    if (!message.error) return parseOutcome(message);
+    const failure = failures.get(message.error.message) ?? parseOutcome(message);
+    failures.set(message.error.message, failure);
+    return failure;
+  });
 }
 
 export function missingResultError(): KvError {

@@ -31,6 +31,7 @@ import type { Level } from './read-level.js';
 import { decodeToken, encodeToken, filterPositions, type Positions } from './session-token.js';
 import {
   parseOutcome,
+  parseTxnOutcomes,
   toCompareMessage,
   toOperationMessage,
   missingResultError,
@@ -191,7 +192,7 @@ function buildForwardedTransaction(
         kind: 'transaction',
         succeeded,
         revision,
-        results: results.map(parseOutcome),
+        results: parseTxnOutcomes(results),
       };
       return { results: [outcome], ...readReplyOfOneWrite(header, context) };
     },
@@ -333,7 +334,7 @@ function readReplyMetadata(
   const positions: Positions = decodeToken(header, clusterId);
   return {
     logTimeMs: header?.logTimeMs ?? 0,
-    getPositions: (key) => [...filterPositions(positions, slotOf(key)).values()],
+    getPositions: (key) => [...filterPositions(positions, [slotOf(key)]).values()],
   };
 }
 

@@ -75,9 +75,11 @@ export function toWriteOutcome(
 ): WriteOutcome {
   if (result.kind !== 'transaction' && result.kind !== 'leftOut') return result;
   const { bytes: size, bytesMax: limit } = budget ?? { bytes: 0, bytesMax: 0 };
+  // Thousands of values may be omitted, and an error is costly to create.
+  const errors: Partial<Record<ValueOrigin, KvError>> = {};
   const toOperationOutcome = (each: OperationResult): OperationOutcome =>
     each.kind === 'leftOut'
-      ? { kind: 'failed', error: valueOmittedError(each.of, { size, limit }) }
+      ? { kind: 'failed', error: (errors[each.of] ??= valueOmittedError(each.of, { size, limit })) }
       : each;
   if (result.kind !== 'transaction') return toOperationOutcome(result);
   return { ...result, results: result.results.map(toOperationOutcome) };

@@ -8,6 +8,11 @@ import { KvError, invalid, messageOf } from '../errors.js';
 import { isPin } from '../slots/pins.js';
 import { toSlotOrPin, pinSlotMax, slotCount, type Slot } from '../slots/slot.js';
 import { mergePosition, type SlotPosition } from '../shard/reads/slot-position.js';
+import { findExcessLength } from '../wire/list-length.js';
+import { overLimitError } from './convert.js';
+
+/** This leaves room for every slot and pin twice, as in two concatenated tokens. */
+export const tokenPositionsMax = 131_072;
 
 const tokenCodec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 
@@ -41,10 +46,20 @@ export function decodeToken(
   return found;
 }
 
-/** Returns the positions of one hash slot and of all pins (dedicated slots for a key or prefix). */
-export function filterPositions(positions: Positions, slot: Slot): Positions {
-  if (positions.size === 0) return noPositions;
-  return new Map([...positions].filter(([each]) => each === slot || isPin(each)));
+/** Remembers the pins of each token, because a batch filters one token many times. */
+const pinsByPositions = new WeakMap<Positions, readonly Slot[]>();
+
+/** Returns the positions of some hash slots and of all pins (dedicated slots for a key or prefix). */
+export function filterPositions(positions: Positions, hashSlots: readonly Slot[]): Positions {
+  if (positions.size === 0 || hashSlots.length === 0) return noPositions;
+  const pins = pinsByPositions.get(positions) ?? [...positions.keys()].filter(isPin);
+  pinsByPositions.set(positions, pins);
+  const found = new Map<Slot, SlotPosition>();
+  for (const slot of [...hashSlots, ...pins]) {
+    const position = positions.get(slot);
+    if (position !== undefined) found.set(slot, position);
+  }
+  return found;
 }
 
 /** Builds the token field of a reply, if the request asked for a token. */
@@ -64,6 +79,9 @@ export function encodeToken(positions: Iterable<SlotPosition>, clusterId: string
 }
 
 function decodeTokenMessage(token: Uint8Array): SessionTokenMessage {
+  const length = findExcessLength.token(token, tokenPositionsMax);
+  if (length !== undefined)
+    throw overLimitError('number of positions in header.token', length, tokenPositionsMax);
   try {
     return tokenCodec.decode(token);
   } catch (error) {

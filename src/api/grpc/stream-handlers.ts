@@ -4,15 +4,23 @@
  */
 import type { Codec } from '../../../proto/definitions.js';
 import type { BatchRequest } from '../../../proto/messages.js';
+import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError, messageOf } from '../../errors.js';
+import { tooManyError } from '../../router/convert.js';
 import { encodeWatchReply } from '../../watch/key-events.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
+import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { unreadMsMax, type ReplySink, type StreamMethods } from './stream-methods.js';
 import type { StreamingCall } from './streaming-call.js';
 
 /** A Pipeline queues as many replies as grpc-js would, so that its batches can run concurrently. */
 const pipelineLimits = { repliesMax: 16, msMax: unreadMsMax };
+/**
+ * A batch with too many operations gets an error for each. Beyond this length it ends its Pipeline
+ * instead, because the errors would exceed the 4 MiB that gRPC clients accept.
+ */
+export const refusedBatchLengthMax = 50_000;
 /** After its watch has ended, a client has this long to read the remaining replies and the status. */
 const unreadWatchGraceMs = 5000;
 
@@ -50,7 +58,7 @@ export function createPipelineHandler(
 ): (requests: AsyncIterable<Uint8Array>, call: StreamingCall) => Promise<void> {
   return (requests, call) =>
     pipeline(
-      decodeBatches(requests),
+      decodeBatches(requests, call.terms.limits),
       createSink(call, (reply) => call.send(encodeBatchReply(reply), pipelineLimits)),
     );
 }
@@ -92,11 +100,23 @@ function createSink<T>(call: StreamingCall, send: ReplySink<T>['send']): ReplySi
   };
 }
 
-async function* decodeBatches(requests: AsyncIterable<Uint8Array>): AsyncGenerator<BatchRequest> {
-  for await (const bytes of requests) yield parseBatch(bytes);
+async function* decodeBatches(
+  requests: AsyncIterable<Uint8Array>,
+  limits: ApiLimits,
+): AsyncGenerator<BatchRequest> {
+  for await (const bytes of requests) yield parseBatch(bytes, limits);
 }
 
-function parseBatch(message: Uint8Array): BatchRequest {
+function parseBatch(message: Uint8Array, limits: ApiLimits): BatchRequest {
+  const length = findExcessLength.batch(
+    message,
+    Math.max(limits.batchLengthMax, refusedBatchLengthMax),
+  );
+  if (length !== undefined) {
+    const refusal = tooManyError('operations', length, limits);
+    // Earlier batches of the stream may be in flight.
+    throw new KvError(refusal.message, { ...refusal.fields, outcome: 'unknown' });
+  }
   try {
     return decodeBatch(message);
   } catch (cause) {

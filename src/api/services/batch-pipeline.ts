@@ -24,6 +24,7 @@ import { toErrorDetail, toKvError } from '../../wire/status.js';
 import { deadlineError, computeDeadline } from '../grpc/unary-call.js';
 import type { CallContext, RpcEnvironment, UnaryDone } from '../../router/unary.js';
 import { TransientSet } from '../../transient-map.js';
+import { batchWaves } from './waves.js';
 
 /**
  * The maximum number of batches in flight per stream. Further requests stay unread, which applies
@@ -78,7 +79,14 @@ export class BatchPipeline {
 
   private async serveBatches(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
     const { batchesInFlight } = this;
+    let operationCount = 0;
     for await (const request of requests) {
+      // One read from the socket can bring many batches, and awaiting those does not yield.
+      if (operationCount >= batchWaves.length) {
+        await new Promise<void>((resolve) => this.environment.clock.atEndOfTick(resolve));
+        operationCount = 0;
+      }
+      operationCount += request.operations?.length ?? 0;
       const mayBeLarge = request.operations?.some(returnsValue) === true;
       const reservation = this.environment.memory?.reserve(estimateBatchBytes(request));
       if (!this.hasCapacity(mayBeLarge)) await this.waitForCapacity(mayBeLarge);

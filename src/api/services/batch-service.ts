@@ -2,7 +2,7 @@
  * Implements the Batch and Pipeline RPCs by scatter-gather. A batch holds many independent
  * operations, and is split into sub-batches by shard. The writes for one shard become one Raft
  * command, and its reads become one read request. A sub-batch for a remote shard is forwarded as a
- * batch of its own.
+ * batch of its own. A long batch does all this in waves (`waves.ts`).
  *
  * The operations of a batch execute in no particular order. For example, a get may or may not see a
  * put in the same batch.
@@ -16,6 +16,7 @@ import {
   type ReplyHeader,
 } from '../../../proto/messages.js';
 import type { KvError } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
 import type { Write } from '../../shard/apply/command.js';
 import { growsData, readsLeaseMembers } from '../../shard/apply/commands/write-slot.js';
 import type { ReplyBudget } from '../../shard/shard.js';
@@ -24,7 +25,7 @@ import { slotOf, type Slot } from '../../slots/slot.js';
 import { BatchPipeline, operationOverheadBytes } from './batch-pipeline.js';
 import { authorizeOperation } from '../../router/rpc-permissions.js';
 import {
-  overLimitError,
+  tooManyError,
   toResultMessage,
   requireOperationBody,
   parseWrite,
@@ -51,16 +52,19 @@ import {
 } from '../../router/session-token.js';
 import { toErrorDetail, toKvError } from '../../wire/status.js';
 import type { CallContext, RpcEnvironment, UnaryDone, UnaryMethod } from '../../router/unary.js';
+import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { isWrite, unwrapOperation } from '../../wire/operations.js';
 import { isOperationOutcome, roundNeeded, type WriteResults } from '../../router/outcomes.js';
 import { coordinateWrite, isKnownToSpanSlots } from '../../router/round-writes.js';
 import { readRequestOptions } from './request-header.js';
+import { batchWaves, Waves } from './waves.js';
 
 const { request: requestCodec, reply: replyCodec } = rpc.batch;
 
 interface ReadOperation {
   readonly key: Uint8Array;
+  /** The level, with the positions of the operation's own session token. */
   readonly level: Level;
 }
 
@@ -94,6 +98,11 @@ export class BatchService {
 
   /** Handles the unary Batch RPC, from encoded request to encoded reply. */
   readonly handleUnaryBatch: UnaryMethod = (bytes, call, done) => {
+    const length = findExcessLength.batch(bytes, this.options.limits.batchLengthMax);
+    if (length !== undefined) {
+      done(tooManyError('operations', length, this.options.limits), undefined);
+      return;
+    }
     let request: BatchRequest;
     try {
       request = requestCodec.decode(bytes);
@@ -142,19 +151,11 @@ export class BatchService {
     if (operations.length === 0) {
       reject(invalid('the batch is empty: give at least one operation'), undefined);
     } else if (operations.length > batchLengthMax) {
-      reject(
-        overLimitError(
-          'number of operations',
-          operations.length,
-          batchLengthMax,
-          '--batch-length-max',
-        ),
-        undefined,
-      );
+      reject(tooManyError('operations', operations.length, this.options.limits), undefined);
     } else if (call.reservation?.isRefused === true) {
       reject(call.reservation.createError(), undefined);
     } else {
-      const { dispatch, limits, onBatch } = this.options;
+      const { dispatch, limits, clock, onBatch } = this.options;
       const record = call.forwarded ? undefined : onBatch?.();
       const onReply = (reply: BatchReply): void => {
         let [answered, errors] = [operations.length, 0];
@@ -166,7 +167,7 @@ export class BatchService {
         record?.(answered, errors);
         done(reply);
       };
-      new BatchExecution(dispatch, limits, request, call, onReply).start((error) => {
+      new BatchExecution(dispatch, limits, request, call, onReply).start(clock, (error) => {
         if (!isRedirect(error?.code ?? '', error?.fields ?? {}))
           record?.(operations.length, operations.length);
         reject(error, undefined);
@@ -224,6 +225,7 @@ class BatchExecution {
   readonly isMerged: boolean;
   private readonly results: (OperationResultMessage | undefined)[];
   private pendingResultCount: number;
+  private waves: Waves | undefined;
   /** The retryable errors so far, from operations that may succeed later or on another node. */
   private readonly retryableErrors: KvError[] = [];
   private rejectBatch: UnaryDone = () => undefined;
@@ -269,7 +271,7 @@ class BatchExecution {
     this.pendingResultCount = this.operations.length;
   }
 
-  start(reject: UnaryDone): void {
+  start(clock: Clock, reject: UnaryDone): void {
     this.rejectBatch = reject;
     try {
       this.requestPositions = decodeToken(this.request.header, this.dispatch.clusterId);
@@ -277,11 +279,26 @@ class BatchExecution {
       reject(toKvError(error), undefined);
       return;
     }
+    const operationCount = this.operations.length;
+    // The node that forwards a batch has chosen its length, and expects one log entry for it.
+    if (operationCount <= batchWaves.length || this.call.forwarded) {
+      this.startOperations(0, operationCount);
+      return;
+    }
+    this.waves = new Waves(clock, batchWaves, {
+      operationCount,
+      hasEnded: () => this.call.ended,
+      startOperations: (start, end) => this.startOperations(start, end),
+    });
+    this.waves.startWave();
+  }
+
+  private startOperations(start: number, end: number): void {
     const writes: RoutedOperation<Write>[] = [];
     const reads = new Map<string, RoutedOperation<ReadOperation>[]>();
-    for (const [index, message] of this.operations.entries()) {
+    for (let index = start; index < end; index++) {
       try {
-        this.classifyOperation(index, message, writes, reads);
+        this.classifyOperation(index, this.operations[index] ?? {}, writes, reads);
       } catch (error) {
         this.failOperation(index, toKvError(error));
       }
@@ -314,8 +331,7 @@ class BatchExecution {
       return;
     }
     checkKey(key, this.limits);
-    const positions = own.size > 0 ? own : filterPositions(this.requestPositions, home);
-    const level = parseReadLevel(body.request, positions);
+    const level = parseReadLevel(body.request, own);
     const bounded = level.kind === 'stale' || level.kind === 'atLeast';
     const name = bounded ? `${level.kind} ${level.maxStalenessMs}` : level.kind;
     const group = reads.get(name);
@@ -433,7 +449,7 @@ class BatchExecution {
     if (first === undefined) return;
     const request = Object.assign(this.buildSubBatchRequest(subBatch, this.readBudget), {
       keys: subBatch.map(({ operation }) => operation.key),
-      level: mergeReadLevels(subBatch.map(({ operation }) => operation.level)),
+      level: mergeReadLevels(subBatch, this.requestPositions),
     });
     this.dispatch.read(request, (error, result) => {
       // Retry the reads one by one, so that only the read with the mismatched session token fails.
@@ -552,6 +568,7 @@ class BatchExecution {
 
   private setResult(index: number, result: OperationResultMessage): void {
     this.results[index] = result;
+    this.waves?.onAnswer();
     this.pendingResultCount -= 1;
     if (this.pendingResultCount > 0) return;
     const [error] = this.retryableErrors;
@@ -586,13 +603,22 @@ function groupBySlot<T>(
 
 /**
  * Merges read levels of the same kind and staleness bound into one level that satisfies them all.
+ * A read without positions of its own takes those of the batch.
  */
-function mergeReadLevels(levels: readonly Level[]): Level {
-  const [first = { kind: 'linearizable' }] = levels;
+function mergeReadLevels(
+  reads: readonly RoutedOperation<ReadOperation>[],
+  batchPositions: Positions,
+): Level {
+  const first = reads[0]?.operation.level ?? { kind: 'linearizable' };
   if (first.kind !== 'atLeast') return first;
   const positions = new Map<Slot, SlotPosition>();
-  for (const level of levels)
-    if (level.kind === 'atLeast')
-      for (const position of level.positions.values()) mergePosition(positions, position);
+  const hashSlots: Slot[] = [];
+  for (const { operation, home } of reads) {
+    const { level } = operation;
+    if (level.kind !== 'atLeast' || level.positions.size === 0) hashSlots.push(home);
+    else for (const position of level.positions.values()) mergePosition(positions, position);
+  }
+  for (const position of filterPositions(batchPositions, hashSlots).values())
+    mergePosition(positions, position);
   return { ...first, positions };
 }

@@ -18,6 +18,7 @@ import {
   parseSession,
   parseTransaction,
   parseWrite,
+  tooManyError,
 } from '../../router/convert.js';
 import {
   authorizeGet,
@@ -34,6 +35,7 @@ import { assumedValueBytes, type TxnAdmission } from './txn-admission.js';
 import { decodeToken, buildReplyToken } from '../../router/session-token.js';
 import type { CallContext, UnaryDone, UnaryMethod, UnaryMethods } from '../../router/unary.js';
 import type { WriteKind, WriteBody } from '../../wire/operations.js';
+import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { writeKinds } from '../../wire/operations.js';
 import { roundNeeded, type WriteOutcome, type WriteResults } from '../../router/outcomes.js';
@@ -166,6 +168,8 @@ export class KvService {
   }
 
   private handleTxn(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+    const length = findExcessLength.txn(bytes, this.limits.batchLengthMax);
+    if (length !== undefined) throw tooManyError('operations', length, this.limits);
     const request = decodeRequest(rpc.txn, bytes);
     const operation = parseTransaction(request, this.limits);
     if (call.access !== undefined) authorizeTransaction(call.access, request);

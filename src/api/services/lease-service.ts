@@ -6,7 +6,7 @@ import type { RenewResult } from '../../../proto/messages.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError, type ErrorCode } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
-import { missingResultError, overLimitError, parseLeaseId } from '../../router/convert.js';
+import { missingResultError, parseLeaseId, tooManyError } from '../../router/convert.js';
 import type { Dispatch, RequestContext } from '../../router/dispatch.js';
 import { buildForwardedLeaseRead } from '../../router/forwarded-request.js';
 import { toRejectionError } from '../../router/rejections.js';
@@ -14,10 +14,12 @@ import { decodeToken } from '../../router/session-token.js';
 import type { CallContext, UnaryDone, UnaryMethods } from '../../router/unary.js';
 import type { LeaseId } from '../../shard/apply/command.js';
 import { readLeaseInRound } from '../../shard/transactions/grpc/txn-executor.js';
+import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { GrpcStatus, toErrorDetail, toGrpcStatus, toKvError } from '../../wire/status.js';
 import { catchErrors, decodeRequest } from './kv-service.js';
 import { readRequestOptions } from './request-header.js';
+import { renewalWaves, Waves } from './waves.js';
 
 /**
  * The part of its time after which a renewal of several leases is answered at the latest. One
@@ -88,15 +90,11 @@ export class LeaseService {
 
   private readonly handleRenew = catchErrors((bytes, call, done) => {
     const { dispatch, limits } = this.options;
+    const length = findExcessLength.renew(bytes, limits.batchLengthMax);
+    if (length !== undefined) throw tooManyError('leases', length, limits);
     const { header, leases = [] } = decodeRequest(rpc.renew, bytes);
     if (leases.length === 0) throw invalid('leases is empty: name at least one lease');
-    if (leases.length > limits.batchLengthMax)
-      throw overLimitError(
-        'number of leases',
-        leases.length,
-        limits.batchLengthMax,
-        '--batch-length-max',
-      );
+    if (leases.length > limits.batchLengthMax) throw tooManyError('leases', leases.length, limits);
     decodeToken(header, dispatch.clusterId);
     dispatch.requireLeases();
     const context = readRequestOptions(header, call);
@@ -120,7 +118,8 @@ export class LeaseService {
     const reply = (): void => {
       pendingCount = 0;
       cancelTimer();
-      const all = results.map((each) => each ?? noAnswerError());
+      let noAnswer: KvError | undefined;
+      const all = results.map((each) => each ?? (noAnswer ??= noAnswerError()));
       const [first] = all;
       // Clients and proxies try another node only if the whole RPC fails (rule D200).
       if (isRoutingError(first) && all.every(isRoutingError))
@@ -129,12 +128,20 @@ export class LeaseService {
     };
     const cancelTimer = clock.after((call.deadlineMs - clock.monotonicMs()) * waitShareMax, reply);
     call.mayHaveApplied = true;
-    for (const [n, lease] of leases.entries())
-      this.renewOne(lease, { ...context, call: createOwnCall(call) }, (result) => {
-        if (pendingCount === 0) return;
-        results[n] = result;
-        if (--pendingCount === 0) reply();
-      });
+    const waves = new Waves(clock, renewalWaves, {
+      operationCount: leases.length,
+      hasEnded: () => call.ended || pendingCount === 0,
+      startOperations: (start, end) => {
+        for (const [n, lease] of leases.slice(start, end).entries())
+          this.renewOne(lease, { ...context, call: createOwnCall(call) }, (result) => {
+            if (pendingCount === 0) return;
+            results[start + n] = result;
+            waves.onAnswer();
+            if (--pendingCount === 0) reply();
+          });
+      },
+    });
+    waves.startWave();
   }
 
   /** Calls `done` exactly once, with the lease's TTL or an error. */

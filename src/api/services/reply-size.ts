@@ -52,16 +52,16 @@ export function fitResultsToLimit(
   { bytes, bytesMax }: { readonly bytes: number; readonly bytesMax: number },
 ): OperationResultMessage[] {
   const left = [...results];
+  const replacements: Partial<Record<ValueOrigin, OperationResultMessage>> = {};
   let excess = bytes - bytesMax;
   for (const isCandidate of [isRead, isWrite])
     for (let at = left.length - 1; at >= 0 && excess > 0; at--) {
       const result = left[at] ?? {};
       const saved = countValueBytes(result) - errorBytesMax;
       if (saved <= 0 || !isCandidate(result)) continue;
-      left[at] = {
-        error: toErrorDetail(
-          valueOmittedError(classifyResult(result), { size: bytes, limit: bytesMax }),
-        ),
+      const origin = classifyResult(result);
+      left[at] = replacements[origin] ??= {
+        error: toErrorDetail(valueOmittedError(origin, { size: bytes, limit: bytesMax })),
       };
       excess -= saved;
     }

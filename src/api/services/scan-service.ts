@@ -148,7 +148,7 @@ export class ScanService {
       collections: request.collections ?? false,
       level: parseReadLevel(
         request,
-        slot === undefined ? positions : filterPositions(positions, slot),
+        slot === undefined ? positions : filterPositions(positions, [slot]),
       ),
     };
   }

@@ -101,6 +101,7 @@ for (const kind of endpointKinds) {
       ['no batch', Buffer.alloc(0), '0'],
       ['half a batch', batchOf(1).subarray(0, 8), '0'],
       ['an undecodable batch', framed(Buffer.of(0xff)), '13'],
+      ['a million empty operations', framed(Buffer.alloc(2e6, Buffer.of(0x1a, 0))), '3'],
       ['a batch above the limit', Buffer.of(0, 1, 0, 0, 0), '8'],
     ] as const)
       it(`ends with status ${status} after ${what}`, async () => {

@@ -1,0 +1,65 @@
+/**
+ * Starts the independent operations of a long request in waves (rule D310). If all started at once,
+ * every node would also decode, apply and answer them in one event-loop turn each.
+ *
+ * A wave starts when all earlier operations are answered, but at the latest after `waitMsMax`, so that
+ * a locked slot or a dead shard cannot hold up the others. No wave starts after the request has ended.
+ */
+import type { Cancel, Clock } from '../../observe/clock.js';
+
+export interface WaveLimits {
+  /** The number of operations in a wave. */
+  readonly length: number;
+  readonly waitMsMax: number;
+}
+
+/** A wave of puts takes each node about 15 ms. */
+export const batchWaves: WaveLimits = { length: 1000, waitMsMax: 100 };
+/** A renewal costs more, because it is routed alone, and it must not wait long. */
+export const renewalWaves: WaveLimits = { length: 250, waitMsMax: 10 };
+
+export interface WaveRequest {
+  readonly operationCount: number;
+  hasEnded(): boolean;
+  /** Starts the operations from index `start` up to, but not including, `end`. */
+  startOperations(start: number, end: number): void;
+}
+
+export class Waves {
+  private readonly clock: Clock;
+  private readonly limits: WaveLimits;
+  private readonly request: WaveRequest;
+  private startedCount = 0;
+  private answeredCount = 0;
+  /** Set while another wave waits for answers. */
+  private cancelTimer: Cancel | undefined;
+
+  constructor(clock: Clock, limits: WaveLimits, request: WaveRequest) {
+    this.clock = clock;
+    this.limits = limits;
+    this.request = request;
+  }
+
+  /** The request calls this once. The later waves follow by themselves. */
+  startWave(): void {
+    const { request, limits, startedCount: start } = this;
+    this.startedCount = Math.min(start + limits.length, request.operationCount);
+    if (this.startedCount < request.operationCount)
+      this.cancelTimer = this.clock.after(limits.waitMsMax, () => this.scheduleWave());
+    request.startOperations(start, this.startedCount);
+  }
+
+  /** Called once for each operation, possibly while it starts. */
+  onAnswer(): void {
+    if (++this.answeredCount === this.startedCount) this.scheduleWave();
+  }
+
+  private scheduleWave(): void {
+    if (this.cancelTimer === undefined) return;
+    this.cancelTimer();
+    this.cancelTimer = undefined;
+    this.clock.atEndOfTick(() => {
+      if (!this.request.hasEnded()) this.startWave();
+    });
+  }
+}
