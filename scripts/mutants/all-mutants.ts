@@ -28,6 +28,7 @@ import { redisRoundMutants } from './redis-round-mutants.js';
 import { serviceMutants } from './service-mutants.js';
 import { sessionBufferMutants } from './session-buffer-mutants.js';
 import { speedMutants } from './speed-mutants.js';
+import { stagedRoundMutants } from './staged-round-mutants.js';
 import { storageMutants } from './storage-mutants.js';
 import { timeMutants } from './time-mutants.js';
 import { txnExecutorMutants } from './txn-executor-mutants.js';
@@ -43,6 +44,7 @@ export const allMutants: readonly Mutant[] = [
   ...clientMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...chunkMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...coordinatorMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...stagedRoundMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -34,7 +34,7 @@ export const coordinatorMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'txn-no-check',
     breaks: 'A read-only transaction returns values that have changed since it read them (T8)',
-    file: `${directory}/coordinator-reader.ts`,
+    file: `${directory}/read-check.ts`,
     find: "if (vote !== 'valid') calls.fail(",
     replace: 'if (vote === undefined) calls.fail(',
     checks: safety('T8'),
@@ -50,7 +50,7 @@ export const coordinatorMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'repeated-round-takes-new-jobs',
     breaks: 'One transaction makes all others conflict without end (D241)',
-    file: `${directory}/coordinator.ts`,
+    file: `${directory}/settlement.ts`,
     find: 'queue.regroupAfterConflict(entries);',
     replace: '',
     checks: [tests('shard/transactions/caller-isolation', 'D241')],

@@ -16,7 +16,7 @@ export const participantMutants: readonly Mutant[] = [
     section: 'service',
     breaks: 'The next round gets a slot before the waiting writes (D171)',
     file: 'src/shard/transactions/participant/reservations.ts',
-    find: 'for (const { slot } of event.prepared.parts) turns.giveTurn(slot);',
+    find: 'for (const slot of event.prepared.slots) turns.giveTurn(slot);',
     replace: '',
     checks: [tests('shard/transactions/slot-turns', 'D171')],
   },

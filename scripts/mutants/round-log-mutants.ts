@@ -16,7 +16,7 @@ export const roundLogMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'txn-no-read-lock',
     breaks: 'A slot that a round has only read is not locked (T2)',
     file: 'src/shard/apply/transactions/lock-table.ts',
-    find: 'for (const { slot } of prepared.parts) this.bySlot.set(',
+    find: 'for (const slot of prepared.slots) this.bySlot.set(',
     replace:
       'for (const { slot, changes } of prepared.parts) if (changes.length > 0) this.bySlot.set(',
     checks,

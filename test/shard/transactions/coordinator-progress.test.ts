@@ -137,6 +137,7 @@ describe('the progress of transactions', () => {
       await new Promise<void>((resolve) => world.clock.after(1500, resolve));
       await store.set(b, '1');
     });
+    job.isHeavy = true;
     await world.run(job);
     expect(job.executions).to.equal(1);
   });
@@ -222,13 +223,12 @@ describe('the progress of transactions', () => {
     expect(await world.finalValues([a, b])).to.deep.equal(['xy', 'xy']);
   });
 
-  it('limits the keys of a job, its reads and its writes', async () => {
+  it('limits the keys of a job, its reads, and below level 6 its writes', async () => {
+    const tooMany = TextJob.getAll(new Array<string>(65_537).fill(a));
+    expectError(world.submit(tooMany), 'KV_TOO_LARGE', '65536 keys');
+    world.level = 5;
     const keys = Array.from({ length: 10_000 }, (_, n) => `{${b}}${n}`);
     expectError(world.submit(TextJob.getAll([a, ...keys])), 'KV_TOO_LARGE', '10000 keys');
-    const loading: TextJob = new TextJob([a], ({ reader }) =>
-      reader.load(keys.map(bytes), loading),
-    );
-    expectError(await world.outcome(world.submit(loading)), 'KV_TOO_LARGE', '10000 keys');
     const value = 'v'.repeat(900 * KiB);
     const writing = world.submit(TextJob.setAll([a, a2, b, b2, c], value));
     expectError(await world.outcome(writing), 'KV_TOO_LARGE', '4194304');
@@ -238,7 +238,7 @@ describe('the progress of transactions', () => {
       const query = { kind: 'record', recordKind: KeyKind.value, key: bytes(b) } as const;
       for (;;) await reader.find(bytes(b))?.slot.query(query);
     });
-    expectError(await world.outcome(world.submit(reading)), 'KV_TOO_LARGE', '41943040 bytes');
+    expectError(await world.outcome(world.submit(reading)), 'KV_TOO_LARGE', '134217728 bytes');
   });
 
   it('limits the waiting jobs', () => {

@@ -172,10 +172,9 @@ describe('reservations', () => {
     const next = track(round(6).reserve('a'));
     await reserving(7, 'b');
     await served.written(write(put('a', 'direct')));
-    expect(next.isPending).to.equal(true);
+    expect(next.value?.kind).to.equal('occupied');
     exclusion.end();
-    await served.settle();
-    expect(listValues(next.value)).to.deep.equal(['direct']);
+    expect(listValues(await round(6).reserve('a'))).to.deep.equal(['direct']);
   });
 
   it('T9: makes an exclusion wait for a proposed prepare and then for its lock', async () => {
@@ -188,7 +187,11 @@ describe('reservations', () => {
     expect(free.isPending).to.equal(true);
     await holder.finish();
     await served.settle();
-    expect([free.isPending, free.error, older.isPending]).to.deep.equal([false, undefined, true]);
+    expect([free.isPending, free.error, older.value?.kind]).to.deep.equal([
+      false,
+      undefined,
+      'occupied',
+    ]);
   });
 
   it('fails an exclusion with the coordinator of a lock that stays', async () => {

@@ -4,8 +4,8 @@ import { transactionCounts } from '../../../src/observe/transaction-counts.js';
 import { readMachineRecords } from '../../../src/shard/apply/codecs/machine-records.js';
 import type { Stage } from '../../../src/shard/apply/transactions/stage.js';
 import { ReadOnlyRunner } from '../../../src/shard/transactions/coordinator/read-only-runner.js';
-import { stateMachineKey } from '../../../storage/index.js';
-import { put, write } from '../support/command-texts.js';
+import { KeyKind, stateMachineKey } from '../../../storage/index.js';
+import { bytes, put, write } from '../support/command-texts.js';
 import { besideKey, listLargeKeys, smallRounds } from './small-rounds.js';
 import { textExecutor, TextJob } from './text-jobs.js';
 import { keyOn, World } from './world.js';
@@ -131,6 +131,27 @@ describe('staged rounds', () => {
     expect((await world.outcome(beside)).result).to.deep.equal([undefined, undefined]);
     await world.outcome(within);
     expect(() => within.result).to.throw('needs a round');
+  });
+
+  it('T8: invalidates a scan of a slot that is locked before the check, whatever the footprint', async () => {
+    const checks = world.link.hold('check');
+    const range = {
+      kind: KeyKind.value,
+      start: bytes(''),
+      end: undefined,
+      reverse: false,
+      lengthMax: 9,
+    };
+    const scan = new TextJob([b], async (store) => {
+      await store.get(b);
+      return store.reader.find(bytes(b))?.slot.query({ kind: 'page', range });
+    });
+    new ReadOnlyRunner(world).submit(scan, textExecutor);
+    await world.until('the scan has run', () => checks.calls.length > 0);
+    await holdAfterLocks(TextJob.setAll(keys, 'x'));
+    checks.release();
+    await world.outcome(scan);
+    expect(() => scan.result).to.throw('needs a round');
   });
 
   it('T2: keeps a key that the job has only read in the footprint', async () => {
