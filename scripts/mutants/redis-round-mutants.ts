@@ -30,8 +30,8 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'failed-job-restarts-in-round',
     breaks: 'A job whose outcome is unknown runs again in a round',
     file: 'src/resp/execution/job-router.ts',
-    find: 'error !== undefined && needsRound(job, error)',
-    replace: 'error !== undefined',
+    find: ' && needsRound(job, error)',
+    replace: '',
     checks: [tests('resp/execution/job-router', 'D177')],
   },
 ];

@@ -44,6 +44,7 @@ import type { Reply } from '../protocol/reply.js';
 import { buildKeyScan, type KeyPageRequest } from '../commands/support/key-scan.js';
 import { PutSessions, type KeyWrite } from './put-sessions.js';
 import { RequestBatcher } from './request-batcher.js';
+import { WorkMeter } from '../../shard/values/work-meter.js';
 
 export interface StoreOptions {
   /** The request router, which executes a request on the local replica or forwards it. */
@@ -316,7 +317,12 @@ export class Store {
       request.waitForRelay?.()?.then(() => replies) ?? replies;
     if (first === undefined)
       return execute(
-        new TransactionKeyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }),
+        new TransactionKeyspace({
+          nowMs: clock.wallMs(),
+          found: [],
+          random: Math.random,
+          work: new WorkMeter(() => this.waitForTurn()),
+        }),
       ).then((replies) => {
         onCommitted?.();
         return afterRelay(replies);

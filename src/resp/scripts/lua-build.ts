@@ -71,6 +71,11 @@ export interface LuaWatchdog {
 
 let meteredModule: object | undefined;
 
+/** Compiles the build, unless this thread has already done so. */
+export function loadMeteredModule(): object {
+  return (meteredModule ??= compileMeteredModule());
+}
+
 function compileMeteredModule(): object {
   const path = 'lua-wasm-bindings/dist/glue/glue-lua-5.1.5.wasm';
   const bytes = readFileSync(createRequire(import.meta.url).resolve(path));
@@ -112,13 +117,13 @@ export class LuaBuild {
   private readonly functionTable: FunctionTable;
 
   constructor(watchdog: LuaWatchdog) {
-    meteredModule ??= compileMeteredModule();
+    const module = loadMeteredModule();
     const imports = this.createImports(watchdog);
-    for (const { name } of WebAssembly.Module.imports(meteredModule))
+    for (const { name } of WebAssembly.Module.imports(module))
       imports[name] ??= (): never => {
         throw new Error('Lua has called the operating system');
       };
-    const { exports } = new WebAssembly.Instance(meteredModule, { a: imports });
+    const { exports } = new WebAssembly.Instance(module, { a: imports });
     const functions = Object.entries(exportNames).map(([name, short]) => [name, exports[short]]);
     this.api = Object.fromEntries(functions) as LuaApi;
     this.memory = exports['F'] as WasmMemory;

@@ -1,6 +1,6 @@
 /**
- * A Lua interpreter with Redis' libraries, which caches compiled scripts. The main thread and the
- * worker thread each have one; lua.ts chooses between them.
+ * A Lua interpreter with Redis' libraries, which caches compiled scripts. The main thread and
+ * each worker thread have one; lua.ts chooses between them.
  */
 import { MiB } from '../../bytes.js';
 import { createStopwatch, systemClock } from '../../observe/clock.js';
@@ -48,9 +48,11 @@ export interface InterpreterOptions {
   readonly libraryBytesMax: number;
   /** Whether other scripts run while one is suspended. */
   readonly isShared: boolean;
+  /** Returns true once another thread has asked to abort the running script. */
+  readonly mustStop?: () => boolean;
 }
 
-/** A time limit is needed because a running script delays all other jobs on its slot. */
+/** Limits a script's time outside its commands, because it delays all other jobs on its slot. */
 export const scriptTimeoutMs = 5000;
 export const timeoutReason = `over the limit of ${scriptTimeoutMs} ms: do less in one script`;
 export const stepsMax = 10_000_000;
@@ -190,6 +192,8 @@ export class LuaInterpreter {
   private readonly checkTime = (): void => {
     if (stopwatch.monotonicMs() > (this.currentRun?.deadlineMs ?? Infinity))
       throw new LuaAbort(timeoutReason);
+    if (this.currentRun !== undefined && this.options.mustStop?.() === true)
+      throw new LuaAbort('its job has ended');
   };
 
   private countSteps(steps: number): void {

@@ -7,9 +7,7 @@
  * recorded replies to its earlier calls, so that no command executes twice (D65). An abort ruins
  * the interpreter, so the scripts that are suspended in it are replayed too.
  */
-import { once } from 'node:events';
 import { isDeepStrictEqual } from 'node:util';
-import { Worker } from 'node:worker_threads';
 import { LRUCache } from 'lru-cache';
 import { MiB } from '../../bytes.js';
 import { invalid, KvError } from '../../errors.js';
@@ -24,25 +22,26 @@ import {
   type LuaResult,
   type LuaScript,
 } from './lua-interpreter.js';
-import type { ThreadMessage, ThreadReply, ThreadRequest } from './lua-thread.js';
+import { requireWithinBudget } from '../../config/job-budget.js';
+import type { Pause } from '../../observe/time-slice.js';
+import { loadMeteredModule } from './lua-build.js';
+import { jobCheckMs, runInWorker, type HostCallHandler } from './lua-workers.js';
 import { isTable, LuaAbort, type LuaValue } from './lua-values.js';
 
 /** After scripts have run for this long, they let the event loop turn at the next opportunity. */
 const turnMs = 5;
 /** A script that offers no such opportunity for this long moves to the worker thread. */
 const sliceMsMax = 50;
-/** A script moves to the worker thread once its recorded calls and replies exceed this size. */
-const recordedBytesMax = 8 * MiB;
+/**
+ * A script moves to a worker thread once its recorded calls and replies exceed the first size, and
+ * those of all running scripts the second. So one long script can stay here, where its calls are cheap.
+ */
+const [recordedBytesMax, allRecordedBytesMax] = [8 * MiB, 96 * MiB];
+/** A reply with more elements would take too long to copy into Lua on the main thread. */
+const replyLengthMax = 100_000;
 const mainThreadOptions = { copiedBytesMax: 4 * MiB, libraryBytesMax: MiB / 4, isShared: true };
 
-/**
- * Handles a script's call into the node, such as `redis.call`. An exception or a rejection stops
- * the script.
- */
-export type HostCallHandler = (
-  name: string,
-  values: readonly LuaValue[],
-) => LuaValue | Promise<LuaValue>;
+export type { HostCallHandler } from './lua-workers.js';
 
 /**
  * The sources of scripts that were aborted on the main thread. They start in the worker thread for
@@ -61,15 +60,32 @@ export async function compileLua(source: string): Promise<string | undefined> {
   return result.kind === 'error' ? result.text : undefined;
 }
 
-/** Runs code that `compileLua` has accepted. Rejects with KvError if the script has to be stopped. */
-export async function runLua(script: LuaScript, host: HostCallHandler): Promise<LuaResult> {
+/**
+ * Runs code that `compileLua` has accepted. Rejects with KvError if the script has to be stopped. A long
+ * script calls `pauseJob` at intervals, and ends with its rejection.
+ */
+export async function runLua(
+  script: LuaScript,
+  host: HostCallHandler,
+  pauseJob: Pause = () => Promise.resolve(),
+): Promise<LuaResult> {
+  const startMs = stopwatch.monotonicMs();
+  const pause = async (): Promise<void> => {
+    requireWithinBudget('milliseconds', Math.floor(stopwatch.monotonicMs() - startMs));
+    await pauseJob();
+  };
   const calls = new RecordedCalls(host);
   const attempt = new MainThreadAttempt(script, calls);
-  const result = recentlyAborted.has(script.source) ? undefined : await attempt.run();
-  if (result !== undefined) return result;
   try {
-    return await runInWorker({ script, timeLeftMs: scriptTimeoutMs - attempt.spentMs }, calls);
+    const result = recentlyAborted.has(script.source) ? undefined : await attempt.run(pause);
+    if (result !== undefined) return result;
+    const request = { script, timeLeftMs: scriptTimeoutMs - attempt.spentMs };
+    const replayed = await runInWorker(request, calls.replayOrExecute.bind(calls), pause);
+    if (replayed.kind === 'stopped') throw scriptStoppedError(replayed.reason);
+    calls.checkAllReplayed();
+    return replayed;
   } finally {
+    calls.release();
     if (attempt.wasAborted) recentlyAborted.set(script.source, true);
   }
 }
@@ -93,18 +109,25 @@ function addBusyTime(ms: number): void {
   });
 }
 
-function getSharedInterpreter(): LuaInterpreter {
-  if (sharedInterpreter?.isUsable === true) return sharedInterpreter;
+function countAsBusy<T>(compute: () => T): T {
   const startMs = stopwatch.monotonicMs();
-  sharedInterpreter = new LuaInterpreter(mainThreadOptions);
+  const result = compute();
   addBusyTime(stopwatch.monotonicMs() - startMs);
-  return sharedInterpreter;
+  return result;
+}
+
+/** Creates the interpreter. Compiling Lua and starting it are both slow, so each gets its own turn. */
+async function createSharedInterpreter(): Promise<void> {
+  countAsBusy(loadMeteredModule);
+  while (isTurnOver()) await nextTurn;
+  if (sharedInterpreter?.isUsable !== true)
+    sharedInterpreter = countAsBusy(() => new LuaInterpreter(mainThreadOptions));
 }
 
 const isTurnOver = (): boolean => busyMs > turnMs;
 
 class MainThreadAttempt {
-  /** The time spent in the script and its calls, without the waits for other scripts. */
+  /** The time spent in the script, without its calls and the waits for other scripts. */
   spentMs = 0;
   wasAborted = false;
   private readonly luaRun: LuaRun;
@@ -121,18 +144,28 @@ class MainThreadAttempt {
   }
 
   /** Resolves to undefined if the script must be replayed in the worker thread. */
-  async run(): Promise<LuaResult | undefined> {
+  async run(pause: Pause): Promise<LuaResult | undefined> {
     const { luaRun } = this;
     // The interpreter is not reentrant, so a script never starts on the stack of another one's call.
     await Promise.resolve();
-    while (isTurnOver()) await nextTurn;
-    const interpreter = getSharedInterpreter();
+    while (isTurnOver() || sharedInterpreter?.isUsable !== true)
+      await (isTurnOver() ? nextTurn : createSharedInterpreter());
+    const interpreter = sharedInterpreter;
     let outcome = this.runSlice(() => interpreter.start(luaRun));
+    let checkedMs = this.sliceStartMs;
     try {
       while (outcome === suspended) {
         const reply = await this.waitForReply();
+        if (this.sliceStartMs - checkedMs > jobCheckMs) {
+          checkedMs = this.sliceStartMs;
+          await pause();
+        }
         while (isTurnOver()) await nextTurn;
         if (!interpreter.isUsable) return undefined;
+        if (isTable(reply) && reply.size > replyLengthMax) {
+          interpreter.forget(luaRun);
+          return undefined;
+        }
         outcome = this.runSlice(() => interpreter.resume(luaRun, reply));
       }
     } catch (cause) {
@@ -166,7 +199,6 @@ class MainThreadAttempt {
     const startMs = stopwatch.monotonicMs();
     const reply = await this.reply;
     const tookMs = stopwatch.monotonicMs() - startMs;
-    this.spentMs += tookMs;
     // Most commands finish in microtasks, so the event loop has not turned during the wait.
     addBusyTime(tookMs);
     if (this.spentMs > scriptTimeoutMs) throw scriptStoppedError(timeoutReason);
@@ -179,74 +211,16 @@ class MainThreadAttempt {
     canSuspend: boolean,
   ): LuaValue | typeof suspended {
     if (this.calls.isFull) throw new LuaAbort('too much to record');
+    const startMs = stopwatch.monotonicMs();
     const reply = this.calls.executeAndRecord(name, values);
+    const endMs = stopwatch.monotonicMs();
+    this.spentMs -= endMs - startMs;
     this.reply = reply;
     if (reply instanceof Promise) {
       if (canSuspend) return suspended;
       throw new LuaAbort('the script cannot wait here');
     }
-    return canSuspend && stopwatch.monotonicMs() - this.sliceStartMs > turnMs ? suspended : reply;
-  }
-}
-
-/** The worker thread, and the counter with which the main thread wakes it. */
-let thread: { readonly worker: Worker; readonly replyCount: Int32Array } | undefined;
-/** Settles when the worker thread has finished all scripts that are queued for it. */
-let workerQueue: Promise<unknown> = Promise.resolve();
-
-function runInWorker(request: ThreadRequest, calls: RecordedCalls): Promise<LuaResult> {
-  const result = workerQueue.then(() => serveWorker(request, calls));
-  workerQueue = result.then(
-    () => undefined,
-    () => undefined,
-  );
-  return result;
-}
-
-function startThread(): NonNullable<typeof thread> {
-  const replyCount = new Int32Array(new SharedArrayBuffer(4));
-  const worker = new Worker(new URL('./lua-thread.js', import.meta.url), {
-    workerData: replyCount,
-  });
-  return { worker, replyCount };
-}
-
-/** Runs a script in the idle worker thread, and answers its calls. */
-async function serveWorker(request: ThreadRequest, calls: RecordedCalls): Promise<LuaResult> {
-  const { worker, replyCount } = (thread ??= startThread());
-  const receive = (): Promise<ThreadMessage> =>
-    once(worker, 'message').then(
-      ([message]) => message as ThreadMessage,
-      (error: Error) => {
-        thread = undefined;
-        return { kind: 'stopped', reason: error.message };
-      },
-    );
-  const answer = (reply: ThreadReply): Promise<ThreadMessage> => {
-    worker.postMessage(reply);
-    Atomics.add(replyCount, 0, 1);
-    Atomics.notify(replyCount, 0);
-    return receive();
-  };
-  worker.ref();
-  try {
-    worker.postMessage(request);
-    let message = await receive();
-    while (message.kind === 'call') {
-      try {
-        const value = await calls.replayOrExecute(message.name, message.values);
-        message = await answer({ kind: 'reply', value });
-      } catch (cause) {
-        await answer({ kind: 'abort' });
-        throw cause;
-      }
-    }
-    if (message.kind === 'stopped') throw scriptStoppedError(message.reason);
-    calls.checkAllReplayed();
-    return message;
-  } finally {
-    // An idle thread must not keep the process alive.
-    worker.unref();
+    return canSuspend && endMs - this.sliceStartMs > turnMs ? suspended : reply;
   }
 }
 
@@ -262,6 +236,7 @@ interface RecordedCall {
  * depends on table addresses or memory usage may diverge, and its replay is then abandoned.
  */
 class RecordedCalls {
+  private static allBytes = 0;
   private readonly host: HostCallHandler;
   private readonly calls: RecordedCall[] = [];
   private recordedBytes = 0;
@@ -272,14 +247,21 @@ class RecordedCalls {
   }
 
   get isFull(): boolean {
-    return this.recordedBytes > recordedBytesMax;
+    return this.recordedBytes > recordedBytesMax && RecordedCalls.allBytes > allRecordedBytesMax;
+  }
+
+  /** Called when the script has ended. */
+  release(): void {
+    RecordedCalls.allBytes -= this.recordedBytes;
   }
 
   /** Returns an exception of the host as a rejection, because it must not unwind through Lua. */
   executeAndRecord(name: string, values: readonly LuaValue[]): LuaValue | Promise<LuaValue> {
     const record = (reply: LuaValue): LuaValue => {
       this.calls.push({ name, values, reply });
-      this.recordedBytes += estimateValueBytes(values) + estimateValueBytes([reply]);
+      const bytes = estimateValueBytes(values) + estimateValueBytes([reply]);
+      this.recordedBytes += bytes;
+      RecordedCalls.allBytes += bytes;
       return reply;
     };
     try {

@@ -1,6 +1,6 @@
 /** Converts between Redis replies and Lua values, following Redis' conversion rules. */
 import { toMapKey } from '../../shard/values/packed.js';
-import { isTable, toLuaArray, toLong, type LuaTable, type LuaValue } from './lua-values.js';
+import { isTable, toLong, type LuaTable, type LuaValue } from './lua-values.js';
 import {
   array,
   bulk,
@@ -12,13 +12,65 @@ import {
   type Reply,
   type RespVersion,
 } from '../protocol/reply.js';
+import type { Pause } from '../../observe/time-slice.js';
+import type { Awaitable } from '../../shard/values/awaitable.js';
+import { lightUnits, WorkMeter } from '../../shard/values/work-meter.js';
 
 /**
- * Converts a command's reply to a Lua value. `version` is the protocol version that the script
- * selected with `redis.setresp`.
+ * Converts the values of one script. Tables and arrays are created empty and filled afterwards, so a
+ * conversion can yield at any depth. Its methods return a promise only if they do.
  */
-export function replyToLua(reply: Reply, version: RespVersion): LuaValue {
-  const convert = (each: Reply): LuaValue => replyToLua(each, version);
+export class ReplyConverter {
+  /** The protocol version that the script selected with `redis.setresp`. */
+  version: RespVersion = 2;
+  private readonly pause: Pause;
+  private readonly fills: ((work: WorkMeter) => Promise<void> | undefined)[] = [];
+
+  constructor(pause: Pause) {
+    this.pause = pause;
+  }
+
+  /** Converts a command's reply. */
+  toLua(reply: Reply): Awaitable<LuaValue> {
+    return this.complete(replyToLua(reply, this));
+  }
+
+  /** Converts the script's return value. */
+  toReply(value: LuaValue): Awaitable<Reply> {
+    return this.complete(luaToReply(value, this));
+  }
+
+  /** Returns `target`, to which `add` will add each item before the conversion ends. */
+  fillLater<C, T>(target: C, items: Iterable<T>, add: (target: C, item: T) => unknown): C {
+    this.fills.push((work) => work.forEach(items, (item) => add(target, item), 2 * lightUnits));
+    return target;
+  }
+
+  /** Each conversion has its own meter, so that a small reply never suspends its script. */
+  private complete<T>(result: T): Awaitable<T> {
+    if (this.fills.length === 0) return result;
+    const work = new WorkMeter(this.pause);
+    for (let fill = this.fills.pop(); fill !== undefined; fill = this.fills.pop()) {
+      const filling = fill(work);
+      if (filling !== undefined) return filling.then(() => this.complete(result));
+    }
+    return result;
+  }
+}
+
+type Table = Map<LuaValue, LuaValue>;
+type Pair = readonly [Reply, Reply];
+
+function replyToLua(reply: Reply, converter: ReplyConverter): LuaValue {
+  const { version } = converter;
+  const convert = (each: Reply): LuaValue => replyToLua(each, converter);
+  const append = (table: Table, item: Reply): Table => table.set(table.size + 1, convert(item));
+  const build = <T>(items: readonly T[], add: (table: Table, item: T) => unknown): LuaTable =>
+    converter.fillLater<Table, T>(new Map(), items, add);
+  const buildPairs = (pairs: readonly Pair[], isNested: boolean): LuaTable =>
+    build(pairs, (table, pair) =>
+      isNested ? append(table, array(pair)) : append(append(table, pair[0]), pair[1]),
+    );
   const field = (name: string, value: LuaValue): LuaTable => new Map([[name, value]]);
   switch (reply.kind) {
     case 'status':
@@ -37,33 +89,34 @@ export function replyToLua(reply: Reply, version: RespVersion): LuaValue {
     case 'nilArray':
       return version === 3 ? undefined : false;
     case 'array':
-      return toLuaArray(reply.items.map(convert));
+      return build(reply.items, append);
     case 'set': {
-      if (version === 2) return toLuaArray(reply.items.map(convert));
-      return field('set', new Map(reply.items.map((item) => [convert(item), true])));
+      if (version === 2) return build(reply.items, append);
+      return field(
+        'set',
+        build(reply.items, (table, item) => table.set(convert(item), true)),
+      );
     }
     case 'push':
     case 'several':
     case 'encoded':
       throw new TypeError('a reply for a client, not for a script');
-    case 'pairs': {
-      const pairs = reply.entries.map((pair) => pair.map(convert));
-      return toLuaArray(version === 3 ? pairs.map(toLuaArray) : pairs.flat());
-    }
-    case 'map': {
-      if (version === 2 && reply.isNested) return convert(array(reply.entries.map(array)));
-      const pairs = reply.entries.map(([key, value]) => [convert(key), convert(value)] as const);
-      return version === 3 ? field('map', new Map(pairs)) : toLuaArray(pairs.flat());
-    }
+    case 'pairs':
+      return buildPairs(reply.entries, version === 3);
+    case 'map':
+      if (version === 2) return buildPairs(reply.entries, reply.isNested === true);
+      return field(
+        'map',
+        build(reply.entries, (table, [key, value]) => table.set(convert(key), convert(value))),
+      );
   }
 }
 
-/**
- * Converts a script's return value to a reply. `version` is the protocol version that the script
- * selected with `redis.setresp`.
- */
-export function luaToReply(value: LuaValue, version: RespVersion): Reply {
-  const convert = (each: LuaValue): Reply => luaToReply(each, version);
+function luaToReply(value: LuaValue, converter: ReplyConverter): Reply {
+  const { version } = converter;
+  const convert = (each: LuaValue): Reply => luaToReply(each, converter);
+  const build = <T, U>(items: Iterable<T>, toItem: (item: T) => U): U[] =>
+    converter.fillLater<U[], T>([], items, (list, item) => list.push(toItem(item)));
   if (typeof value === 'string') return bulk(Buffer.from(value, 'latin1'));
   if (typeof value === 'number') return integer(toLong(value));
   if (typeof value === 'boolean') {
@@ -77,9 +130,14 @@ export function luaToReply(value: LuaValue, version: RespVersion): Reply {
   const [number, map, set] = [value.get('double'), value.get('map'), value.get('set')];
   if (typeof number === 'number') return double(number);
   if (isTable(map))
-    return { kind: 'map', entries: [...map].map(([key, each]) => [convert(key), convert(each)]) };
-  if (isTable(set)) return { kind: 'set', items: [...set.keys()].map(convert) };
-  const items: Reply[] = [];
-  for (let at = 1; value.get(at) !== undefined; at++) items.push(convert(value.get(at)));
-  return array(items);
+    return {
+      kind: 'map',
+      entries: build(map, ([key, each]): Pair => [convert(key), convert(each)]),
+    };
+  if (isTable(set)) return { kind: 'set', items: build(set.keys(), convert) };
+  return array(build(iterateUntilNil(value), convert));
+}
+
+function* iterateUntilNil(table: LuaTable): Generator<LuaValue> {
+  for (let at = 1; table.get(at) !== undefined; at++) yield table.get(at);
 }

@@ -2,11 +2,12 @@
 import type { Awaitable } from '../../shard/values/awaitable.js';
 import { WrongTypeError } from '../../shard/values/keyspace.js';
 import { CommandError } from '../command.js';
-import { formatDouble, error, ok, type Reply, type RespVersion } from '../protocol/reply.js';
+import { formatDouble, error, ok, type Reply } from '../protocol/reply.js';
 import type { LuaValue } from './lua-values.js';
 import { runLua } from './lua.js';
 import { callCommand, mayCallCommand, type CallScope } from './script-calls.js';
-import { replyToLua, luaToReply } from './script-replies.js';
+import { ReplyConverter } from './script-replies.js';
+import { lightUnits } from '../../shard/values/work-meter.js';
 
 export interface ScriptExecution extends CallScope {
   /** The script's Lua source, without its shebang line. */
@@ -23,27 +24,31 @@ const toLatin1String = (arg: Buffer): string => arg.toString('latin1');
  */
 export async function runScript(execution: ScriptExecution): Promise<Reply> {
   const { code, hash, keys, args, keyspace } = execution;
-  const host = new ScriptHost(execution);
+  const { work } = keyspace;
+  const pause = (): Promise<void> => work.pause();
+  const converter = new ReplyConverter(pause);
+  const host = new ScriptHost(execution, converter);
   const result = await runLua(
     {
       source: code,
-      keys: keys.map(toLatin1String),
-      args: args.map(toLatin1String),
+      keys: await work.map(keys, toLatin1String, lightUnits),
+      args: await work.map(args, toLatin1String, lightUnits),
       seed: keyspace.random(),
     },
     (name, values) => host.handleCall(name, values),
+    pause,
   );
-  if (result.kind === 'value') return luaToReply(result.value, host.version);
+  if (result.kind === 'value') return converter.toReply(result.value);
   const line = result.line > 0 ? `:${result.line}` : '';
   return error(`${result.text} script: ${hash}, on @user_script${line}.`);
 }
 
 class ScriptHost {
-  /** The protocol version that the script selected with `redis.setresp`. */
-  version: RespVersion = 2;
+  private readonly converter: ReplyConverter;
   private readonly execution: ScriptExecution;
 
-  constructor(execution: ScriptExecution) {
+  constructor(execution: ScriptExecution, converter: ReplyConverter) {
+    this.converter = converter;
     this.execution = execution;
   }
 
@@ -60,17 +65,17 @@ class ScriptHost {
     }
   }
 
-  private readonly toLua = (reply: Reply): LuaValue => replyToLua(reply, this.version);
+  private readonly toLua = (reply: Reply): Awaitable<LuaValue> => this.converter.toLua(reply);
 
   /** Converts a mistake of the script to a Lua error, and rethrows anything else. */
-  private readonly toLuaError = (cause: unknown): LuaValue => {
+  private readonly toLuaError = (cause: unknown): Awaitable<LuaValue> => {
     if (!(cause instanceof CommandError || cause instanceof WrongTypeError)) throw cause;
     return this.toLua(error(cause.message));
   };
 
   private setRespVersion(version: LuaValue): Reply {
     if (version !== 2 && version !== 3) throw new CommandError('ERR RESP version must be 2 or 3.');
-    this.version = version;
+    this.converter.version = version;
     return ok;
   }
 }

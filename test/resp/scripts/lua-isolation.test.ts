@@ -1,7 +1,9 @@
+import { isDeepStrictEqual } from 'node:util';
 import { expect } from 'chai';
 import { KvError } from '../../../src/errors.js';
 import { runLua, type HostCallHandler } from '../../../src/resp/scripts/lua.js';
 import type { LuaValue } from '../../../src/resp/scripts/lua-values.js';
+import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
 
 const noCalls: HostCallHandler = () => Promise.reject(new Error('the script should call nothing'));
 
@@ -115,6 +117,61 @@ describe('a Lua script that shares the interpreter with other users', () => {
       expect(outcome).to.equal(failure);
     });
 
+  for (const [where, source] of [
+    [
+      'computes in a worker thread',
+      `${inWorker} redis.call("a") return ("a"):rep(1e5):find(".-.-.-b")`,
+    ],
+    ['calls commands', 'while true do redis.call("a") end'],
+  ] as const)
+    it(`D288: holds up no other script while it ${where}, and stops when its job ends`, async () => {
+      const ended = new Error('the job has ended');
+      let other: Promise<LuaValue> | undefined;
+      let [hasEnded, checksAfterEnd] = [false, 0];
+      const host = (): Promise<LuaValue> => {
+        other ??= run(`${source.startsWith(inWorker) ? inWorker : ''} return 7`).finally(
+          () => (hasEnded = true),
+        );
+        return Promise.resolve(0);
+      };
+      const pause = (): Promise<void> =>
+        hasEnded && ++checksAfterEnd > 0 ? Promise.reject(ended) : Promise.resolve();
+      const script = { source, keys: [], args: [], seed: 0 };
+      expect(await runLua(script, host, pause).catch((error: unknown) => error)).to.equal(ended);
+      expect([await other, checksAfterEnd]).to.deep.equal([7, 1]);
+    });
+
+  it("counts the time of its commands toward the job's budget, and not toward its own limit", async () => {
+    const { monotonicMs } = stopwatch;
+    let nowMs = 0;
+    Object.assign(stopwatch, { monotonicMs: () => nowMs });
+    const callSlowly = (count: number): Promise<LuaValue> =>
+      run(`for _ = 1, ${count} do redis.call("a") end return 1`, () =>
+        Promise.resolve().then(() => (nowMs += 1000)),
+      ).catch(String);
+    try {
+      expect(await callSlowly(20)).to.equal(1);
+      expect(await callSlowly(40)).to.include('may use 30000 milliseconds');
+    } finally {
+      Object.assign(stopwatch, { monotonicMs });
+    }
+  });
+
+  it('passes a large table to a worker thread and back in several steps', async () => {
+    const table = new Map(
+      Array.from({ length: 10_000 }, (_, n) => [n + 1, new Map([['n', `\xff${n}`]])]),
+    );
+    let pauses = 0;
+    const script = { source: `${inWorker} return redis.call("a")`, keys: [], args: [], seed: 0 };
+    const result = await runLua(
+      script,
+      () => table,
+      () => Promise.resolve(void pauses++),
+    );
+    expect(isDeepStrictEqual(result, { kind: 'value', value: table })).to.equal(true);
+    expect(pauses).to.be.at.least(8);
+  });
+
   describe('that is replayed in the worker thread', () => {
     let crashCount = 0;
 
@@ -135,12 +192,12 @@ describe('a Lua script that shares the interpreter with other users', () => {
     for (const [cause, second] of [
       ['must wait in a callback', '("b"):gsub(".", redis.call)'],
       ['must wait in a coroutine', 'coroutine.wrap(function() return redis.call("b") end)()'],
-      ['has sent too much to record', 'redis.call("b", big) + 0 * redis.call("c", big)'],
+      ['has sent too much to record', `redis.call("b")${' + 0 * redis.call("c", big)'.repeat(34)}`],
     ] as const)
       it(`executes no command twice if it ${cause} (D65)`, async () => {
         const script = `local big = ("x"):rep(3000):rep(1000)
           return redis.call("a", big) .. " " .. ${second} .. " " .. redis.call("d")`;
-        const last = cause.includes('record') ? 4 : 3;
+        const last = cause.includes('record') ? 37 : 3;
         expect(await runAround(script, () => Promise.resolve())).to.equal(`1 2 ${last}`);
       });
 

@@ -166,7 +166,7 @@ describe('Redis Lua scripts', () => {
     'while true do pcall(function() while true do end end) end',
     'while true do pcall(error) end',
     'coroutine.wrap(function() while true do end end)()',
-    'redis.call("set", KEYS[1], "new") while true do redis.call("get", KEYS[1]) end',
+    'redis.call("set", KEYS[1], "new") while true do redis.call("get", KEYS[1]) for _ = 1, 1200 do end end',
   ])
     it(`are aborted without any effect if they do not terminate: ${endless}`, async () => {
       const redis = new MemoryRedis();

@@ -27,7 +27,7 @@ import { buildParts, type PlacedReceipt } from './round-parts.js';
 import { RoundSource, type ConfinedJob, type KeyLister, type RoundEntry } from './round-source.js';
 import { BatchSize } from '../../executor/job-size.js';
 import { sizeChecks } from '../../executor/write-set.js';
-import { lightUnits } from '../../values/work-meter.js';
+import { lightUnits, unitsPerTurn } from '../../values/work-meter.js';
 
 export interface RedisRoundJob extends ConfinedJob {
   readonly job: Job<unknown>;
@@ -132,7 +132,10 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
       return job.job.execute(keyspace);
     });
     reader.discardQueries();
-    await reader.prefetch(keys);
+    for (let at = 0; at < keys.length; at += unitsPerTurn) {
+      await reader.prefetch(keys.slice(at, at + unitsPerTurn));
+      await reader.pause();
+    }
   }
 }
 

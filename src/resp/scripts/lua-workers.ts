@@ -1,0 +1,127 @@
+/**
+ * A pool of worker threads for the scripts that cannot run on the main thread. Each thread runs one
+ * script at a time (lua-thread.ts).
+ *
+ * Invariant (D288): a script keeps its thread only while its job needs the result. For example, when a
+ * round is interrupted, its script stops at the next check, and not at its own time limit.
+ */
+import { once } from 'node:events';
+import { Worker } from 'node:worker_threads';
+import { systemClock } from '../../observe/clock.js';
+import type { Pause } from '../../observe/time-slice.js';
+import type { LuaResult } from './lua-interpreter.js';
+import type {
+  Stopped,
+  ThreadFlags,
+  ThreadMessage,
+  ThreadReply,
+  ThreadRequest,
+} from './lua-thread.js';
+import { packValue, unpackValue, type Steps } from './lua-transfer.js';
+import type { LuaValue } from './lua-values.js';
+
+/** Each thread may hold a script's whole memory, so further scripts wait. */
+export const workerThreadsMax = 4;
+/** A running script checks this often whether its job still needs it. */
+export const jobCheckMs = 25;
+
+/**
+ * Handles a script's call into the node, such as `redis.call`. An exception or a rejection stops
+ * the script.
+ */
+export type HostCallHandler = (
+  name: string,
+  values: readonly LuaValue[],
+) => LuaValue | Promise<LuaValue>;
+
+const createSharedInteger = (): Int32Array => new Int32Array(new SharedArrayBuffer(4));
+
+class ScriptThread {
+  private readonly flags: ThreadFlags = {
+    replyCount: createSharedInteger(),
+    mustStop: createSharedInteger(),
+  };
+  /** Undefined until a script needs it, and after it has crashed. */
+  private worker: Worker | undefined;
+
+  async run(
+    request: ThreadRequest,
+    host: HostCallHandler,
+    pause: Pause,
+  ): Promise<LuaResult | Stopped> {
+    const { flags } = this;
+    this.worker ??= new Worker(new URL('./lua-thread.js', import.meta.url), { workerData: flags });
+    const failures: unknown[] = [];
+    Atomics.store(flags.mustStop, 0, 0);
+    // Only the timer sets the flag, because a check may fail after the next script has started.
+    const stopChecks = systemClock.every(jobCheckMs, () => {
+      if (failures.length > 0) Atomics.store(flags.mustStop, 0, 1);
+      else pause().catch((cause: unknown) => failures.push(cause));
+    });
+    const { worker } = this;
+    worker.ref();
+    try {
+      worker.postMessage(request);
+      let message = await this.receive(worker);
+      while (message.kind === 'call') {
+        let reply: ThreadReply = { kind: 'abort' };
+        try {
+          const value = await host(message.name, message.values);
+          reply = { kind: 'reply', value: await runSteps(packValue(value), pause) };
+        } catch (cause) {
+          failures.push(cause);
+        }
+        worker.postMessage(reply);
+        Atomics.add(flags.replyCount, 0, 1);
+        Atomics.notify(flags.replyCount, 0);
+        message = await this.receive(worker);
+      }
+      if (failures.length > 0) throw failures[0];
+      if (message.kind !== 'value') return message;
+      return { kind: 'value', value: await runSteps(unpackValue(message.value), pause) };
+    } finally {
+      stopChecks();
+      // An idle thread must not keep the process alive.
+      worker.unref();
+    }
+  }
+
+  private receive(worker: Worker): Promise<ThreadMessage> {
+    return once(worker, 'message').then(
+      ([message]) => message as ThreadMessage,
+      (error: Error) => {
+        this.worker = undefined;
+        return { kind: 'stopped', reason: error.message };
+      },
+    );
+  }
+}
+
+/** The thread that was used last comes last, so that the others start only when scripts overlap. */
+const idleThreads = Array.from({ length: workerThreadsMax }, () => new ScriptThread());
+const waitingScripts: ((thread: ScriptThread) => void)[] = [];
+
+/** Runs a script in a worker thread, and answers its calls. Rejects if `host` or `pause` does. */
+export async function runInWorker(
+  request: ThreadRequest,
+  host: HostCallHandler,
+  pause: Pause,
+): Promise<LuaResult | Stopped> {
+  const thread =
+    idleThreads.pop() ??
+    (await new Promise<ScriptThread>((resolve) => waitingScripts.push(resolve)));
+  try {
+    return await thread.run(request, host, pause);
+  } finally {
+    const next = waitingScripts.shift();
+    if (next === undefined) idleThreads.push(thread);
+    else next(thread);
+  }
+}
+
+async function runSteps<T>(steps: Steps<T>, pause: Pause): Promise<T> {
+  for (let step = steps.next(); ; step = steps.next()) {
+    if (step.done === true) return step.value;
+    await pause();
+  }
+}
