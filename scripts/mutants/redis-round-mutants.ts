@@ -34,4 +34,37 @@ export const redisRoundMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: '',
     checks: [tests('resp/execution/job-router', 'D177')],
   },
+  {
+    name: 'heavy-job-leaves-slot',
+    breaks: 'A heavy script of the cluster port reaches other slots',
+    file: 'src/resp/execution/job-router.ts',
+    find: 'this.slotOf(key) === this.slotOf(first)',
+    replace: 'this.slotOf(key) >= 0 * this.slotOf(first)',
+    checks: [tests('resp/execution/heavy-jobs', 'D285')],
+  },
+  {
+    name: 'inquiry-chooses-first-key',
+    breaks: 'An inquiry after an upgrade looks for the receipt in another slot',
+    file: 'src/resp/execution/slot-job.ts',
+    find: 'sendsHashes, firstKey })',
+    replace:
+      "sendsHashes, firstKey: context.clusterLevel?.() === 6 ? ('choose' as const) : firstKey })",
+    checks: [tests('resp/execution/heavy-jobs', 'D286')],
+  },
+  {
+    name: 'blind-write-hides-read',
+    breaks: 'A blind write removes the read of an earlier job from the read set',
+    file: 'src/shard/transactions/redis/redis-round-executor.ts',
+    find: 'areWritesBlind &&=',
+    replace: 'areWritesBlind =',
+    checks: [tests('shard/executor/redis-rounds', 'D287')],
+  },
+  {
+    name: 'one-script-thread',
+    breaks: 'A slow script holds up all scripts that need a worker thread',
+    file: 'src/resp/scripts/lua-workers.ts',
+    find: 'workerThreadsMax = 4',
+    replace: 'workerThreadsMax = 1',
+    checks: [tests('resp/scripts/lua-isolation', 'D288')],
+  },
 ];

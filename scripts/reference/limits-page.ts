@@ -168,7 +168,7 @@ const transactions: readonly Row[] = [
   ['data that a transaction or Redis command writes', size(jobBudget.bytes), tooLargeOrErr],
   ['data that a transaction reads', size(readBytesMax), tooLargeOrErr],
   [
-    'keys and collection elements that a transaction or Redis command changes',
+    'keys, or collection elements, that a transaction or Redis command changes',
     count(jobBudget.records),
     `${tooLargeOrErr}. LTRIM and LPOP remove any number if few remain`,
   ],

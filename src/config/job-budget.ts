@@ -16,7 +16,7 @@ export const jobBudget = {
   lookups: 400_000,
   /** The commands that a script calls. */
   calls: 500_000,
-  /** The keys and collection elements that a job changes, and the arguments of a command. */
+  /** The keys, or the collection elements, that a job changes, and the arguments of a command. */
   records: 250_000,
   /** The data that a job writes. */
   bytes: 64 * MiB,

@@ -11,7 +11,7 @@
 import { hasFeature } from '../../config/level.js';
 import { checkKey } from '../../router/convert.js';
 import { toMapKey } from '../../shard/values/packed.js';
-import { toStoredKey } from '../../slots/databases.js';
+import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
 import { selectsAnotherDatabase } from '../commands/databases.js';
 import { findPermissionDenial } from '../execution/permissions.js';
@@ -39,9 +39,13 @@ import {
   ok,
   type Reply,
 } from '../protocol/reply.js';
-import { executeSlotJob, findJobHandler } from '../execution/slot-job.js';
+import { executeSlotJob } from '../execution/slot-job.js';
 import { findCacheableKeys } from '../tracking/cacheable-keys.js';
 import { jobBudget, oneEntryLimits, upgradeRemedy } from '../../config/job-budget.js';
+import { findJobHandler } from '../execution/job-commands.js';
+import { lightUnits, type WorkMeter } from '../../shard/values/work-meter.js';
+import { connectionClosedReply } from '../protocol/errors.js';
+import { createWorkMeter } from '../execution/store.js';
 
 const define = createCommandBuilder('transactions');
 
@@ -87,6 +91,9 @@ type TransactionDecision =
       readonly readKeys?: readonly Buffer[];
     };
 
+/** Each slot of a WATCH is one job, and only this many run at once. */
+const watchedSlotsPerStep = 256;
+
 /** Returns the limit on queued commands and on watched keys, and the end of the error that names it. */
 function findLengthLimit({
   clusterLevel,
@@ -106,7 +113,9 @@ export class Transaction implements TransactionState {
   memoryBytes = 0;
   /** True if a command was rejected after MULTI, in which case EXEC must abort the transaction. */
   private mustAbort = false;
-  private watches: readonly WatchRecord[] = [];
+  private readonly watches = new Set<WatchRecord>();
+  /** The number of keys in `watches`. */
+  private watchedCount = 0;
   /**
    * The stored keys of the completed WATCH commands. A WATCH in flight is not included, because it may
    * still fail.
@@ -134,7 +143,8 @@ export class Transaction implements TransactionState {
   }
 
   unwatch(): void {
-    this.watches = [];
+    this.watches.clear();
+    this.watchedCount = 0;
     this.watchedKeys.clear();
   }
 
@@ -233,15 +243,16 @@ export class Transaction implements TransactionState {
     const [watchedKeysMax, remedy] = findLengthLimit(context);
     if (this.queuedCommands !== undefined)
       return { kind: 'reply', reply: error('ERR WATCH inside MULTI is not allowed') };
-    const toWatchedKey = (key: Buffer): string => toMapKey(toStoredKey(database, key));
+    const prefix = toMapKey(getDatabasePrefix(database));
+    const toWatchedKey = (key: Buffer): string => prefix + toMapKey(key);
     const argv = givenArgv.filter(
-      (word, index) => index === 0 || !this.watchedKeys.has(toWatchedKey(word)),
+      (word, index) =>
+        index === 0 || this.watchedKeys.size === 0 || !this.watchedKeys.has(toWatchedKey(word)),
     );
     // Keys that are already watched are not recorded again, so that a client that repeats WATCH
     // without EXEC cannot exhaust memory.
     if (argv.length === 1 && givenArgv.length > 1) return { kind: 'reply', reply: ok };
-    const count = this.watches.reduce((sum, each) => sum + each.argv.length - 1, 0);
-    if (count + argv.length - 1 > watchedKeysMax)
+    if (this.watchedCount + argv.length - 1 > watchedKeysMax)
       return {
         kind: 'reply',
         reply: error(
@@ -249,16 +260,18 @@ export class Transaction implements TransactionState {
         ),
       };
     const entry: WatchRecord = { argv, database, slots: undefined };
-    this.watches = [...this.watches, entry];
+    this.watches.add(entry);
+    this.watchedCount += argv.length - 1;
     const run = async (_: Argv, context: CommandContext): Promise<Reply> => {
       const [reply, slots] = await readWatchedRevisions({ command, argv }, context);
       if (reply.kind === 'error') {
-        this.watches = this.watches.filter((each) => each !== entry);
+        if (this.watches.delete(entry)) this.watchedCount -= argv.length - 1;
         return reply;
       }
       entry.slots = slots;
-      if (this.watches.includes(entry))
-        for (const key of argv.slice(1)) this.watchedKeys.add(toWatchedKey(key));
+      await createWorkMeter(context.store).forEach(argv.slice(1), (key) => {
+        if (this.watches.has(entry)) this.watchedKeys.add(toWatchedKey(key));
+      });
       return ok;
     };
     return {
@@ -272,7 +285,8 @@ export class Transaction implements TransactionState {
     queued: readonly QueuedCommand[],
     { client }: CommandContext,
   ): TransactionDecision {
-    const { watches, mustAbort } = this;
+    const { mustAbort } = this;
+    const watches = [...this.watches];
     this.reset();
     if (mustAbort)
       return {
@@ -296,10 +310,9 @@ export class Transaction implements TransactionState {
       };
     const run = (_: Argv, context: CommandContext): Promise<Reply> =>
       executeTransaction({ queued, watches, database }, context);
-    const keys = [
-      ...watches.flatMap(({ argv }) => argv.slice(1)),
-      ...queued.flatMap(({ command, argv }) => extractKeys(command, argv)),
-    ];
+    const keys = watches.flatMap(({ argv }) => argv.slice(1));
+    for (const each of queued)
+      for (const key of extractKeys(each.command, each.argv)) keys.push(key);
     const publishes = queued.some(({ command }) => command.publishes);
     const command = define.node('exec', -1, run, {
       // A script that declares no keys may still use some, so its EXEC must not overtake commands.
@@ -323,11 +336,16 @@ async function readWatchedRevisions(
   { command, argv }: QueuedCommand,
   context: CommandContext,
 ): Promise<readonly [Reply, readonly WatchedSlot[]]> {
-  let slots: readonly WatchedSlot[] = [];
+  const slots: WatchedSlot[] = [];
   const run = async (): Promise<Reply> => {
     // The connection keeps its watched keys, so their length is limited as well as their number.
     for (const key of argv.slice(1)) if (key.length > 0) checkKey(key, context.store.limits);
-    slots = await Promise.all(splitWatch(argv, context).map((part) => watchSlot(part, context)));
+    const parts = await splitWatch(argv, context, createWorkMeter(context.store));
+    for (let at = 0; at < parts.length; at += watchedSlotsPerStep) {
+      if (at > 0 && context.client.socket.destroyed) return connectionClosedReply;
+      const step = parts.slice(at, at + watchedSlotsPerStep);
+      slots.push(...(await Promise.all(step.map((part) => watchSlot(part, context)))));
+    }
     return ok;
   };
   const { name, arity, flags, keys } = command;
@@ -340,7 +358,11 @@ async function readWatchedRevisions(
 }
 
 /** Splits a WATCH into one command per slot, if this port allows transactions across slots. */
-function splitWatch(argv: Argv, context: CommandContext): readonly Argv[] {
+async function splitWatch(
+  argv: Argv,
+  context: CommandContext,
+  work: WorkMeter,
+): Promise<readonly Argv[]> {
   if (!allowsAnyKeys(context)) return [argv];
   const parts = new Map<Slot, Buffer[]>();
   for (const key of argv.slice(1)) {
@@ -348,6 +370,7 @@ function splitWatch(argv: Argv, context: CommandContext): readonly Argv[] {
     const part = parts.get(slot) ?? argv.slice(0, 1);
     part.push(key);
     parts.set(slot, part);
+    if (work.charge()) await work.pause();
   }
   return [...parts.values()];
 }
@@ -398,15 +421,16 @@ async function executeTransaction(
   const job = { commands, expected, watchedAt, database, version: client.version };
   const replies = commands.length === 0 ? [] : await executeSlotJob(job, context);
   if (replies.length < commands.length) return nilArray;
-  const repliesByCommand = new Map(
-    slotCommands.map((entry, index) => [entry, replies[watched.length + index]]),
-  );
+  const work = createWorkMeter(context.store);
+  let jobIndex = 0;
   const results: Reply[] = [];
   // The job has limited its own replies. Those of node commands such as INFO get the same limit.
   const bytesMax = context.store.limits.largeReplyBytesMax;
   let bytes = 0;
   for (const entry of queued) {
-    let reply = repliesByCommand.get(entry);
+    const isInJob = entry === slotCommands[jobIndex];
+    if (work.charge(isInJob ? lightUnits : 1)) await work.pause();
+    let reply = isInJob ? replies[watched.length + jobIndex++] : undefined;
     if (reply === undefined && bytes <= bytesMax) {
       reply = await dispatchCommandAsync(entry.command, entry.argv, context);
       bytes += estimateReplyBytes(reply);

@@ -7,7 +7,7 @@ import { allPermissions, UserPermissions, type AccessControlOptions } from '../.
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError } from '../../errors.js';
 import type { Dispatch } from '../../router/dispatch.js';
-import type { CallContext, UnaryMethod } from '../../router/unary.js';
+import type { CallContext, UnaryDone, UnaryMethod } from '../../router/unary.js';
 import { databaseCount } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
@@ -15,7 +15,7 @@ import { checkPermission } from './permissions.js';
 import { matchesArity, type Argv, type JobHost } from '../command.js';
 import { findCommand } from '../command-table.js';
 import { findDatabaseLevelError } from './database-level.js';
-import { resolveScripts } from './forwarded-scripts.js';
+import { resolveScript } from './forwarded-scripts.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
 import type { Message } from '../pubsub/broker.js';
 import { RelayReceiver } from '../pubsub/relay-receiver.js';
@@ -23,6 +23,10 @@ import { encodeReply } from '../protocol/reply.js';
 import type { JobRouter } from './job-router.js';
 import { attachSession, decodeTicket } from './job-sessions.js';
 import { decodeSlotJob, waitIdBytes, buildJobRequest, type SlotJob } from './slot-job.js';
+import { KiB } from '../../bytes.js';
+import { lightUnits } from '../../shard/values/work-meter.js';
+import { JobCommands } from './job-commands.js';
+import { decodeLargeRequest } from './large-requests.js';
 
 export interface CommandMethodOptions extends JobHost {
   /** The request router, which executes a request on the local replica or forwards it. */
@@ -35,70 +39,113 @@ export interface CommandMethodOptions extends JobHost {
   readonly clusterLevel: () => number;
 }
 
+/** A larger request is decoded in steps. */
+const smallRequestBytesMax = 64 * KiB;
+
 export function createCommandMethod(options: CommandMethodOptions): UnaryMethod {
-  const { dispatch, jobs, limits, broker, notifier, info, onDenied, clusterLevel } = options;
+  const { jobs, broker, clusterLevel } = options;
   const waits = new ForwardedBlockingCommands();
   const receiver = new RelayReceiver(broker);
-  return (bytes, call, done) => {
-    try {
-      const request = rpc.command.request.decode(bytes);
-      const { waitId, endWaitId, grant, relay, cachedScripts = [] } = request;
-      if (grant || relay || request.session || request.wantChanges === true)
-        call.access?.require('node');
-      if (endWaitId?.length === waitIdBytes) {
-        waits.abortWait(endWaitId);
-        done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
-        return;
-      }
-      const abortController = waitId?.length === waitIdBytes ? new AbortController() : undefined;
-      const slotJob = decodeSlotJob(request, abortController?.signal);
-      const { database = 0 } = slotJob;
-      checkDatabases(slotJob, call, clusterLevel);
-      for (const argv of slotJob.commands) checkCommand(argv, call.access, database);
-      const messages = slotJob.commands.map(parseRelayedMessage);
-      if ((relay || messages.length > 0) && messages.every((message) => message !== undefined)) {
-        if (relay) receiver.receive(relay, messages);
-        else for (const message of messages) broker.deliver(message);
-        done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
-        return;
-      }
-      const commands = resolveScripts(slotJob.commands, call.forwarded ? cachedScripts : []);
-      if (commands === undefined) {
+  // A request with few arguments reaches no `await`, so it starts in the turn in which it arrives.
+  const serve = async (bytes: Uint8Array, call: CallContext, done: UnaryDone): Promise<void> => {
+    const work = jobs.createWorkMeter(call);
+    const [request, commands] =
+      bytes.length > smallRequestBytesMax
+        ? await decodeLargeRequest(bytes, work)
+        : decodeSmallRequest(bytes);
+    const { waitId, endWaitId, grant, relay, cachedScripts = [] } = request;
+    if (grant || relay || request.session || request.wantChanges === true)
+      call.access?.require('node');
+    if (endWaitId?.length === waitIdBytes) {
+      waits.abortWait(endWaitId);
+      done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
+      return;
+    }
+    const abortController = waitId?.length === waitIdBytes ? new AbortController() : undefined;
+    const slotJob = decodeSlotJob(request, commands, abortController?.signal);
+    const { database = 0 } = slotJob;
+    checkDatabases(slotJob, call, clusterLevel);
+    const messages: Message[] = [];
+    for (const argv of commands) {
+      checkCommand(argv, call.access, database);
+      const message = parseRelayedMessage(argv);
+      if (message !== undefined) messages.push(message);
+      if (work.charge(argv.length * lightUnits)) await work.pause();
+    }
+    if ((relay || messages.length > 0) && messages.length === commands.length) {
+      if (relay) receiver.receive(relay, messages);
+      else for (const message of messages) broker.deliver(message);
+      done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
+      return;
+    }
+    const hashIndexes = new Set(call.forwarded ? cachedScripts : []);
+    const resolved = new JobCommands(database);
+    for (const [n, sent] of commands.entries()) {
+      const argv = hashIndexes.has(n) ? resolveScript(sent) : sent;
+      if (argv === undefined) {
         done(undefined, rpc.command.reply.encode({ header: {}, needsScripts: true }));
         return;
       }
-      const ticket = decodeTicket(request);
-      const built = buildJobRequest({ ...slotJob, commands }, limits, {
-        host: { broker, notifier, info, clusterLevel },
-        getPermissions: () => findPermissions(call, grant, onDenied),
-      });
-      const jobRequest =
-        ticket === undefined || built.isRead
-          ? built
-          : attachSession(built, ticket, slotJob.version);
-      const [key] = jobRequest.job.keys;
-      if (key === undefined) throw missingKeyError(slotJob.commands);
-      const { mapVersion = 0 } = request.header ?? {};
-      const destination = dispatch.findDestination(key);
-      const routed = { call, redirect: false, mapVersion, wantPositions: false, destination };
-      const unregisterWait = waitId && abortController && waits.add(waitId, abortController, call);
-      jobs.execute(Object.assign(routed, jobRequest), (error, replies) => {
-        unregisterWait?.();
-        const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
-        if (replies === undefined)
-          done(error && dispatch.addOwnerHint(error, destination), undefined);
-        else {
-          const encoded = replies.map((reply) => encodeReply(reply, slotJob.version));
-          const reply = rpc.command.reply.encode({ header, replies: encoded });
-          const room = built.waitForRelay?.();
-          if (room === undefined) done(undefined, reply);
-          else void room.then(() => done(undefined, reply));
-        }
-      });
-    } catch (error) {
-      done(toKvError(error), undefined);
+      resolved.add(argv);
+      if (work.charge(argv.length * lightUnits)) await work.pause();
     }
+    const registerWait: ReceivedJob['registerWait'] = () =>
+      waitId && abortController && waits.add(waitId, abortController, call);
+    executeJob({ request, call, registerWait, slotJob: { resolved, ...slotJob } }, options, done);
   };
+  return (bytes, call, done) => {
+    serve(bytes, call, done).catch((error: unknown) => {
+      done(toKvError(error), undefined);
+    });
+  };
+}
+
+function decodeSmallRequest(bytes: Uint8Array): readonly [CommandRequest, readonly Argv[]] {
+  const request = rpc.command.request.decode(bytes);
+  const { commands = [] } = request;
+  return [request, commands.map(({ words = [] }) => words.map((word) => Buffer.from(word)))];
+}
+
+interface ReceivedJob {
+  readonly request: CommandRequest;
+  readonly slotJob: SlotJob;
+  readonly call: CallContext;
+  /** Lets the client's node end the wait of a blocking command, until the result is called. */
+  readonly registerWait: () => (() => void) | undefined;
+}
+
+/** Executes a job, and sends its replies. Throws KvError if the job is invalid. */
+function executeJob(
+  { request, slotJob, call, registerWait }: ReceivedJob,
+  options: CommandMethodOptions,
+  done: UnaryDone,
+): void {
+  const { dispatch, jobs, limits, broker, notifier, info, onDenied, clusterLevel } = options;
+  const ticket = decodeTicket(request);
+  const built = buildJobRequest(slotJob, limits, {
+    host: { broker, notifier, info, clusterLevel },
+    getPermissions: () => findPermissions(call, request.grant, onDenied),
+  });
+  const jobRequest =
+    ticket === undefined || built.isRead ? built : attachSession(built, ticket, slotJob.version);
+  const [key] = jobRequest.job.keys;
+  if (key === undefined) throw missingKeyError(slotJob.commands);
+  const { mapVersion = 0 } = request.header ?? {};
+  const destination = dispatch.findDestination(key);
+  const routed = { call, redirect: false, mapVersion, wantPositions: false, destination };
+  const unregisterWait = registerWait();
+  jobs.execute(Object.assign(routed, jobRequest), (error, replies) => {
+    unregisterWait?.();
+    const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
+    if (replies === undefined) done(error && dispatch.addOwnerHint(error, destination), undefined);
+    else {
+      const encoded = replies.map((reply) => encodeReply(reply, slotJob.version));
+      const reply = rpc.command.reply.encode({ header, replies: encoded });
+      const room = built.waitForRelay?.();
+      if (room === undefined) done(undefined, reply);
+      else void room.then(() => done(undefined, reply));
+    }
+  });
 }
 
 /** Throws KvError if the job names a database that does not exist, or needs a higher cluster level. */

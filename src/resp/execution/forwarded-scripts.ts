@@ -6,12 +6,9 @@
  * Invariant: the leader asks before it runs any command of the job (rule D271). For example, if a
  * transaction of INCR and EVALSHA has to be sent twice, the counter still grows by one.
  */
-import type { CommandRequest, CommandWords } from '../../../proto/messages.js';
 import { findCommand } from '../command-table.js';
 import type { Argv, SlotCommand } from '../command.js';
 import type { Reply } from '../protocol/reply.js';
-
-type SentCommands = Required<Pick<CommandRequest, 'commands' | 'cachedScripts'>>;
 
 /** Stands for the replies of a job whose leader has asked for the sources. It is compared by identity. */
 export const scriptsNeeded: readonly Reply[] = [];
@@ -26,38 +23,36 @@ function inlineScript(argv: Argv, resolved?: Set<string>): Argv {
   return findSlotCommand(argv)?.rewriteForLeader?.(argv, resolved ?? new Set()) ?? argv;
 }
 
-const toMessage = (argv: Argv): CommandWords => ({ words: [...argv] });
+/** The commands of a job as its node sends them. */
+export class SentCommands {
+  readonly commands: Argv[] = [];
+  /** The indexes of the commands that have the hash of a script in this node's cache. */
+  readonly cachedScripts: number[] = [];
+  /** Undefined if hashes are sent. Otherwise a script's source replaces its first hash. */
+  private readonly inlined: Set<string> | undefined;
 
-/** Encodes the commands with the source of each cached script in place of its first hash. */
-export function encodeWithSources(commands: readonly Argv[]): SentCommands {
-  const resolved = new Set<string>();
-  return {
-    commands: commands.map((argv) => toMessage(inlineScript(argv, resolved))),
-    cachedScripts: [],
-  };
-}
+  constructor(sendsHashes: boolean, commands: readonly Argv[] = []) {
+    this.inlined = sendsHashes ? undefined : new Set();
+    for (const argv of commands) this.add(argv);
+  }
 
-/** Encodes the commands with a hash for each script in this node's cache, and lists these commands. */
-export function encodeWithHashes(commands: readonly Argv[]): SentCommands {
-  const short = commands.map((argv) => findSlotCommand(argv)?.shortenForLeader?.(argv) ?? argv);
-  const cachedScripts = short.flatMap((argv, index) => (inlineScript(argv) === argv ? [] : index));
-  return { commands: short.map(toMessage), cachedScripts };
+  add(argv: Argv): void {
+    if (this.inlined !== undefined) {
+      this.commands.push(inlineScript(argv, this.inlined));
+      return;
+    }
+    const short = findSlotCommand(argv)?.shortenForLeader?.(argv) ?? argv;
+    if (inlineScript(short) !== short) this.cachedScripts.push(this.commands.length);
+    this.commands.push(short);
+  }
 }
 
 /**
- * Called by the leader with a request's `cachedScripts`. Returns undefined if it lacks a script.
- * The returned commands hold the sources, so a later eviction or SCRIPT FLUSH cannot fail the job.
+ * Called by the leader for each command in a request's `cachedScripts`. Returns undefined if it lacks
+ * the script. The result holds the source, so a later eviction or SCRIPT FLUSH cannot fail the job.
  */
-export function resolveScripts(
-  commands: readonly Argv[],
-  indexes: readonly number[],
-): readonly Argv[] | undefined {
-  const resolved = [...commands];
-  for (const index of indexes) {
-    const argv = commands[index] ?? [];
-    const inlined = inlineScript(argv);
-    if (inlined === argv) return undefined;
-    resolved[index] = inlined;
-  }
-  return resolved;
+export function resolveScript(argv: Argv): Argv | undefined {
+  const inlined = inlineScript(argv);
+  if (inlined === argv) return undefined;
+  return inlined;
 }

@@ -25,6 +25,9 @@ import { chooseJobPath, needsRound } from './choose-path.js';
 import { createKeyLister, ListingStalled } from './round-listing.js';
 import type { RoutedJob } from './store.js';
 import { HeavyJobError } from '../../shard/executor/job-size.js';
+import { RunQueue } from '../../observe/run-queue.js';
+import { abandonedError } from '../../shard/base/shard-errors.js';
+import { WorkMeter } from '../../shard/values/work-meter.js';
 
 type Replies = readonly Reply[];
 
@@ -35,12 +38,14 @@ export interface JobRouterOptions extends Omit<RedisRoundExecutorOptions, 'listK
 
 export class JobRouter {
   private readonly dispatch: Dispatch;
+  private readonly clock: Clock;
   /** All jobs of this node have the same executor, so that they can share rounds. */
   private readonly executor: RedisRoundExecutor;
   private readonly blockedJobs: BlockedRoundJobs;
 
   constructor(dispatch: Dispatch, options: JobRouterOptions) {
     this.dispatch = dispatch;
+    this.clock = options.clock;
     this.executor = new RedisRoundExecutor({
       ...options,
       listKeys: createKeyLister(dispatch, options.clock),
@@ -61,6 +66,14 @@ export class JobRouter {
           this.coordinate(request, done);
         else done(error, replies);
       });
+  }
+
+  /** Creates a meter for the work before a job is executed. It rejects once the caller has gone. */
+  createWorkMeter(call: JobCall): WorkMeter {
+    return new WorkMeter(async () => {
+      await RunQueue.of(this.clock).writes.wait();
+      if (call.ended === true) throw abandonedError();
+    });
   }
 
   /** Called by `chooseJobPath`. */

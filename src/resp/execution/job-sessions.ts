@@ -75,7 +75,12 @@ function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<R
     encodeResult: (replies) => {
       const writer = new ByteWriter();
       writer.u32(replies.length);
-      for (const reply of replies) writer.lengthPrefixed(encodeReply(reply, version));
+      let size = 0;
+      for (const reply of replies) {
+        const encoded = encodeReply(reply, version);
+        if ((size += encoded.length) > receiptBytesMax) return new Uint8Array();
+        writer.lengthPrefixed(encoded);
+      }
       const bytes = writer.finish();
       return bytes.length > receiptBytesMax ? new Uint8Array() : bytes;
     },

@@ -2,14 +2,23 @@
 import { countLookup } from '../../observe/keyspace-counts.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { extractKeys, type Argv, type Command } from '../command.js';
+import { unitsPerTurn } from '../../shard/values/work-meter.js';
 
-/** Counts each key of a read-only command. Called before the command executes. */
-export function countKeyLookups(command: Command, argv: Argv, keyspace: TransactionKeyspace): void {
+/** Counts each key of a read-only command. Called before it executes. Yields only for many keys. */
+export function countKeyLookups(
+  command: Command,
+  argv: Argv,
+  keyspace: TransactionKeyspace,
+): Promise<void> | undefined {
   // The read-only commands that scripts cannot call, WATCH and EVAL_RO, read no value themselves.
-  if (!command.flags.includes('readonly') || command.forbiddenInScripts) return;
-  for (const key of extractKeys(command, argv)) {
+  if (!command.flags.includes('readonly') || command.forbiddenInScripts) return undefined;
+  const keys = extractKeys(command, argv);
+  const count = (key: Buffer): void => {
     const isFound = keyspace.getType(key) !== undefined;
     countLookup(isFound);
     if (!isFound) keyspace.notify('keymiss', key);
-  }
+  };
+  if (keys.length > unitsPerTurn) return keyspace.work.forEach(keys, count);
+  for (const key of keys) count(key);
+  return undefined;
 }

@@ -12,28 +12,25 @@ import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/
 import { MiB, noBytes } from '../../bytes.js';
 import { hasFeature } from '../../config/level.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError } from '../../errors.js';
+import { invalid } from '../../errors.js';
 import { checkKey, isValidKey, overLimitError } from '../../router/convert.js';
 import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
 import type { BlockingOptions } from '../../shard/executor/blocked-jobs.js';
 import { SlotNeededError } from '../../shard/values/key-source.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { rewriteSparseCollections } from '../../shard/values/sparse-collections.js';
-import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
+import { getDatabasePrefix } from '../../slots/databases.js';
 import { slotOf } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
 import {
   CommandError,
   extractKeys,
   type Argv,
-  type Command,
   type CommandContext,
   type JobContext,
   type JobHost,
   type PlainPort,
-  type SlotHandler,
 } from '../command.js';
-import { findCommand } from '../command-table.js';
 import {
   bulk,
   encodeLargeReply,
@@ -49,19 +46,16 @@ import { Outbox } from '../pubsub/outbox.js';
 import { stopwatch } from '../scripts/lua-interpreter.js';
 import { beginChangeReport, decodeChangeReport } from '../tracking/change-report.js';
 import { findReach } from './choose-path.js';
-import { encodeWithHashes, encodeWithSources, scriptsNeeded } from './forwarded-scripts.js';
+import { scriptsNeeded, SentCommands } from './forwarded-scripts.js';
 import { allowsAnyKeys } from './plain-port.js';
 import { countKeyLookups } from './key-lookups.js';
 import { attachSession, executeExactlyOnce, type SessionTicket } from './job-sessions.js';
-import type { RedisJobRequest } from './store.js';
+import { createWorkMeter, type RedisJobRequest } from './store.js';
 import { requireWithinBudget, upgradeRemedy } from '../../config/job-budget.js';
 import { lightJob } from '../../shard/executor/job-size.js';
-
-interface JobCommand {
-  readonly command: Command;
-  readonly execute: SlotHandler;
-  readonly argv: Argv;
-}
+import { lightUnits } from '../../shard/values/work-meter.js';
+import { JobCommands, type JobCommand } from './job-commands.js';
+import { encodeCommands } from './large-requests.js';
 
 /** What the handlers of one run of a job work on. */
 interface JobRun {
@@ -73,6 +67,10 @@ interface JobRun {
 
 export interface SlotJob {
   readonly commands: readonly Argv[];
+  /** Set if the commands have already been looked up. */
+  readonly resolved?: JobCommands;
+  /** Set if the commands have already been encoded for forwarding. */
+  readonly encoded?: { readonly bytes: Buffer; readonly cachedScripts: number[] } | undefined;
   /** The database in which the commands name their keys. The default is 0. */
   readonly database?: number;
   /** In database 0, a script that declares no key executes in the slot of this key. */
@@ -138,9 +136,43 @@ export function executeSlotJob(
   slotJob: SlotJob,
   context: CommandContext,
 ): Promise<readonly Reply[]> {
+  if (slotJob.encoded === undefined && countArguments(slotJob) > lightArgumentsMax)
+    return prepareLargeJob(slotJob, context).then((job) => executeSlotJob(job, context));
   return context.client.tracking.settings === undefined
     ? sendJob(slotJob, context)
     : sendTrackedJob(slotJob, context);
+}
+
+function countArguments({ commands }: SlotJob): number {
+  return commands.reduce((sum, { length }) => sum + length, 0);
+}
+
+/** Does the work per command in advance, because the router cannot yield while it sends a job. */
+async function prepareLargeJob(slotJob: SlotJob, context: CommandContext): Promise<SlotJob> {
+  const { sendsHashes = hasFeature(context.clusterLevel?.() ?? 0, 'scriptHashes') } = slotJob;
+  const work = createWorkMeter(context.store);
+  const [resolved, sent] = [new JobCommands(slotJob.database), new SentCommands(sendsHashes)];
+  await work.pause();
+  await work.forEach(slotJob.commands, (argv) => {
+    resolved.add(argv);
+    sent.add(argv);
+    work.charge(argv.length * lightUnits);
+  });
+  const bytes = await encodeCommands(sent.commands, work);
+  return {
+    ...slotJob,
+    sendsHashes,
+    resolved,
+    encoded: { bytes, cachedScripts: sent.cachedScripts },
+  };
+}
+
+async function resendWithSources(
+  slotJob: SlotJob,
+  context: CommandContext,
+): Promise<readonly Reply[]> {
+  const job = { ...slotJob, sendsHashes: false };
+  return sendJob(job.encoded === undefined ? job : await prepareLargeJob(job, context), context);
 }
 
 /** Sends a job of a client that caches keys, and tells its tracking what the job has changed. */
@@ -149,11 +181,10 @@ async function sendTrackedJob(
   context: CommandContext,
 ): Promise<readonly Reply[]> {
   const { commands, database = 0, wait } = slotJob;
-  const steps = commands.map(resolveCommand);
+  const { steps, keys } = slotJob.resolved ?? new JobCommands(database, commands);
   if (!steps.some(({ command }) => command.flags.includes('write')))
     return sendJob(slotJob, context);
   const { tracking } = context.client;
-  const keys = steps.flatMap((step) => extractStoredKeys(step, database));
   const endWrite = tracking.beginWrite(keys, wait !== undefined);
   let replies: readonly Reply[] = [];
   try {
@@ -183,8 +214,7 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
   const hasReceipt = plainPort?.allowsAnyKeys === true || (slotJob.database ?? 0) > 0;
   const replies = hasReceipt ? executeExactlyOnce(store, build) : store.executeJob(build());
   return replies.then(
-    (result) =>
-      result === scriptsNeeded ? sendJob({ ...slotJob, sendsHashes: false }, context) : result,
+    (result) => (result === scriptsNeeded ? resendWithSources(slotJob, context) : result),
     (cause: unknown) => {
       // A script without keys starts on this node, and starts again in the slot of its first key.
       if (!(cause instanceof SlotNeededError)) throw cause;
@@ -218,17 +248,17 @@ export function buildJobRequest(
   limits: ApiLimits,
   origin?: JobOrigin,
 ): RedisJobRequest {
-  const steps = slotJob.commands.map(resolveCommand);
-  const { database = 0 } = slotJob;
+  const { database = 0, resolved = new JobCommands(database, slotJob.commands) } = slotJob;
+  const { steps } = resolved;
   const loadsKeys = steps.some(({ command }) =>
     command.kind === 'slot' ? command.loadsKeys : !command.publishes,
   );
   const permissions = loadsKeys ? origin?.getPermissions() : undefined;
-  const keys = steps.flatMap((step) => extractStoredKeys(step, database));
   const startKey = database === 0 ? slotJob.startKey : getDatabasePrefix(database);
-  if (keys.length === 0 && loadsKeys && startKey !== undefined) keys.push(Buffer.from(startKey));
+  const needsStartKey = resolved.keys.length === 0 && loadsKeys && startKey !== undefined;
+  const keys = needsStartKey ? [Buffer.from(startKey)] : resolved.keys;
   checkKeyCount(keys.length, limits, origin?.host);
-  const blocking = slotJob.wait && buildBlockingOptions(steps, slotJob.wait, database);
+  const blocking = slotJob.wait && buildBlockingOptions(resolved, slotJob.wait);
   const reach = findReach(steps, database, slotJob.plainPort?.allowsAnyKeys === true);
   const first = reach === 'oneSlot' ? 0 : findFirstKey(slotJob, steps, keys);
   let job: JobContext | undefined;
@@ -241,8 +271,7 @@ export function buildJobRequest(
       isHeavy: blocking === undefined && isHeavy(steps, keys),
       hasWrittenBlindly: () => wasBlind,
       loadsKeys,
-      listValueKeys: () =>
-        steps.filter(readsValues).flatMap((step) => extractStoredKeys(step, database)),
+      listValueKeys: () => resolved.valueKeys,
       execute: async (keyspace) => {
         // Each run has its own outbox, so the messages of an earlier run are dropped (rule D112).
         job = origin && {
@@ -284,7 +313,6 @@ export function buildJobRequest(
 
 /** Throws KvError if a job declares too many keys. */
 function checkKeyCount(count: number, limits: ApiLimits, host: JobHost | undefined): void {
-  requireWithinBudget('keys', count);
   if (count <= limits.batchLengthMax) return;
   checkSize('number of keys', count, limits.redisArgumentsMax, '--batch-length-max');
   if (!hasFeature(host?.clusterLevel?.() ?? 0, 'largeCommits'))
@@ -365,31 +393,9 @@ function checkChangedKeys(
     if (!isValidKey(key, limits) && keyspace.getRevision(key) < 0) checkKey(key, limits);
 }
 
-/**
- * Returns the handler with which a transaction's job can execute a command: a slot command, a
- * command that publishes, or one that lists the keys of a database.
- */
-export function findJobHandler(command: Command): SlotHandler | undefined {
-  if (command.kind === 'slot') return command.execute;
-  return command.publishes || command.flags.includes('readonly')
-    ? command.executeInScript
-    : undefined;
-}
-
 function isBlindWrite({ command, argv }: JobCommand): boolean {
   const operations = command.kind === 'slot' ? command.toWriteOperations?.(argv) : undefined;
   return operations?.every(({ kind }) => kind === 'put') === true;
-}
-
-function readsValues({ command, argv }: JobCommand): boolean {
-  if (command.kind !== 'slot') return true;
-  const { ignoresValues } = command;
-  return !(typeof ignoresValues === 'boolean' ? ignoresValues : ignoresValues(argv));
-}
-
-function extractStoredKeys({ command, argv }: JobCommand, database: number): readonly Buffer[] {
-  const keys = extractKeys(command, argv);
-  return database === 0 ? keys : keys.map((key) => toStoredKey(database, key));
 }
 
 function buildHistoryPositionReply(
@@ -410,25 +416,19 @@ async function wasCreatedAndDeleted(
   keyspace: TransactionKeyspace,
   position: string,
 ): Promise<boolean> {
-  const answers = extractKeys(command, argv).map(
-    async (key) => keyspace.getRevision(key) === 0 && keyspace.hadValueSince(position, key),
-  );
-  return (await Promise.all(answers)).includes(true);
+  const keys = extractKeys(command, argv);
+  for (let at = 0; at < keys.length; at += lightJob.keys) {
+    const answers = keys
+      .slice(at, at + lightJob.keys)
+      .map(async (key) => keyspace.getRevision(key) === 0 && keyspace.hadValueSince(position, key));
+    if ((await Promise.all(answers)).includes(true)) return true;
+    await keyspace.work.yieldIfDue(answers.length);
+  }
+  return false;
 }
 
 function checkSize(what: string, size: number, limit: number, option?: string): void {
   if (size > limit) throw overLimitError(what, size, limit, option);
-}
-
-function resolveCommand(argv: Argv): JobCommand {
-  const command = findCommand(argv[0]);
-  const execute = command && findJobHandler(command);
-  if (command !== undefined && execute !== undefined) return { command, execute, argv };
-  const name = argv[0]?.toString('latin1').toLowerCase() ?? '';
-  throw new KvError(`this node does not know the command ${name}: it may be of an older version`, {
-    code: 'KV_UNIMPLEMENTED',
-    outcome: 'notApplied',
-  });
 }
 
 interface JobBlocking extends BlockingOptions<readonly Reply[]> {
@@ -437,14 +437,12 @@ interface JobBlocking extends BlockingOptions<readonly Reply[]> {
 }
 
 function buildBlockingOptions(
-  [step]: readonly JobCommand[],
+  { steps: [step], keys }: JobCommands,
   wait: WaitOptions,
-  database: number,
 ): JobBlocking | undefined {
   const blocking = step?.command.kind === 'slot' ? step.command.blocking : undefined;
   if (step === undefined || blocking === undefined) return undefined;
   const { argv } = step;
-  const keys = extractStoredKeys(step, database);
   let hasBlocked = wait.waitedMs > 0;
   const isEmpty = ([reply]: readonly Reply[]): boolean => {
     const mustBlock = reply !== undefined && isNil(reply);
@@ -477,7 +475,8 @@ async function executeJobCommands(
       requireWithinBudget('milliseconds', Math.floor(stopwatch.monotonicMs() - startMs));
     if (run.keyspace.work.charge()) await run.keyspace.work.pause();
     run.isBlind &&= isBlindWrite(step);
-    countKeyLookups(step.command, step.argv, run.keyspace);
+    const counting = countKeyLookups(step.command, step.argv, run.keyspace);
+    if (counting !== undefined) await counting;
     const reply = await executeHandler(step, run);
     const expectedReply = expected[index];
     if (expectedReply !== undefined && !encodeReply(reply, version).equals(expectedReply)) break;
@@ -557,12 +556,15 @@ function buildForwardedRequest(
     plainPort,
     sendsHashes = false,
     firstKey,
+    encoded,
   }: SlotJob,
   grant: KeyGrant | undefined,
   firstKeyIndex: number,
   { mapVersion, onMapVersion }: ForwardingContext,
 ): ForwardedRequest<readonly Reply[]> {
-  const sent = sendsHashes ? encodeWithHashes(commands) : encodeWithSources(commands);
+  const sent = new SentCommands(sendsHashes, encoded === undefined ? commands : []);
+  const addEncoded = (rest: Uint8Array): Uint8Array =>
+    encoded === undefined ? rest : Buffer.concat([rest, encoded.bytes]);
   const signal = wait?.signal;
   const waitId = signal === undefined ? noBytes : randomBytes(waitIdBytes);
   return {
@@ -572,33 +574,35 @@ function buildForwardedRequest(
       encodeUnblockRequest: () => rpc.command.request.encode({ endWaitId: waitId }),
     },
     encodeRequest: () =>
-      rpc.command.request.encode({
-        header: { mapVersion },
-        commands: sent.commands,
-        // An inquiry runs no script, and a new leader must answer it whatever its cache holds.
-        cachedScripts: session?.isInquiry === true ? [] : sent.cachedScripts,
-        protocol: version,
-        database,
-        expected: [...expected],
-        watchedAt: [...watchedAt],
-        wantPosition,
-        wantChanges,
-        grant: grant && { user: grant.user, read: [...grant.read], write: [...grant.write] },
-        startKey: startKey ?? noBytes,
-        session: session && {
-          firstKeyPosition: firstKey === undefined ? 0 : firstKeyIndex + 1,
-          ...session,
-        },
-        plainPort,
-        ...(wait === undefined
-          ? {}
-          : { waitMs: findRemainingMs(wait), waitedMs: wait.waitedMs, waitId }),
-      }),
+      addEncoded(
+        rpc.command.request.encode({
+          header: { mapVersion },
+          commands: sent.commands.map((argv) => ({ words: [...argv] })),
+          // An inquiry runs no script, and a new leader must answer it whatever its cache holds.
+          cachedScripts: session?.isInquiry === true ? [] : (encoded ?? sent).cachedScripts,
+          protocol: version,
+          database,
+          expected: [...expected],
+          watchedAt: [...watchedAt],
+          wantPosition,
+          wantChanges,
+          grant: grant && { user: grant.user, read: [...grant.read], write: [...grant.write] },
+          startKey: startKey ?? noBytes,
+          session: session && {
+            firstKeyPosition: firstKey === undefined ? 0 : firstKeyIndex + 1,
+            ...session,
+          },
+          plainPort,
+          ...(wait === undefined
+            ? {}
+            : { waitMs: findRemainingMs(wait), waitedMs: wait.waitedMs, waitId }),
+        }),
+      ),
     decodeReply: (bytes) => {
       const { header, replies = [], needsScripts = false } = rpc.command.reply.decode(bytes);
       onMapVersion(header?.mapVersion);
       if (needsScripts && sendsHashes) return scriptsNeeded;
-      return replies.map((encoded) => ({ kind: 'encoded', bytes: encoded }));
+      return replies.map((reply) => ({ kind: 'encoded', bytes: reply }));
     },
   };
 }
@@ -607,8 +611,12 @@ function buildForwardedRequest(
  * Decodes a job that another node has forwarded. Aborting `signal` ends the wait of a blocking
  * command.
  */
-export function decodeSlotJob(request: CommandRequest, signal?: AbortSignal): SlotJob {
-  const { commands = [], protocol, expected = [], waitMs = 0, waitedMs = 0 } = request;
+export function decodeSlotJob(
+  request: CommandRequest,
+  commands: readonly Argv[],
+  signal?: AbortSignal,
+): SlotJob {
+  const { protocol, expected = [], waitMs = 0, waitedMs = 0 } = request;
   const { watchedAt = [], wantPosition = false, database = 0, plainPort } = request;
   return {
     database,
@@ -625,7 +633,7 @@ export function decodeSlotJob(request: CommandRequest, signal?: AbortSignal): Sl
     wantPosition,
     wantChanges: request.wantChanges === true,
     wait: waitMs === 0 ? undefined : { ms: waitMs, waitedMs, signal },
-    commands: commands.map(({ words: argv = [] }) => argv.map((arg) => Buffer.from(arg))),
+    commands,
     version: protocol === 3 ? 3 : 2,
   };
 }

@@ -321,7 +321,7 @@ export class Store {
           nowMs: clock.wallMs(),
           found: [],
           random: Math.random,
-          work: new WorkMeter(() => this.waitForTurn()),
+          work: createWorkMeter(this),
         }),
       ).then((replies) => {
         onCommitted?.();
@@ -379,6 +379,11 @@ export class Store {
       );
     });
   }
+}
+
+/** Creates a meter for a loop over a request's commands or keys, on the node that has received it. */
+export function createWorkMeter(store: Pick<Store, 'waitForTurn'>): WorkMeter {
+  return new WorkMeter(() => store.waitForTurn());
 }
 
 function isLedHere(route: Route): boolean {

@@ -76,9 +76,9 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
   const args = argv.slice(1);
   const run = (): Awaitable<Reply> => {
     keyspace.useTimeOf?.(keys[0], command.group === 'stream');
-    countKeyLookups(command, argv, keyspace);
+    const counting = countKeyLookups(command, argv, keyspace);
     if (command.flags.includes('write')) keyspace.rejectLeases(() => keys);
-    return execute(args, keyspace, job);
+    return counting?.then(() => execute(args, keyspace, job)) ?? execute(args, keyspace, job);
   };
   return loadKeys(keys, keyspace, job)?.then(run) ?? run();
 }

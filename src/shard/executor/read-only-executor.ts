@@ -16,6 +16,7 @@ import type { ReadGate, ReadLease } from '../reads/read-gate.js';
 import { abandonedError, readError } from '../base/shard-errors.js';
 import { checkOwnershipAfterRead } from '../reads/shard-reads.js';
 import { TimeScale, type ShardTime } from '../base/time-scale.js';
+import { keysPerTick } from '../apply/state/overlay.js';
 
 export interface ReadOnlyExecutorOptions {
   readonly machine: ShardMachine;
@@ -79,6 +80,10 @@ export class ReadOnlyExecutor {
         await (wasLocked ? lane.wait() : yieldIfManyKeys(lane, keys));
         if (values.expiredAtMs <= logTimeMs) {
           const keyspace = values.createKeyspace(random);
+          if (keys.length > keysPerTick) {
+            await keyspace.load(keys);
+            keyspace.beginJob();
+          }
           const result = await execute(keyspace);
           if (leaderTime === undefined && keyspace.hasUsedTime) throw needsLeaderError();
           // A follower's log time trails, so it would show a key until the leader has swept it.
@@ -143,9 +148,17 @@ export class ReadOnlyExecutor {
     const slot = machine.findSlot(keys[0] ?? noKey);
     const state = machine.live.slotState(slot);
     const { loadCount } = machine;
-    const values = await KeySnapshot.read(machine, { slot, keys, loadsKeys, now, yieldToLoop });
+    // Further keys are loaded later from the same engine snapshot, which can yield between them.
+    const first = keys.slice(0, keysPerTick);
+    const values = await KeySnapshot.read(machine, {
+      slot,
+      keys: first,
+      loadsKeys: loadsKeys || first.length < keys.length,
+      now,
+      yieldToLoop,
+    });
     // The slot may have migrated during the read, or keys may have been pinned (D23).
-    const movedError = findMovedError(machine, keys, { slot, state });
+    const movedError = findMovedError(machine, first, { slot, state });
     const error = gate.wasStateReplacedSince(loadCount)
       ? readError('restoring')
       : (movedError ?? (lease?.isLeaseValid() === false ? readError('leaseLost') : undefined));

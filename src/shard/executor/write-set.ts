@@ -62,8 +62,9 @@ export const sizeChecks = {
     if (size.elements > oneEntryLimits.elements) throw overOneEntryError('elements', size.elements);
     if (size.exceedsBytes(oneEntryLimits.bytes)) throw overOneEntryError('bytes', size.bytes);
   },
-  budget: ({ records, bytes }) => {
-    requireWithinBudget('records', records);
+  budget: ({ records, elements, bytes }) => {
+    // Keys count separately, so that a collection of the largest size can be renamed.
+    requireWithinBudget('records', Math.max(elements, records - elements));
     requireWithinBudget('bytes', bytes);
   },
 } satisfies Record<string, SizeCheck>;

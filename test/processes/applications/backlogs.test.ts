@@ -17,6 +17,8 @@ const programs = {
   Celery: 'celery_backlog.py',
   RQ: 'rq_backlog.py',
 };
+/** Test clusters usually elect faster than real ones. */
+const defaultTiming = { 'tick-ms': '25', 'election-ticks': '16', 'heartbeat-ticks': '4' };
 const runs = Object.entries(programs).flatMap(([library, file]) =>
   [0, 1].map((database) => ({ name: `${library} in database ${database}`, file, database })),
 );
@@ -27,7 +29,7 @@ describe(`a backlog of ${jobCount} jobs`, function () {
 
   before(async function () {
     if (!areProgramsInstalled()) this.skip();
-    quorate = await startCluster({ shards: 4, redis: true });
+    quorate = await startCluster({ shards: 4, redis: true, flags: defaultTiming });
   });
   after(() => quorate?.stop());
 
