@@ -69,4 +69,28 @@ export const lockGateMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: '',
     checks: [tests('shard/transactions/fences')],
   },
+  {
+    name: 'token-divides-staged-round',
+    breaks: 'A watcher uses half of a large transaction (D295)',
+    file: 'src/watch/shard-merge.ts',
+    find: ' || !this.openCommits.isEmpty',
+    replace: '',
+    checks: [tests('watch/watch-service', 'D295')],
+  },
+  {
+    name: 'view-between-pieces',
+    breaks: 'A range shows half of a large transaction (D294)',
+    file: 'src/shard/reads/views/shard-view.ts',
+    find: 'gate.requireWholeCommits(isInRange);',
+    replace: '',
+    checks: [tests('shard/transactions/staged-reads')],
+  },
+  {
+    name: 'fence-ignores-heavy-rounds',
+    breaks: 'A backup pauses writes while a large transaction runs (D293)',
+    file: 'src/shard/transactions/participant/fences.ts',
+    find: 'excludeHeavy(covers)',
+    replace: 'excludeHeavy(() => false)',
+    checks: [tests('shard/transactions/staged-reads')],
+  },
 ];

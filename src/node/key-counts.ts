@@ -2,6 +2,8 @@
 import { KvError } from '../errors.js';
 import { leaderWaitMs } from '../resp/execution/store.js';
 import type { LeaderCalls } from '../router/leader-calls.js';
+import { commandTimeoutMs } from '../router/command-deadline.js';
+import { isSlotInUse } from '../shard/base/shard-errors.js';
 import type { ShardKeys } from '../shard/reads/key-counter.js';
 import { databaseCount, getDatabasePrefix, type DatabaseSize } from '../slots/databases.js';
 import type { NodeComponents } from './components.js';
@@ -31,7 +33,9 @@ export class KeyCounts {
    */
   async countInLedShards({ withExpiring = false } = {}): Promise<readonly DatabaseSize[]> {
     const led = this.components.shards.all().filter(({ group }) => group.isLeader);
-    const counts = led.map(({ shard }) => shard.countKeys(withExpiring));
+    const counts = led.map(({ shard }) =>
+      this.retryWhileInUse(withExpiring, () => shard.countKeys(withExpiring)),
+    );
     return sumByDatabase(await Promise.all(counts));
   }
 
@@ -56,7 +60,23 @@ export class KeyCounts {
   private askLeader(shardId: number, withExpiring = false): Promise<ShardKeys> {
     // An older leader ignores the last two fields: it reports the same keys, but none with a TTL.
     const request = { shardId, withDatabases: true, keysOnly: true, withExpiring };
-    return this.leaderCalls.call('shardFigures', request);
+    return this.retryWhileInUse(withExpiring, () => this.leaderCalls.call('shardFigures', request));
+  }
+
+  /** Repeats a count that has waited for a large transaction. INFO uses its last counts instead. */
+  private async retryWhileInUse(
+    isForInfo: boolean,
+    count: () => Promise<ShardKeys>,
+  ): Promise<ShardKeys> {
+    const { clock } = this.components;
+    const deadlineMs = clock.monotonicMs() + (isForInfo ? 0 : commandTimeoutMs);
+    for (;;)
+      try {
+        return await count();
+      } catch (error) {
+        const isInUse = error instanceof KvError && isSlotInUse(error);
+        if (!isInUse || clock.monotonicMs() >= deadlineMs) throw error;
+      }
   }
 }
 

@@ -154,7 +154,11 @@ export class Shard {
     const sources = { ...common, gate, load: slotLoad, atEndOfTick, nowMs: () => this.nowMs };
     this.reads = new ShardReads(sources);
     this.scans = new ShardScans(sources, clock);
-    this.keyCounter = new KeyCounter({ ...common, nowMs: () => this.nowMs || clock.wallMs() });
+    this.keyCounter = new KeyCounter({
+      ...common,
+      gate,
+      nowMs: () => this.nowMs || clock.wallMs(),
+    });
     this.exports = new ShardExports(machine, clock, () => this.leadership * (isLeading() ? 1 : -1));
     this.views = new ShardViews({ ...common, gate });
     const fences = (this.fences = new Fences({ ...common, gate }));
@@ -471,9 +475,7 @@ export class Shard {
     this.scans.scan(request, done);
   }
 
-  /** Waits for the current locks first, so that the counts include acknowledged transactions. */
-  async countKeys(withExpiring = false): Promise<Required<ShardKeys>> {
-    await this.gate.lockWaits.waitForAll();
+  countKeys(withExpiring = false): Promise<Required<ShardKeys>> {
     return this.keyCounter.count(withExpiring);
   }
 

@@ -3,7 +3,7 @@
  * number of events, and not on the number of watchers.
  */
 import type { KeyEvent } from '../../proto/messages.js';
-import { isKeyChange, type Mark } from '../shard/watch/shard-event.js';
+import { isKeyChange, type Mark, type PieceMark } from '../shard/watch/shard-event.js';
 import type { EventPage } from './event-source.js';
 import { measureEvent, toKeyEvent } from './key-events.js';
 import type { PrefixTree } from './prefix-tree.js';
@@ -14,6 +14,8 @@ export interface TrackEntry {
   readonly index: number;
   readonly events: KeyEvent[];
   readonly marks: readonly Mark[];
+  /** This is set if the entry applies a piece of a large transaction. */
+  readonly piece: PieceMark | undefined;
   bytes: number;
 }
 
@@ -29,29 +31,33 @@ export interface TrackPage {
 
 export class PageShares<T> {
   private readonly through: number;
-  /** The entries that have marks, without their events. Every subscription needs them. */
+  /** The entries with marks or a last piece, without their events. Every subscription needs them. */
   private readonly marked: TrackEntry[] = [];
   private readonly shares = new Map<Subscription<T>, TrackEntry[]>();
 
   constructor({ entries, through }: EventPage, tree: PrefixTree<Subscription<T>>) {
     this.through = through;
     for (const { index, events } of entries) {
-      const marks = events.filter((event): event is Mark => !isKeyChange(event));
+      const marks = events.filter(
+        (event): event is Mark => !isKeyChange(event) && event.kind !== 'piece',
+      );
+      const piece = events.find((event) => event.kind === 'piece');
       for (const change of events.filter(isKeyChange)) {
         // All watchers share one event object with the value and one without, so each is encoded only once.
         const variants: KeyEvent[] = [];
         tree.some(change.key, (subscription) => {
           const { keysOnly } = subscription;
           const event = (variants[Number(keysOnly)] ??= toKeyEvent(change, keysOnly));
-          const entry = this.getEntry(subscription, index, marks);
+          const entry = this.getEntry(subscription, index, marks, piece);
           entry.events.push(event);
           entry.bytes += measureEvent(event);
           return false;
         });
       }
-      if (marks.length === 0) continue;
-      for (const subscription of this.shares.keys()) this.getEntry(subscription, index, marks);
-      this.marked.push({ index, events: [], marks, bytes: 0 });
+      if (marks.length === 0 && piece?.isLast !== true) continue;
+      for (const subscription of this.shares.keys())
+        this.getEntry(subscription, index, marks, piece);
+      this.marked.push({ index, events: [], marks, piece, bytes: 0 });
     }
   }
 
@@ -80,11 +86,12 @@ export class PageShares<T> {
     subscription: Subscription<T>,
     index: number,
     marks: readonly Mark[],
+    piece: PieceMark | undefined,
   ): TrackEntry {
     const entries = this.shares.get(subscription) ?? [...this.marked];
     const last = entries.at(-1);
     if (last?.index === index) return last;
-    const entry = { index, events: [], marks, bytes: 0 };
+    const entry = { index, events: [], marks, piece, bytes: 0 };
     entries.push(entry);
     this.shares.set(subscription, entries);
     return entry;

@@ -29,7 +29,9 @@ export class QuietPosition {
     for (const track of this.moving) {
       const { page } = track;
       // A page that is shared with other watchers may begin before this track's index.
-      const entry = page?.entries[page.delivered];
+      const entry = page?.entries
+        .slice(page.delivered)
+        .find(({ events, marks }) => events.length + marks.length > 0);
       if (entry !== undefined) {
         track.index = entry.index - 1;
         this.stop(track);

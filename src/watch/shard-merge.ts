@@ -13,6 +13,7 @@ import type { Mark, TransferMark } from '../shard/watch/shard-event.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 import { measureEvent } from './key-events.js';
+import { OpenCommits } from './open-commits.js';
 import type { TrackEntry, TrackPage } from './page-shares.js';
 import type { ReplicaReader } from './replica-reader.js';
 import type { ShardPosition, WatchPosition } from './resume-token.js';
@@ -63,6 +64,7 @@ export class ShardMerge {
   private fragmented: { readonly track: Track; readonly sent: number } | undefined;
   /** While a one-slot watch is at a handover, the position at which the target shard activated the slot. */
   private arrival: ShardPosition | 'searching' | undefined;
+  private readonly openCommits = new OpenCommits();
   private limit: MergeLimit | undefined;
   private knownShards: unknown;
   private isClosed = false;
@@ -75,9 +77,9 @@ export class ShardMerge {
     this.tracks = shards.map((position) => this.createTrack(position));
   }
 
-  /** The position after the replies so far, or undefined between the fragments of an entry. */
+  /** The position after the replies so far, or undefined within an entry or a large transaction. */
   get position(): WatchPosition | undefined {
-    if (this.fragmented !== undefined) return undefined;
+    if (this.fragmented !== undefined || !this.openCommits.isEmpty) return undefined;
     return { slot: this.slot, shards: this.tracks.map(locateTrack), inTransit: this.inTransit };
   }
 
@@ -109,7 +111,8 @@ export class ShardMerge {
 
   onGap(track: Track, isShardRemoved: boolean): void {
     // If the removed shard had undelivered events, the activation of their slot causes a reset.
-    if (isShardRemoved && this.tracks.length > 1 && this.fragmented?.track !== track) {
+    const isTorn = this.fragmented?.track === track || this.openCommits.hasShard(track.feed.shard);
+    if (isShardRemoved && this.tracks.length > 1 && !isTorn) {
       this.removeTrack(track);
       this.advance();
     } else
@@ -159,9 +162,13 @@ export class ShardMerge {
     // A shard without a limit has handed its slots over, and their new shard waits for those events.
     const limited = this.tracks.filter(({ feed }) => shards.has(feed.shard));
     const hasArrived = (track: Track): boolean => track.position >= this.findLastIndex(track);
+    // A view never divides a large transaction, so only a shard without a limit can be within one.
+    const isUnfinished = (track: Track): boolean =>
+      !limited.includes(track) && this.openCommits.hasShard(track.feed.shard);
     if (limited.some(({ feed }) => feed.generation !== shards.get(feed.shard)?.generation))
       this.reset('a forced recovery has replaced the log of a shard');
-    else if (limited.length > 0 && limited.every(hasArrived)) onEnd(true);
+    else if (limited.length > 0 && limited.every(hasArrived) && !this.tracks.some(isUnfinished))
+      onEnd(true);
     else if ([...(waits?.values() ?? [])].some((source) => this.isHeld(source))) onEnd(false);
   }
 
@@ -183,6 +190,8 @@ export class ShardMerge {
       return 'wait';
     }
     const events: KeyEvent[] = [];
+    const { openCommits } = this;
+    const wasWithholding = !openCommits.isEmpty;
     if (first !== undefined) {
       const pass = first.marks.length === 0 ? undefined : this.checkMarks(track, first);
       if (pass !== undefined && typeof pass !== 'function') return pass;
@@ -192,12 +201,15 @@ export class ShardMerge {
       }
       track.index = first.index;
       page.delivered++;
-      if (pass === undefined)
+      // The watcher of a single key has all that concerns it after one piece.
+      if (this.owner.subscription.prefix) openCommits.onEntry(track.feed.shard, first);
+      if (pass !== undefined) pass();
+      else if (openCommits.isEmpty)
         takeSmallEntries(track, page, events, { bytes: replyBytesMax - first.bytes, lastIndex });
-      else pass();
     }
     if (page.delivered === page.entries.length) track.finishPage(page);
-    if (events.length > 0) this.owner.sendChanges(events, this.position);
+    if (events.length > 0 || (wasWithholding && openCommits.isEmpty))
+      this.owner.sendChanges(events, this.position);
     return 'progress';
   }
 
@@ -309,7 +321,7 @@ function takeSmallEntries(
 ): void {
   let room = bytes;
   for (let next = page.entries[page.delivered]; next?.marks.length === 0 && next.bytes <= room;) {
-    if (next.index > lastIndex) return;
+    if (next.index > lastIndex || next.piece !== undefined) return;
     events.push(...next.events);
     room -= next.bytes;
     track.index = next.index;

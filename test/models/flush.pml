@@ -3,7 +3,7 @@
  * See src/resp/execution/flush-fences.ts. Key 0 is on shard 0. Keys 1 and 2 share a slot of shard 1, which
  * is emptied key by key. A fence can be lost at any moment, to an election or a timeout.
  *
- * Each of these macros removes one safeguard, and must give a violation:
+ * Each of these switches removes one safeguard, and must give a violation:
  * NO_DRAIN, NO_OVERLAP, NO_HELD_CHECK, NO_JOB_FENCE.
  */
 bool has[3];
@@ -31,7 +31,7 @@ end:
   od
 }
 
-#ifdef NO_JOB_FENCE
+#if NO_JOB_FENCE
 #define mayCommit (!isLocked[1])
 #else
 #define mayCommit (!isLocked[1] && !isFenced[1])
@@ -55,7 +55,7 @@ end:
 
 inline fence(shard) {
   isFenced[shard] = true;
-#ifndef NO_DRAIN
+#if !NO_DRAIN
   !isLocked[shard]
 #endif
 }
@@ -76,7 +76,7 @@ active proctype flush() {
   bool hasHeld = true;
   has[0] = true;
   fence(0);
-#ifdef NO_OVERLAP
+#if NO_OVERLAP
   remove(0, 0);
   release(0);
   fence(1);
@@ -86,11 +86,11 @@ active proctype flush() {
 #endif
   remove(1, 1);
   remove(2, 1);
-#ifndef NO_OVERLAP
+#if !NO_OVERLAP
   release(0);
 #endif
   release(1);
-#ifdef NO_HELD_CHECK
+#if NO_HELD_CHECK
   hasHeld = true;
 #endif
   isAcknowledged = hasHeld

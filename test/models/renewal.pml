@@ -6,7 +6,7 @@
  * may fire at any moment. A later timer outlasts the promised TTL, so it never fires here. An
  * acknowledged renewal must therefore never coincide with an expiry.
  *
- * Each of these macros removes one safeguard, and must give a violation:
+ * Each of these switches removes one safeguard, and must give a violation:
  * NO_RESTART, NO_SUBMITTED_CHECK, NO_TERM_CHECK, NO_READ_INDEX, NO_FOOTPRINT.
  */
 #define TERMS 3
@@ -51,21 +51,21 @@ active proctype renewal() {
   select(n : 0 .. 2);
   atomic {
     n <= term;
-#ifndef NO_SUBMITTED_CHECK
+#if !NO_SUBMITTED_CHECK
     if :: isSubmitted[n] -> goto refused :: else fi;
 #endif
-#ifndef NO_RESTART
+#if !NO_RESTART
     hasOldTimer[n] = false
 #endif
   }
-#ifndef NO_TERM_CHECK
+#if !NO_TERM_CHECK
   if :: term != n -> goto refused :: else fi;
 #endif
-#ifndef NO_READ_INDEX
+#if !NO_READ_INDEX
   atomic { applyLog(n) }
 #endif
   atomic {
-#ifndef NO_FOOTPRINT
+#if !NO_FOOTPRINT
     if :: seesLock[n] -> goto refused :: else fi;
 #endif
     if :: seesGone[n] -> goto refused :: else fi

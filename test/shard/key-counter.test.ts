@@ -20,7 +20,13 @@ describe('the key counts of a shard', () => {
   let logged: string[];
 
   const createCounter = ({ machine }: Replica): KeyCounter =>
-    new KeyCounter({ machine, clock, nowMs: () => 1000, log: (_, __, text) => logged.push(text) });
+    new KeyCounter({
+      gate: { waitForLocks: () => Promise.resolve(), requireWholeCommits: () => undefined },
+      machine,
+      clock,
+      nowMs: () => 1000,
+      log: (_, __, text) => logged.push(text),
+    });
   const putExpiring = (key: string, ttlMs = 5000): ReturnType<typeof write> =>
     write(put(key, 'v', { ttlMs }));
   const flush = (): Promise<unknown> =>

@@ -12,7 +12,7 @@ import { emptyTopology, type Topology } from '../../src/meta/topology/topology.j
 import { absentSlotState } from '../../src/shard/migration/slot-state.js';
 import { EventHistory } from '../../src/shard/watch/event-history.js';
 import { HistoryRing } from '../../src/shard/watch/history-ring.js';
-import type { Mark } from '../../src/shard/watch/shard-event.js';
+import type { Mark, PieceMark } from '../../src/shard/watch/shard-event.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { Replica } from '../../src/watch/event-source.js';
 import type { WatchPosition } from '../../src/watch/resume-token.js';
@@ -23,7 +23,7 @@ import type { Watch, WatchedKeys, WatchReply, WatchSink } from '../../src/watch/
 import { ManualClock } from '../support/manual-clock.js';
 
 /** A put such as "a=1", or a mark. */
-export type Change = string | Mark;
+export type Change = string | Mark | PieceMark;
 
 export class FakeReplica implements Replica {
   readonly history = new EventHistory(new HistoryRing(8 * MiB));

@@ -189,6 +189,29 @@ for (const [node, place] of [
       ]);
     });
 
+    it('D295: no token divides the pieces of a transaction, and other watchers do not wait', async () => {
+      const [affected, other] = [await open({ key: bytes('k') }), await open({ key: bytes('o') })];
+      const before = { affected: affected.token, other: other.token };
+      const piece = { kind: 'piece', round: '1', isLast: false } as const;
+      a.commit('k1=1', piece);
+      a.commit('k2=1', 'o=1');
+      a.commit({ ...piece, round: '2', isLast: true });
+      b.commit({ ...piece, isLast: true });
+      a.commit('k3=1', piece);
+      await cluster.run(5000);
+      expect(affected.events).to.deep.equal(['k1=1', 'k2=1', 'k3=1']);
+      const firstEvent = affected.replies.findIndex(({ events }) => events.length > 0);
+      expect(affected.replies.slice(firstEvent).filter((each) => each.resumeToken)).to.eql([]);
+      expect(other.token).to.not.deep.equal(before.other);
+      a.commit('unwatched=1', { ...piece, isLast: true });
+      await cluster.run();
+      for (const [resumeToken, count] of [
+        [before.affected, 3],
+        [affected.token, 0],
+      ] as const)
+        expect((await open({ key: bytes('k'), resumeToken })).events).to.have.length(count);
+    });
+
     it('W4: a stalled watcher gets no reply and delays nobody, and then catches up', async () => {
       const [stalled, other] = [await open(), await open()];
       stalled.room = 1;

@@ -10,6 +10,7 @@ import { toPinRule } from '../../meta/topology/pins.js';
 import { findShard, type ShardRecord } from '../../meta/topology/topology.js';
 import type { Clock } from '../../observe/clock.js';
 import type { QueueSample } from '../../observe/metrics.js';
+import { isSlotInUse } from '../../shard/base/shard-errors.js';
 import type { ShardView, ShardViews, ViewQuery } from '../../shard/reads/views/shard-view.js';
 import { hasOneOwnerPerSlot, type ViewPosition } from '../../shard/reads/views/view-position.js';
 import {
@@ -35,6 +36,8 @@ import {
 const smallRangeBytesMax = 64 * KiB;
 const retryDelayMs = 15;
 const retryTimeoutMs = 5000;
+/** A view waits this long for large transactions that make progress. */
+const inUseTimeoutMs = 60_000;
 /** A local replica that has no read index after this time may be cut off, so another is asked. */
 const localOpenMsMax = 2000;
 
@@ -131,7 +134,8 @@ export class RangeViews {
 
   private async openConsistent(query: RangeQuery, call: ViewCall): Promise<RangeView> {
     const { clock } = this.options;
-    const untilMs = clock.monotonicMs() + retryTimeoutMs;
+    let untilMs = clock.monotonicMs() + retryTimeoutMs;
+    const latestMs = clock.monotonicMs() + inUseTimeoutMs;
     const hints: Hints = {
       isRetry: false,
       spansSlots: findIntervalSlot(query.range) === undefined,
@@ -143,6 +147,7 @@ export class RangeViews {
       const startMs = clock.monotonicMs();
       const result = await this.attempt(query, hints);
       if (!(result instanceof KvError)) return new RangeView(result, query, clock);
+      if (isSlotInUse(result)) untilMs = Math.min(latestMs, clock.monotonicMs() + retryTimeoutMs);
       // A node that is cut off must leave the client time for another, so no slow attempt starts late.
       const attemptMs = clock.monotonicMs() - startMs;
       if (clock.monotonicMs() + attemptMs >= untilMs) throw result;

@@ -171,6 +171,11 @@ export function diskFullError(): KvError {
   );
 }
 
+/** Recognizes `slotInUseError`, also from another node. The slot's holder is alive, so a retry will pass. */
+export function isSlotInUse({ code, message }: KvError): boolean {
+  return code === 'KV_MOVING' && message.includes('is in use by');
+}
+
 export function crossSlotError(): KvError {
   return new KvError(
     'the keys lie in more than one slot: give them the same {tag}, and pin all of them or none',

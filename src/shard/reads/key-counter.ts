@@ -17,12 +17,15 @@ import { tallyExpiry, type TallyChange } from '../apply/state/expiring-keys.js';
 import { decodeExpiryKey } from '../apply/state/expiry-index.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { countDatabaseKeys, type DatabaseCountCache } from './database-keys.js';
+import type { ReadGate } from './read-gate.js';
+import { slotInUseError } from '../base/shard-errors.js';
 import { isServing } from '../migration/slot-state.js';
 
 export type ShardKeys = Pick<ShardFiguresReply, 'keys' | 'databases' | 'expiring'>;
 
 export interface KeyCounterOptions {
   readonly machine: ShardMachine;
+  readonly gate: Pick<ReadGate, 'waitForLocks' | 'requireWholeCommits'>;
   readonly clock: Clock;
   readonly log: Log;
   /** Returns the leader's current log time. */
@@ -39,20 +42,34 @@ export class KeyCounter {
   /** Set during a rebuild. It resolves at the rebuild's end, or after `rebuildWaitMs`. */
   private rebuildWait: Promise<void> | undefined;
   private isClosed = false;
+  private finishedStagedRounds = 0;
 
   constructor(options: KeyCounterOptions) {
     this.options = options;
+    options.machine.onRoundEvent((event) => {
+      if (event.kind === 'finished' && event.prepared.progress !== undefined)
+        this.finishedStagedRounds++;
+    });
   }
 
   close(): void {
     this.isClosed = true;
   }
 
+  /** Waits for the current locks first, so that the counts include acknowledged transactions. */
   async count(withExpiring: boolean): Promise<Required<ShardKeys>> {
-    const { machine, clock } = this.options;
+    const { machine, gate, clock } = this.options;
+    // Only INFO asks for the keys with a TTL. It shows its last counts rather than delay a new connection.
+    if (withExpiring && [...machine.locks.rounds()].some(({ progress }) => progress !== undefined))
+      throw slotInUseError();
+    if (machine.locks.size > 0) await gate.waitForLocks();
     if (withExpiring && machine.expiringKeys.uncountedSlots.size > 0)
       await (this.rebuildWait ??= this.startRebuild());
+    const { finishedStagedRounds } = this;
     const databases = await countDatabaseKeys(machine, clock, this.databaseCounts);
+    // If a staged round has applied pieces meanwhile, the caller must count again (D294).
+    gate.requireWholeCommits();
+    if (this.finishedStagedRounds !== finishedStagedRounds) throw slotInUseError();
     const { slotState } = machine.live;
     // Both shards of a migration store the slot's keys, but only one may count them.
     const unserved = [...machine.slotsInMigration].filter((slot) => !isServing(slotState(slot)));

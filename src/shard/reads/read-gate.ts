@@ -13,11 +13,16 @@ import { slotOf, type Slot } from '../../slots/slot.js';
 import { toKeyValue } from '../apply/commands/slot-write-applier.js';
 import { isExpired } from '../apply/state/stored-values.js';
 import type { CommandResult, KeyValue } from '../apply/command.js';
-import { lockedAtFollowerError, readError, sessionTokenAheadError } from '../base/shard-errors.js';
+import {
+  lockedAtFollowerError,
+  readError,
+  sessionTokenAheadError,
+  slotInUseError,
+} from '../base/shard-errors.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { hasReached, type SlotPosition } from './slot-position.js';
 import { isServing } from '../migration/slot-state.js';
-import { LockWaits } from '../locks/lock-waits.js';
+import { lockWaitMsMax, LockWaits } from '../locks/lock-waits.js';
 import { decodeValue } from '../apply/codecs/value-codec.js';
 
 export type ReadLevel =
@@ -45,6 +50,9 @@ export interface ReadGateOptions {
   readonly machine: ShardMachine;
   readonly clock: Clock;
 }
+
+/** This is longer than `lockWaitMsMax`, so that a stuck round is reported as such. */
+export const shardWaitMsMax = lockWaitMsMax + 100;
 
 export class ReadGate {
   readonly lockWaits: LockWaits;
@@ -108,6 +116,28 @@ export class ReadGate {
   waitForUnlock(slot: Slot, isMerged = false): Promise<KvError | undefined> {
     if (!this.group.isLeader) return Promise.resolve(lockedAtFollowerError);
     return this.lockWaits.waitForSlot(slot, isMerged);
+  }
+
+  /**
+   * Waits for the current locks of the slots that match, for a view or a count. Their callers take a
+   * long silence for a dead node, so behind a heavy round they are told to ask again (`isSlotInUse`).
+   */
+  waitForLocks(matches?: (slot: Slot) => boolean): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const cancel = this.clock.after(shardWaitMsMax, () => {
+        reject(slotInUseError());
+      });
+      void this.lockWaits.waitForAll(matches).then(resolve, reject).finally(cancel);
+    });
+  }
+
+  /**
+   * Throws KvError if a slot that matches may hold only some pieces of a staged round (D294). Every
+   * round that has voted counts, because its first piece is in the engine before its lock says so.
+   */
+  requireWholeCommits(matches: (slot: Slot) => boolean = () => true): void {
+    for (const { progress, slots } of this.machine.locks.rounds())
+      if (progress?.isComplete === true && slots.some(matches)) throw slotInUseError();
   }
 
   /**

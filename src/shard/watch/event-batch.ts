@@ -12,6 +12,7 @@ import {
   type ChangeCause,
   type KeyChange,
   type Mark,
+  type PieceMark,
   type TransferMark,
 } from './shard-event.js';
 
@@ -79,7 +80,7 @@ export class EventBatch {
     encodeEvent(this.writer, { kind, cause, isNew, slot, key, type, revision, expiresAtMs, value });
   }
 
-  addMark(mark: Mark): void {
+  addMark(mark: Mark | PieceMark): void {
     encodeEvent(this.writer, mark);
     if (mark.kind === 'activate') this.activations.push(mark);
   }

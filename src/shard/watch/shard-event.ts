@@ -8,6 +8,7 @@
  *   pin      = kind u8, hash slot u16, rule
  *   rule     = slot u16, is prefix u8, key
  *   flush    = kind u8, database u8, count u32, then each: first u16, last u16
+ *   piece    = kind u8, is last u8, round
  */
 import type { GroupId, LogIndex } from '../../../raft/index.js';
 import { ByteReader, type ByteWriter } from '../../bytes.js';
@@ -79,8 +80,17 @@ export interface FlushMark {
   readonly database: number;
 }
 
+/** Marks an entry that applies one piece of a staged round. It occurs only from cluster level 6. */
+export interface PieceMark {
+  readonly kind: 'piece';
+  /** The round's id, as text. */
+  readonly round: string;
+  readonly isLast: boolean;
+}
+
+/** The marks that concern every watcher of a shard. */
 export type Mark = TransferMark | PinMark | FlushMark;
-export type ShardEvent = KeyChange | Mark;
+export type ShardEvent = KeyChange | Mark | PieceMark;
 
 /** The events of one log entry, in the order of their effects. There is at least one. */
 export interface EntryEvents {
@@ -97,6 +107,7 @@ const kinds = [
   'pin',
   'unpin',
   'flush',
+  'piece',
 ] as const;
 
 export function isKeyChange(event: ShardEvent): event is KeyChange {
@@ -131,6 +142,10 @@ export function encodeEvent(writer: ByteWriter, event: ShardEvent): void {
     case 'unpin':
       writer.u16(event.hashSlot);
       encodePin(writer, event.pin);
+      break;
+    case 'piece':
+      writer.bool(event.isLast);
+      writer.lengthPrefixed(Buffer.from(event.round));
       break;
     case 'flush':
       writer.u8(event.database);
@@ -192,6 +207,12 @@ function decodeEvent(reader: ByteReader): ShardEvent {
     case 'pin':
     case 'unpin':
       return { kind, hashSlot: readSlot(), pin: readPin() };
+    case 'piece':
+      return {
+        kind,
+        isLast: reader.bool(),
+        round: Buffer.from(reader.lengthPrefixed()).toString(),
+      };
     case 'flush':
       return {
         kind,

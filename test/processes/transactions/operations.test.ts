@@ -6,11 +6,11 @@ import { ReadLevel, type KeyValueMessage } from '../../../proto/messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { parsePort } from '../../../src/testing/ports.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
+import { readRestored } from '../support/restored-cluster.js';
 
 /** So few accounts keep their slots locked most of the time. Their balances add up to 0. */
 const accounts = Array.from({ length: 12 }, (_, n) => `account-${n}`);
@@ -58,23 +58,6 @@ async function whileTransferring(
   cluster.assertRunning();
 }
 
-/** Restores the latest backup into a new cluster, and returns its balances. */
-async function restoreBalances(folder: string, directory: string): Promise<readonly number[]> {
-  const flags = { 'cluster-id': 'new' };
-  const cluster = await LocalCluster.prepare({ nodes: 1, directory, basePort: 0, flags });
-  const client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
-  try {
-    cluster.startNode(1);
-    await cluster.waitFor('the node answers', 30_000, async () => !!(await cluster.status(1)));
-    const restore = argv`backup restore ${folder} --shards 2 --replicas 1`;
-    await new QuorateCommand(cluster.endpoints).expect(restore, 0, /has backup/);
-    return await readBalances(client);
-  } finally {
-    client.close();
-    await cluster.stop();
-  }
-}
-
 describe('cluster operations under transactions', function () {
   this.timeout(120_000);
   let running: RunningCluster;
@@ -111,7 +94,11 @@ describe('cluster operations under transactions', function () {
           /is complete/,
         );
       });
-      const balances = await restoreBalances(folder, join(running.directory, `new${since.length}`));
+      const balances = await readRestored(
+        folder,
+        join(running.directory, `new${since.length}`),
+        readBalances,
+      );
       expect(balances).to.not.include(0);
       expect(sum(balances)).to.equal(0);
     }

@@ -8,7 +8,7 @@ import { isServing } from '../../migration/slot-state.js';
 import type { ApplySteps } from '../apply-steps.js';
 import type { WorkingState } from '../state/working-state.js';
 import { applyPart, areRequestsNew } from './part-applier.js';
-import type { Finish, Vote } from './part.js';
+import { formatRoundId, type Finish, type Vote } from './part.js';
 import type { Decide, Piece, SlotVersion, Stage, StagedCommand } from './stage.js';
 
 export function* applyStagedCommand(state: WorkingState, command: StagedCommand): ApplySteps<Vote> {
@@ -88,5 +88,7 @@ function* finishPiece(
     yield* applyPart(state, part, prepared.preparedAtMs, piece.keptCollections);
   progress.appliedPieces++;
   rounds.advance(batch, { ...prepared, progress, isFinishing: true }, piece.parts);
-  if (progress.appliedPieces === progress.storedPieces) rounds.finish(batch, prepared, 'committed');
+  const isLast = progress.appliedPieces === progress.storedPieces;
+  state.events?.addMark({ kind: 'piece', round: formatRoundId(round), isLast });
+  if (isLast) rounds.finish(batch, prepared, 'committed');
 }

@@ -96,26 +96,23 @@ export class ShardViews {
     const { group, machine, gate } = this.options;
     await gate.waitForReadIndex();
     const { loadCount } = machine;
+    const only = findIntervalSlot(query.range);
+    const isInRange = (slot: Slot): boolean =>
+      only === undefined || slot === only || machine.listPins(only).includes(slot);
     // Only the current locks matter: a round that locks later was not acknowledged before this call.
-    if (machine.locks.size > 0) await this.waitForLocks(query.range);
+    if (machine.locks.size > 0) await gate.waitForLocks(isInRange);
     return group.runBetweenBatches(async () => {
       // Listing all slots takes a millisecond, and the opens of many calls run back to back.
-      if (query.limit !== 0 && findIntervalSlot(query.range) === undefined) await this.pause();
+      if (query.limit !== 0 && only === undefined) await this.pause();
       if (group.isRestoring || gate.wasStateReplacedSince(loadCount)) throw readError('restoring');
+      // A later round may have begun to apply its pieces. The caller's next attempt waits for it.
+      gate.requireWholeCommits(isInRange);
       try {
         return this.capture(query);
       } catch (error) {
         throw error instanceof EngineClosed ? readError('closed') : error;
       }
     });
-  }
-
-  private waitForLocks(range: KeyInterval): Promise<void> {
-    const { machine, gate } = this.options;
-    const only = findIntervalSlot(range);
-    return gate.lockWaits.waitForAll(
-      (slot) => only === undefined || slot === only || machine.listPins(only).includes(slot),
-    );
   }
 
   private capture(query: ViewQuery): ShardView {

@@ -148,7 +148,7 @@ export class Fences {
     const { group, reservations, isLeading } = this.options;
     if (!isLeading()) throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     if (this.byName.size >= fencesMax) throw tooManyFencesError();
-    const heavyRounds = reservations.exclude(() => false);
+    const heavyRounds = reservations.excludeHeavy(covers);
     const fence = { covers, term: group.term, heavyRounds, waiters: [] };
     this.byName.set(name, fence);
     return fence;

@@ -1,0 +1,37 @@
+/**
+ * Tracks the large transactions of which a watcher has received only some pieces.
+ *
+ * Invariant (D295): the watcher gets no resume token until their last pieces. Clients hold events
+ * back until a token arrives, so an application sees a shard's part of a transaction at once. A
+ * watcher that has no event in the pieces is not delayed.
+ */
+import { jobBudget } from '../config/job-budget.js';
+import type { TrackEntry } from './page-shares.js';
+
+/** Transactions may overlap without end, so a token follows after this much, to bound a client's memory. */
+const withheldBytesMax = 2 * jobBudget.bytes;
+
+export class OpenCommits {
+  /** There are few, because each coordinator runs one large transaction at a time. */
+  private commits: readonly { readonly shard: number; readonly round: string }[] = [];
+  private withheldBytes = 0;
+
+  get isEmpty(): boolean {
+    return this.commits.length === 0;
+  }
+
+  hasShard(shard: number): boolean {
+    return this.commits.some((each) => each.shard === shard);
+  }
+
+  /** Called for each entry whose events are sent to the watcher. */
+  onEntry(shard: number, { piece, bytes }: TrackEntry): void {
+    this.withheldBytes = this.isEmpty ? 0 : this.withheldBytes + bytes;
+    if (piece !== undefined) {
+      const { round, isLast } = piece;
+      const others = this.commits.filter((each) => each.shard !== shard || each.round !== round);
+      this.commits = isLast ? others : [...others, { shard, round }];
+    }
+    if (this.withheldBytes > withheldBytesMax) this.commits = [];
+  }
+}
