@@ -20,9 +20,9 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'expiry-not-converted',
     breaks: 'A wall-clock expiry is stored without conversion to log time (D71)',
-    file: 'src/shard/executor/key-snapshot.ts',
-    find: 'scale.toLogExpiry(mutation.expiresAtMs)',
-    replace: 'mutation.expiresAtMs',
+    file: 'src/shard/executor/write-set.ts',
+    find: 'scale.toLogExpiry(change.entry.expiresAtMs)',
+    replace: 'change.entry.expiresAtMs',
     checks: [executorTimeTests],
   },
   {

@@ -62,11 +62,13 @@ const longJump = new Error('longjmp');
 /** Raising an error takes about as long as this many Lua instructions. */
 const errorSteps = 100;
 
-/** Watches a running script. Both methods throw LuaAbort to stop it. */
+/** Watches a running script. Its methods throw LuaAbort to stop it. */
 export interface LuaWatchdog {
   /** Called at short intervals, also from inside library functions. */
   checkTime(): void;
   countSteps(steps: number): void;
+  /** Called between instructions of a coroutine. If it returns true, the coroutine yields. */
+  shouldPreempt(callDepth: number): boolean;
 }
 
 let meteredModule: object | undefined;

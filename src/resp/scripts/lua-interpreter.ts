@@ -86,6 +86,12 @@ export class LuaRun {
   readonly jsonSettingsByFunction = new Map<number, JsonSettings>();
   /** The time on `stopwatch` at which the script is aborted. */
   deadlineMs = 0;
+  /** The time that the script still gets after its deadline, because the whole process may have paused. */
+  graceMs = 0;
+  /** The time after which the script is suspended between two instructions, where Lua allows that. */
+  preemptionMs = Infinity;
+  /** True while the script is suspended for that reason, and so expects no reply. */
+  isPreempted = false;
   steps = 0;
   calls = 0;
   /** Whether an error reply to the current call ends the script. */
@@ -117,6 +123,11 @@ export class LuaInterpreter {
     this.options = options;
     this.machine = new LuaMachine(options.libraryBytesMax, {
       checkTime: this.checkTime,
+      shouldPreempt: (callDepth) => {
+        const run = this.currentRun;
+        if (run === undefined || callDepth !== scriptCallDepth) return false;
+        return (run.isPreempted = stopwatch.monotonicMs() > run.preemptionMs);
+      },
       countSteps: (steps) => {
         this.countSteps(steps);
       },
@@ -153,6 +164,10 @@ export class LuaInterpreter {
 
   /** Continues a suspended script with the reply to its call. Throws if it has to be aborted. */
   resume(run: LuaRun, reply: LuaValue): LuaResult | typeof suspended {
+    if (run.isPreempted) {
+      run.isPreempted = false;
+      return this.request(run, ['resume', run.id]);
+    }
     // A suspended script is outside `pcall`, so nothing can catch the error.
     const isFatal = run.raisesErrors && isErrorReply(reply);
     return this.request(run, [isFatal ? 'fail' : 'resume', run.id, reply]);
@@ -168,10 +183,20 @@ export class LuaInterpreter {
     run: LuaRun | undefined,
     values: readonly LuaValue[],
   ): LuaResult | typeof suspended {
-    this.currentRun = run;
+    const startMs = stopwatch.monotonicMs();
+    // The caller limits the size of the values, so copying them never aborts the script.
+    const begin = (): void => {
+      this.currentRun = run;
+      if (run !== undefined) run.deadlineMs += stopwatch.monotonicMs() - startMs;
+    };
     try {
       const limits = { depthMax: resultDepthMax, bytesMax: this.options.copiedBytesMax };
-      const [kind, value, line] = this.machine.call(this.requestHandlerAddress, values, limits);
+      const [kind, value, line] = this.machine.call(
+        this.requestHandlerAddress,
+        values,
+        limits,
+        begin,
+      );
       if (kind === 'suspended') return suspended;
       if (kind === 'error' && typeof value === 'string')
         return { kind, text: value, line: Number(line) };
@@ -190,10 +215,13 @@ export class LuaInterpreter {
   }
 
   private readonly checkTime = (): void => {
-    if (stopwatch.monotonicMs() > (this.currentRun?.deadlineMs ?? Infinity))
-      throw new LuaAbort(timeoutReason);
-    if (this.currentRun !== undefined && this.options.mustStop?.() === true)
-      throw new LuaAbort('its job has ended');
+    const run = this.currentRun;
+    if (run === undefined) return;
+    if (this.options.mustStop?.() === true) throw new LuaAbort('its job has ended');
+    const nowMs = stopwatch.monotonicMs();
+    if (nowMs <= run.deadlineMs) return;
+    if (run.graceMs === 0) throw new LuaAbort(timeoutReason);
+    [run.deadlineMs, run.graceMs] = [nowMs + run.graceMs, 0];
   };
 
   private countSteps(steps: number): void {

@@ -28,7 +28,7 @@ export type CFunction = (state: number) => number;
 /** Sizes of Lua's structures and offsets of their fields, in bytes. */
 const structLayout = {
   value: { size: 16, type: 8 },
-  state: { top: 8, base: 12, global: 16, frame: 20, callDepth: 52 },
+  state: { status: 6, top: 8, base: 12, global: 16, frame: 20, callDepth: 52 },
   hook: { mask: 56, interval: 60, countdown: 64, function: 68 },
   frame: { function: 4 },
   global: { allocator: 12, usedBytes: 68 },
@@ -49,6 +49,7 @@ const luaTypeTags = {
 };
 const luaMultipleResults = -1;
 const luaCountHookMask = 8;
+const luaYieldStatus = 1;
 /** The watchdog is told after every so many Lua instructions. */
 const hookSteps = 1000;
 /**
@@ -120,8 +121,13 @@ export class LuaMachine {
   private installCountHook(): void {
     const { build, mainState, watchdog } = this;
     const { hook } = structLayout;
-    const pointer = build.addFunction('lua_Hook', () => {
+    const pointer = build.addFunction('lua_Hook', (state) => {
       watchdog.countSteps(hookSteps);
+      if (state === mainState || !watchdog.shouldPreempt(this.getCallDepth(state))) return;
+      // This is `lua_yield(state, 0)`, which a count hook may call as its last action.
+      const { status, base, top } = structLayout.state;
+      this.writeUint32(state + base, this.readUint32(state + top));
+      build.bytes[state + status] = luaYieldStatus;
     });
     build.bytes[mainState + hook.mask] = luaCountHookMask;
     this.writeUint32(mainState + hook.interval, hookSteps);
@@ -152,14 +158,21 @@ export class LuaMachine {
 
   /**
    * Calls a function that `evaluateAndRetain` returned, and returns its results. If it throws, the
-   * machine must not be used again.
+   * machine must not be used again. `onPushed` is called once the values are copied into Lua.
    */
-  call(address: number, values: readonly LuaValue[], limits: CopyLimits): readonly LuaValue[] {
+  call(
+    address: number,
+    values: readonly LuaValue[],
+    limits: CopyLimits,
+    onPushed: () => void,
+  ): readonly LuaValue[] {
     const { mainState } = this;
     const { api } = this.build;
     const retainedCount = this.getStackSize(mainState);
     this.pushTaggedValue(mainState, luaTypeTags.function, address);
-    if (api.lua_pcall(mainState, this.push(mainState, values), luaMultipleResults, 0) !== 0)
+    this.push(mainState, values);
+    onPushed();
+    if (api.lua_pcall(mainState, values.length, luaMultipleResults, 0) !== 0)
       throw new LuaAbort(this.readString(mainState, -1));
     const results = this.readStack(mainState, limits, retainedCount + 1);
     api.lua_settop(mainState, retainedCount);

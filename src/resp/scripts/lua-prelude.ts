@@ -168,7 +168,7 @@ function requests.start(id, chunkId, keys, arguments)
   return continue(id, { thread = create(chunks[chunkId]), keys = keys, arguments = arguments })
 end
 
-function requests.resume(id, reply) return continue(id, suspendedRuns[id], reply) end
+function requests.resume(id, ...) return continue(id, suspendedRuns[id], ...) end
 
 function requests.forget(id) suspendedRuns[id] = nil end
 

@@ -2,7 +2,7 @@
  * Runs Lua scripts. A script starts on the main thread, where a `redis.call` costs no thread switch.
  * It may run there only in short slices, because it would otherwise block Raft's heartbeats.
  *
- * A script that computes for longer, handles large values or must wait where Lua cannot yield is
+ * A script that handles large values, or computes or waits for longer where Lua cannot yield, is
  * aborted, and replayed in a worker thread. It restarts from the beginning and receives the
  * recorded replies to its earlier calls, so that no command executes twice (D65). An abort ruins
  * the interpreter, so the scripts that are suspended in it are replayed too.
@@ -31,14 +31,14 @@ import { isTable, LuaAbort, type LuaValue } from './lua-values.js';
 /** After scripts have run for this long, they let the event loop turn at the next opportunity. */
 const turnMs = 5;
 /** A script that offers no such opportunity for this long moves to the worker thread. */
-const sliceMsMax = 50;
+const [sliceMsMax, graceMs] = [40, 10];
 /**
  * A script moves to a worker thread once its recorded calls and replies exceed the first size, and
  * those of all running scripts the second. So one long script can stay here, where its calls are cheap.
  */
 const [recordedBytesMax, allRecordedBytesMax] = [8 * MiB, 96 * MiB];
-/** A reply with more elements would take too long to copy into Lua on the main thread. */
-const replyLengthMax = 100_000;
+/** Larger arguments or replies would take too long to copy into Lua on the main thread. */
+const [argumentsMax, replyBytesMax] = [65_536, 8 * MiB];
 const mainThreadOptions = { copiedBytesMax: 4 * MiB, libraryBytesMax: MiB / 4, isShared: true };
 
 export type { HostCallHandler } from './lua-workers.js';
@@ -77,7 +77,9 @@ export async function runLua(
   const calls = new RecordedCalls(host);
   const attempt = new MainThreadAttempt(script, calls);
   try {
-    const result = recentlyAborted.has(script.source) ? undefined : await attempt.run(pause);
+    const needsWorker =
+      recentlyAborted.has(script.source) || script.keys.length + script.args.length > argumentsMax;
+    const result = needsWorker ? undefined : await attempt.run(pause);
     if (result !== undefined) return result;
     const request = { script, timeLeftMs: scriptTimeoutMs - attempt.spentMs };
     const replayed = await runInWorker(request, calls.replayOrExecute.bind(calls), pause);
@@ -162,7 +164,7 @@ class MainThreadAttempt {
         }
         while (isTurnOver()) await nextTurn;
         if (!interpreter.isUsable) return undefined;
-        if (isTable(reply) && reply.size > replyLengthMax) {
+        if (this.calls.lastBytes > replyBytesMax) {
           interpreter.forget(luaRun);
           return undefined;
         }
@@ -180,6 +182,8 @@ class MainThreadAttempt {
   private runSlice<T>(execute: () => T): T | undefined {
     this.sliceStartMs = stopwatch.monotonicMs();
     this.luaRun.deadlineMs = this.sliceStartMs + sliceMsMax;
+    this.luaRun.graceMs = graceMs;
+    this.luaRun.preemptionMs = this.sliceStartMs + turnMs;
     try {
       return execute();
     } catch {
@@ -237,6 +241,8 @@ interface RecordedCall {
  */
 class RecordedCalls {
   private static allBytes = 0;
+  /** The size of the latest call with its reply. */
+  lastBytes = 0;
   private readonly host: HostCallHandler;
   private readonly calls: RecordedCall[] = [];
   private recordedBytes = 0;
@@ -260,6 +266,7 @@ class RecordedCalls {
     const record = (reply: LuaValue): LuaValue => {
       this.calls.push({ name, values, reply });
       const bytes = estimateValueBytes(values) + estimateValueBytes([reply]);
+      this.lastBytes = bytes;
       this.recordedBytes += bytes;
       RecordedCalls.allBytes += bytes;
       return reply;

@@ -142,13 +142,13 @@ describe('a job with many slow scripts', () => {
   const { monotonicMs } = stopwatch;
   afterEach(() => Object.assign(stopwatch, { monotonicMs }));
 
-  it('starts no further one after 5 s, and has no effect', async () => {
+  it('starts no further one after 30 s, and has no effect', async () => {
     const served = ServedShard.leading();
     const lines = ['SET {k}a 1', 'COPY {k}a {k}b', 'COPY {k}a {k}c'];
     const commands = lines.map((line) => line.split(' ').map((word) => Buffer.from(word)));
     const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
     let nowMs = 0;
-    Object.assign(stopwatch, { monotonicMs: () => (nowMs += 3000) });
+    Object.assign(stopwatch, { monotonicMs: () => (nowMs += 18_000) });
     const failure = await served.shard.execute(job, new Call()).catch((error: unknown) => error);
     expect(failure).to.include({ code: 'KV_TOO_LARGE', outcome: 'notApplied' });
     expect(await served.values(['{k}a'])).to.deep.equal([undefined]);

@@ -3,7 +3,12 @@ import { expect } from 'chai';
 import { KvError } from '../../../src/errors.js';
 import { runLua, type HostCallHandler } from '../../../src/resp/scripts/lua.js';
 import type { LuaValue } from '../../../src/resp/scripts/lua-values.js';
-import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
+import {
+  LuaInterpreter,
+  LuaRun,
+  stopwatch,
+  suspended,
+} from '../../../src/resp/scripts/lua-interpreter.js';
 
 const noCalls: HostCallHandler = () => Promise.reject(new Error('the script should call nothing'));
 
@@ -155,6 +160,36 @@ describe('a Lua script that shares the interpreter with other users', () => {
     } finally {
       Object.assign(stopwatch, { monotonicMs });
     }
+  });
+
+  it('continues correctly after it is preempted at any instruction', () => {
+    const source = `local function three(n) return n, n + 1, n + 2 end
+      local sum, seen = redis.call("a"), setmetatable({}, {__index = function(_, n) return n % 2 end})
+      for n = 1, 3000 do
+        for _, each in ipairs({three(n)}) do sum = sum + each end
+        for _ = 1, n % 7 do end
+        sum = sum + select("#", three(n)) + select(2, pcall(three, 1)) + coroutine.wrap(three)(1) + seen[n]
+      end
+      return sum + redis.call("b")`;
+    let pauses = 0;
+    const interpreter = new LuaInterpreter({
+      copiedBytesMax: 1e6,
+      libraryBytesMax: 1e6,
+      isShared: true,
+    });
+    const start = (code: string): readonly [LuaRun, ReturnType<LuaInterpreter['start']>] => {
+      const luaRun = new LuaRun({ source: code, keys: [], args: [], seed: 0 }, () => 1);
+      [luaRun.deadlineMs, luaRun.preemptionMs] = [Infinity, 0];
+      return [luaRun, interpreter.start(luaRun)];
+    };
+    const [luaRun, first] = start(source);
+    let result = first;
+    for (; result === suspended; pauses++) {
+      start('for _ = 1, 5 do local _ = ("x"):rep(1e4) .. math.random() end');
+      result = interpreter.resume(luaRun, 'no reply');
+    }
+    expect(result).to.deep.equal({ kind: 'value', value: 2 + 3 * 1500 * 3001 + 8 * 3000 + 1500 });
+    expect(pauses).to.be.above(50);
   });
 
   it('passes a large table to a worker thread and back in several steps', async () => {

@@ -8,14 +8,13 @@
  */
 import { noKey } from '../../../slots/slot.js';
 import type { LoadedKey, RoundJob, RoundReader } from '../job.js';
-import { toMapKey } from '../../values/packed.js';
 
 /** Stops a run that has fetched so many keys one by one that predicting the rest should be faster. */
 export class PredictionDue extends Error {
   override readonly name = 'PredictionDue';
 }
 
-/** Returns the keys that `run` asks for and `reader` lacks, in the order of their first use. */
+/** Returns the keys that `run` asks for and `reader` lacks, in order. A few may be repeated. */
 export async function predictKeys(
   reader: RoundReader,
   job: RoundJob,
@@ -24,10 +23,10 @@ export async function predictKeys(
   const first = reader.find(job.keys[0] ?? noKey);
   if (first === undefined) throw new Error('the round has not read the first key of a job');
   const absent: LoadedKey = { slot: first.slot, record: undefined };
-  const missing = new Map<string, Uint8Array>();
+  const missing: Uint8Array[] = [];
   const find = (key: Uint8Array): LoadedKey => {
     const found = reader.find(key);
-    if (found === undefined) missing.set(toMapKey(key), key);
+    if (found === undefined) missing.push(key);
     return found ?? absent;
   };
   const refuse = (): Promise<never> => Promise.reject(new Error('a prediction loads no keys'));
@@ -44,5 +43,5 @@ export async function predictKeys(
     discardQueries: () => undefined,
     ...loads,
   }).catch(() => undefined);
-  return [...missing.values()];
+  return missing;
 }

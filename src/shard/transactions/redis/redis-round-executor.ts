@@ -27,7 +27,7 @@ import { buildParts, type PlacedReceipt } from './round-parts.js';
 import { RoundSource, type ConfinedJob, type KeyLister, type RoundEntry } from './round-source.js';
 import { BatchSize } from '../../executor/job-size.js';
 import { sizeChecks } from '../../executor/write-set.js';
-import { lightUnits, unitsPerTurn } from '../../values/work-meter.js';
+import { lightUnits } from '../../values/work-meter.js';
 
 export interface RedisRoundJob extends ConfinedJob {
   readonly job: Job<unknown>;
@@ -120,7 +120,14 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
       // One caller's timeout must not make the other jobs run again (D240).
       if (jobs.every(({ call }) => call.ended === true)) throw abandonedError();
     };
-    const source = new RoundSource({ reader, entries, yieldToLoop, listKeys, fetchesMax });
+    const source = new RoundSource({
+      reader,
+      entries,
+      yieldToLoop,
+      listKeys,
+      fetchesMax,
+      isPrediction: fetchesMax === Infinity,
+    });
     return new RoundKeyspace(source, random);
   }
 
@@ -132,10 +139,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
       return job.job.execute(keyspace);
     });
     reader.discardQueries();
-    for (let at = 0; at < keys.length; at += unitsPerTurn) {
-      await reader.prefetch(keys.slice(at, at + unitsPerTurn));
-      await reader.pause();
-    }
+    await reader.prefetch(keys);
   }
 }
 

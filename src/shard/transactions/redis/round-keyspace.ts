@@ -39,8 +39,8 @@ export class RoundKeyspace extends TransactionKeyspace {
   }
 
   override load(keys: readonly Uint8Array[]): Promise<void> | undefined {
-    const fetching = this.round.fetch(keys.map((key) => this.toStoredKey(key)));
-    return fetching?.then(() => super.load(keys)) ?? super.load(keys);
+    this.round.listWantedKeys = () => keys.map((key) => this.toStoredKey(key));
+    return super.load(keys);
   }
 
   override get reach(): 'oneSlot' | 'anySlot' {

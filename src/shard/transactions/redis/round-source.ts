@@ -8,7 +8,7 @@ import { KeyKind, prefixUpperBound } from '../../../../storage/index.js';
 import { keySuccessor } from '../../../slots/pins.js';
 import { isExpired } from '../../apply/state/stored-values.js';
 import { decodeValue, type StoredValue } from '../../apply/codecs/value-codec.js';
-import type { RoundJob, RoundReader, SlotSnapshot } from '../job.js';
+import type { LoadedKey, RoundJob, RoundReader, SlotSnapshot } from '../job.js';
 import type { Awaitable } from '../../values/awaitable.js';
 import { readAverageElementBytes } from '../../values/collections.js';
 import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../../values/key-source.js';
@@ -21,7 +21,6 @@ import { LoadedKeys, readTooMuchError, scannedKeysMax } from '../../executor/sna
 import { PredictionDue } from './reconnaissance.js';
 import { RoundElements } from './round-elements.js';
 import { RoundStreamRecords } from './round-stream-records.js';
-import { requireWithinBudget } from '../../../config/job-budget.js';
 
 export interface RoundEntry extends SnapshotEntry {
   readonly slot: SlotSnapshot;
@@ -44,11 +43,15 @@ export interface RoundSourceOptions {
   readonly listKeys: KeyLister;
   /** A job that needs more calls for its undeclared keys is stopped with `PredictionDue`. */
   readonly fetchesMax: number;
+  /** True for a reconnaissance run, which needs no read set. */
+  readonly isPrediction: boolean;
 }
 
 export class RoundSource implements KeySource, ReadBudget {
   /** The job that is running, which the round leaves out if one of its slots is unavailable. */
   job: ConfinedJob | undefined;
+  /** Lists all keys of the current command, which are fetched together if one is missing. */
+  listWantedKeys = (): readonly Uint8Array[] => [];
   readonly reader: RoundReader;
   private readonly options: RoundSourceOptions;
   readonly budget: ElementBudget;
@@ -74,11 +77,11 @@ export class RoundSource implements KeySource, ReadBudget {
   }
 
   /** Returns a key that the round has fetched, and adds it to the read set. */
-  getEntry(key: Uint8Array): RoundEntry {
+  getEntry(key: Uint8Array, loaded?: LoadedKey): RoundEntry {
     const name = toMapKey(key);
     const known = this.options.entries.get(name);
     if (known !== undefined) return known;
-    const found = this.reader.find(key);
+    const found = loaded ?? this.reader.find(key);
     if (found === undefined) throw new RangeError('a key was asked for that is not loaded');
     const { slot, record, isHead } = found;
     const stored = record && (isHead === true ? decodeHead(record) : decodeValue(record));
@@ -91,8 +94,8 @@ export class RoundSource implements KeySource, ReadBudget {
   }
 
   /** Decodes a key that the round has fetched. Each call returns a new collection object. */
-  decode(name: Uint8Array): FoundKey {
-    const { key, slot, stored, expired } = this.getEntry(name);
+  decode(name: Uint8Array, loaded?: LoadedKey): FoundKey {
+    const { key, slot, stored, expired } = this.getEntry(name, loaded);
     const { budget } = this;
     const decodeStored = (value: StoredValue): FoundKey[1] => {
       const openElements = (collectionId: Buffer): RoundElements => {
@@ -109,19 +112,21 @@ export class RoundSource implements KeySource, ReadBudget {
   fetch(keys: readonly Uint8Array[]): Promise<void> | undefined {
     const missing = keys.filter((key) => this.reader.find(key) === undefined && this.isInSlot(key));
     if (missing.length === 0 || this.job === undefined) return undefined;
-    requireWithinBudget('lookups', this.used.keys.lookups + missing.length);
     if (++this.used.fetches > this.options.fetchesMax) throw new PredictionDue();
     return this.reader.load(missing, this.job);
   }
 
   load(key: Uint8Array): Awaitable<FoundKey> {
-    const waiting = this.fetch([key]) ?? this.budget.yieldIfDue();
-    this.budget.countSkipped(1);
-    const decode = (): FoundKey => {
-      this.used.keys.add(key, this.reader.find(key)?.record);
-      return this.decode(key);
-    };
-    return waiting?.then(decode) ?? decode();
+    const found = this.reader.find(key);
+    const waiting =
+      found === undefined ? this.fetch([key, ...this.listWantedKeys()]) : this.budget.yieldIfDue(1);
+    return waiting?.then(() => this.accept(key, this.reader.find(key))) ?? this.accept(key, found);
+  }
+
+  private accept(key: Uint8Array, found: LoadedKey | undefined): FoundKey {
+    this.used.keys.add(key, found?.record);
+    if (this.options.isPrediction && found?.record === undefined) return [key, undefined];
+    return this.decode(key, found);
   }
 
   async listKeys(range: KeyPageRange): Promise<KeyPage> {
