@@ -6,11 +6,13 @@ import { checkLinearizability } from '../src/testing/history/linearizability.js'
 import { listModel, counterModel, registerModel } from '../src/testing/history/models.js';
 import { checkStrictSerializable } from '../src/testing/history/strict-serializability.js';
 import { checkFencedCounters, checkFences, checkLeases } from './checkers/lock.js';
+import { checkLargeCommits } from './checkers/large-commits.js';
 import { checkWatch } from './checkers/watch.js';
 import { checkQueue } from './checkers/queue.js';
 import type { Operation, Verdict } from '../src/testing/history/history.js';
 import { accountsPerBank, totalBalancePerBank } from './workloads/bank.js';
 import { isCounter } from './workloads/redis-strings.js';
+import { isLargeGroup } from './workloads/txn-large.js';
 
 type HistoryChecker = (operations: readonly Operation[]) => Verdict;
 
@@ -40,6 +42,16 @@ const checkersByWorkload: Readonly<Record<string, readonly HistoryChecker[]>> = 
   counter: [checkCounter, (all) => checkLinearizability(all, counterModel)],
   bank: [checkBanks],
   txn: [checkStrictSerializable, (all) => checkBanks(all.filter(({ op }) => op !== 'txn'))],
+  'txn-large': [
+    checkStrictSerializable,
+    (all) => checkBanks(all.filter(({ op, key }) => op !== 'txn' && !isLargeGroup(key))),
+    (all) => checkLargeCommits(all.filter(({ key }) => isLargeGroup(key))),
+    (all) =>
+      checkLinearizability(
+        all.filter(({ key }) => isLargeGroup(key)),
+        registerModel,
+      ),
+  ],
   scan: [(all) => checkLinearizability(convertScansToReads(all), registerModel)],
   watch: [checkWatch],
   lock: [checkFences, checkFencedCounters, checkLeases],

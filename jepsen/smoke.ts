@@ -18,6 +18,7 @@ export const smokeFaults: ReadonlyMap<string, readonly string[]> = new Map([
   ['redis-strings', ['kill', 'partition', 'migrate']],
   ['watch', ['kill', 'partition', 'split-merge']],
   ['lock', ['pause', 'partition', 'clock-step']],
+  ['txn-large', ['kill', 'migrate', 'transfer']],
 ]);
 
 export const smokeOptions = {

@@ -11,6 +11,7 @@ import { RegisterWorkload } from './register.js';
 import { ScanWorkload } from './scan.js';
 import { SetWorkload } from './set.js';
 import { TxnWorkload } from './txn.js';
+import { LargeTxnWorkload } from './txn-large.js';
 import { WatchWorkload } from './watch.js';
 import type { Workload } from './workload.js';
 
@@ -36,5 +37,6 @@ export const workloads: ReadonlyMap<string, WorkloadFactory> = new Map<string, W
   ['redis-strings', (random, activeKeyCount) => new StringsWorkload(random, activeKeyCount)],
   ['watch', (_, activeKeyCount) => new WatchWorkload(activeKeyCount)],
   ['txn', (random, activeKeyCount) => new TxnWorkload(random, activeKeyCount)],
+  ['txn-large', (random, activeKeyCount) => new LargeTxnWorkload(random, activeKeyCount)],
   ['lock', () => new LockWorkload()],
 ]);

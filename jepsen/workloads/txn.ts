@@ -24,7 +24,7 @@ const conflictsMax = 8;
 export class TxnWorkload implements Workload {
   private readonly lists: KeyPool;
   private readonly bank: BankWorkload;
-  private readonly redis = new RedisSessions();
+  protected readonly redis = new RedisSessions();
   private nextElement = 1;
 
   constructor(random: Random, activeKeyCount: number) {
@@ -45,11 +45,7 @@ export class TxnWorkload implements Workload {
   async step(actor: Actor): Promise<void> {
     const { random } = actor;
     if (random.chance(0.15)) return this.bank.step(actor);
-    const readChance = random.pick([0.4, 0.4, 0.4, 1]);
-    const value = Array.from({ length: random.integer(1, stepsMax) }, (): TxnStep => {
-      const key = this.lists.pickKey(random);
-      return random.chance(readChance) ? ['read', key] : ['append', key, this.nextElement++];
-    });
+    const value = this.drawSteps(random, random.pick([0.4, 0.4, 0.4, 1]));
     const strings = value.filter(([, key]) => isString(key));
     if (strings.length > 0 && random.chance(0.4))
       await actor.record({ op: 'txn', key: 'grpc', value: strings }, () => runTxn(actor, strings));
@@ -65,6 +61,13 @@ export class TxnWorkload implements Workload {
     return read !== undefined;
   }
 
+  protected drawSteps(random: Random, readChance: number): readonly TxnStep[] {
+    return Array.from({ length: random.integer(1, stepsMax) }, (): TxnStep => {
+      const key = this.lists.pickKey(random);
+      return random.chance(readChance) ? ['read', key] : ['append', key, this.nextElement++];
+    });
+  }
+
   private async runRedis(actor: Actor, steps: readonly TxnStep[]): Promise<readonly TxnStep[]> {
     const replies = await this.redis.runAtomically(actor, steps.map(toRedisCommand));
     return steps.map((step, n) =>
@@ -77,7 +80,7 @@ function isString(key: string): boolean {
   return /[02468]$/.test(key);
 }
 
-function toRedisCommand([kind, key, element]: TxnStep): RedisCommand {
+export function toRedisCommand([kind, key, element]: TxnStep): RedisCommand {
   if (kind === 'read') return isString(key) ? ['GET', key] : ['LRANGE', key, '0', '-1'];
   return isString(key) ? ['APPEND', key, `${element},`] : ['RPUSH', key, String(element)];
 }
