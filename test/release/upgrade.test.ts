@@ -14,6 +14,7 @@ import { finish } from '../shard/support/parts.js';
 import { Replica, type MakeMachine } from '../shard/support/replica.js';
 import { Counting } from './counting.js';
 import { releasedVersions, testedVersions } from './released-versions.js';
+import { TransactionCounters } from './transaction-counters.js';
 
 /** Sends Redis commands of each kind through every node, whichever version leads the key's shard. */
 async function expectRedisServes({ nodes }: LocalCluster): Promise<void> {
@@ -97,6 +98,21 @@ async function expectTransactionsServe(cluster: LocalCluster): Promise<void> {
   expect(await addAcrossShards(cluster)).to.deep.equal(
     sums.map((sum) => Array(4).fill(sum).join()),
   );
+}
+
+/** Adds 3,000 members to a set in each of four shards. Returns the reply to EXEC, and the sizes after it. */
+async function sendLargeCommit(cluster: LocalCluster): Promise<readonly [string, string]> {
+  const redis = new RedisClient(Number(cluster.node(1).redisPlainAddress?.split(':').at(-1)));
+  const keys = ['a', 'b', 'c', 'd'].map((tag) => `{${tag}}large`);
+  const members = Array.from({ length: 3000 }, (_, n) => `m${n}`).join(' ');
+  const replies = await redis.askAll([
+    'MULTI',
+    ...keys.map((key) => `SADD ${key} ${members}`),
+    'EXEC',
+  ]);
+  const sizes = await redis.askAll(keys.map((key) => `SCARD ${key}`));
+  redis.close();
+  return [String(replies.at(-1)), String(sizes)];
 }
 
 /** Checks that a lock of the release's client stays held during `run`, and that its watch continues. */
@@ -210,6 +226,42 @@ for (const version of testedVersions)
           redis.close();
         }
       }));
+
+    if (level === 5)
+      it('counts each transaction once meanwhile, and allows large commits at the new level', () =>
+        withCluster({ shards: 4, program: released.server, redis: true }, async ({ cluster }) => {
+          const options = { endpoints: cluster.endpoints, timeoutMs: 20_000 };
+          const clients = {
+            today: new client.QuorateClient(options),
+            released: new releasedClient.QuorateClient(options),
+          };
+          const quorate = new QuorateCommand(cluster.endpoints);
+          const counters = new TransactionCounters(cluster, clients);
+          try {
+            await counters.waitForProgress();
+            cluster.program = defaultServerEntryPoint;
+            for (const node of cluster.ids) {
+              await counters.avoid(node, async () => {
+                await cluster.terminate(node);
+                cluster.startNode(node);
+                await cluster.waitUntilReady(30_000);
+              });
+              await counters.waitForProgress();
+            }
+            const [refusal, sizes] = await sendLargeCommit(cluster);
+            expect(refusal).to.match(/^-.*quorate cluster upgrade/);
+            expect(sizes).to.equal('0,0,0,0');
+            await quorate.expect('cluster upgrade', 0, /ok/);
+            await counters.waitForProgress();
+            expect(await sendLargeCommit(cluster)).to.eql(Array(2).fill('3000,3000,3000,3000'));
+            await counters.waitForProgress();
+          } finally {
+            await counters.stop();
+            for (const each of Object.values(clients)) each.close();
+          }
+          expect(counters.failures).to.deep.equal([]);
+          await quorate.expect('cluster check', 0, /ok/);
+        }));
 
     it('serves the dashboard from the first upgraded node', () =>
       withCluster({ shards: 3, program: released.server }, async ({ cluster, client: kv }) => {

@@ -1,0 +1,104 @@
+/**
+ * A workload that detects a transaction that fails, is lost, counts twice or applies in part. Each
+ * writer increments its own counters in four shards, whose slots it shares with the other writers.
+ */
+import type { QuorateClient } from '../../src/client/index.js';
+import type { LocalCluster } from '../../src/testing/local-cluster.js';
+import { bytes } from '../processes/support/fixture.js';
+import { RedisClient } from '../support/redis-client.js';
+
+/** Increments the keys in one transaction, and returns their new values. */
+type Increment = (keys: readonly string[]) => Promise<unknown>;
+
+interface Writer {
+  readonly name: string;
+  /** The node to which a Redis writer is connected. */
+  readonly node: number | undefined;
+  count: number;
+  isStopped: boolean;
+}
+
+const tags = ['a', 'b', 'c', 'd'];
+const script = `return{${tags.map((_, n) => `redis.call('incr',KEYS[${n + 1}])`).join()}}`;
+
+export class TransactionCounters {
+  readonly failures: string[] = [];
+  private readonly cluster: LocalCluster;
+  private readonly writers = new Map<Writer, Promise<void>>();
+
+  /** Starts a writer for each gRPC client, and for the plain Redis port of each node. */
+  constructor(cluster: LocalCluster, clients: Readonly<Record<string, QuorateClient>>) {
+    this.cluster = cluster;
+    for (const [name, client] of Object.entries(clients)) {
+      const writer: Writer = { name, node: undefined, count: 0, isStopped: false };
+      this.writers.set(
+        writer,
+        this.write(writer, (keys) => incrementByTxn(client, keys)),
+      );
+    }
+    for (const node of cluster.ids)
+      this.connect({ name: `redis${node}`, node, count: 0, isStopped: false });
+  }
+
+  /** Takes a node out of use during `restart`, as a load balancer would. Redis clients do not retry. */
+  async avoid(node: number, restart: () => Promise<void>): Promise<void> {
+    const found = [...this.writers].find(([writer]) => writer.node === node);
+    if (found === undefined) throw new Error(`node ${node} has no writer`);
+    const [writer, ended] = found;
+    writer.isStopped = true;
+    await ended;
+    await restart();
+    writer.isStopped = false;
+    this.connect(writer);
+  }
+
+  /** Waits until every writer has committed each form of its transaction again. Throws after a failure. */
+  async waitForProgress(): Promise<void> {
+    const goals = [...this.writers.keys()].map((writer) => ({ writer, goal: writer.count + 8 }));
+    await this.cluster.waitFor('every writer commits transactions', 30_000, () =>
+      Promise.resolve(
+        this.failures.length > 0 || goals.every(({ writer, goal }) => writer.count >= goal),
+      ),
+    );
+    if (this.failures.length > 0) throw new Error(this.failures.join('\n'));
+  }
+
+  async stop(): Promise<void> {
+    for (const writer of this.writers.keys()) writer.isStopped = true;
+    await Promise.all(this.writers.values());
+  }
+
+  private connect(writer: Writer): void {
+    const { redisPlainAddress } = this.cluster.node(writer.node ?? 0);
+    const redis = new RedisClient(Number(redisPlainAddress?.split(':').at(-1)));
+    const writing = this.write(writer, async (keys) => {
+      const commands =
+        writer.count % 8 < 4
+          ? ['MULTI', ...keys.map((key) => `INCR ${key}`), 'EXEC']
+          : [`EVAL ${script} ${keys.length} ${keys.join(' ')}`];
+      return (await redis.askAll(commands)).at(-1);
+    });
+    this.writers.set(
+      writer,
+      writing.finally(() => redis.close()),
+    );
+  }
+
+  private async write(writer: Writer, increment: Increment): Promise<void> {
+    while (!writer.isStopped) {
+      // The first key rotates, so that old and new nodes coordinate.
+      const keys = tags.map((_, n) => `{${tags[(writer.count + n) % tags.length]}}${writer.name}`);
+      const seen = await increment(keys).then(String, String);
+      writer.count++;
+      if (seen === keys.map(() => writer.count).join()) continue;
+      this.failures.push(`${writer.name}: ${seen} at ${writer.count}`);
+      return;
+    }
+  }
+}
+
+async function incrementByTxn(client: QuorateClient, keys: readonly string[]): Promise<unknown> {
+  const then = keys.map((key) => ({ increment: { key: bytes(key), delta: 1 } }));
+  const { results = [] } = await client.txn({ then });
+  return results.map(({ increment }) => increment?.value);
+}
