@@ -2,6 +2,7 @@
  * Generates the plan of a run from its seed: the cluster, its options, and the kinds and rates of
  * faults and operations. Each run enables only a random subset (swarm testing).
  */
+import type { RoundLimits } from '../../../src/shard/transactions/round-limits.js';
 import { drawFrequencies, skewMaxOf } from '../draws.js';
 import { SimRandom } from '../random.js';
 
@@ -101,6 +102,8 @@ export interface NodePlan {
   readonly operations: ReadonlyMap<NodeOperation, number>;
   /** A dead process restarts within this many election timeouts. */
   readonly restartElectionsMax: number;
+  /** Replaces the server's limits, so that small jobs are heavy and take several pieces. */
+  readonly roundLimits?: RoundLimits | undefined;
 }
 
 export const electionTicks = 10;

@@ -292,6 +292,7 @@ export class SimNode {
           life.atEndOfTick(run);
         },
       },
+      roundLimits: world.plan.roundLimits,
       readTopology: () => (this.topology === undefined ? undefined : parseTopology(this.topology)),
       writeTopology: (_config: Config, topology: Topology) => {
         if (!life.isOver) this.topology = JSON.stringify(topology);

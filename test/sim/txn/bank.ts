@@ -72,8 +72,8 @@ export class Teller {
     }
   }
 
-  /** Takes a backup, and returns whether that has succeeded (T9). */
-  async backUp(operator: NodeOperator): Promise<boolean> {
+  /** Takes a backup, and returns its records if that has succeeded (T9). */
+  async backUp(operator: NodeOperator): Promise<ReadonlyMap<string, Buffer> | undefined> {
     const { sim, coverage } = this.world;
     try {
       const access = createClusterAccess(sim, operator, this.calls, this.random);
@@ -84,11 +84,11 @@ export class Teller {
         return record === undefined ? 0 : Number(toText(decodeValue(record).bytes));
       });
       coverage.count('total backed up');
-      return true;
+      return records;
     } catch (error) {
       if (!(error instanceof Unhealthy)) throw error;
       sim.trace.line(`no backup: ${error.message}`);
-      return false;
+      return undefined;
     }
   }
 

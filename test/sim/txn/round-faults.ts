@@ -8,6 +8,7 @@ import { formatRoundId, type RoundId } from '../../../src/shard/apply/transactio
 import type { Life } from '../node/process-lifetime.js';
 import type { SimNode } from '../node/sim-node.js';
 import type { SimRandom } from '../random.js';
+import { followStagedRounds, nameStagedStep } from './staged-rounds.js';
 import type { TxnWorld } from './txn-world.js';
 
 /** A call is `sent` and `answered` on the caller's node. The other steps are applied by a replica. */
@@ -40,7 +41,9 @@ export class RoundFaults {
   }
 
   /** Follows a process that has not applied anything yet. */
-  follow({ port, life }: SimNode): void {
+  follow(node: SimNode): void {
+    followStagedRounds(this.world, node);
+    const { port, life } = node;
     if (port === undefined || life === undefined) return;
     const { transactionLink: link, shards } = port.components;
     const [leaderOf, nearestOf] = [link.leaderOf.bind(link), link.nearestOf.bind(link)];
@@ -55,14 +58,15 @@ export class RoundFaults {
         if (event.kind === 'finished') {
           coverage.count(`round finished as ${event.decision}`);
           // A prepare that is repeated after its round is forgotten cannot be valid again if it wrote.
-          if (event.prepared.parts.some(({ changes }) => changes.length > 0))
+          const { parts, progress } = event.prepared;
+          if (progress?.isComplete ?? parts.some(({ changes }) => changes.length > 0))
             this.addDecision(event.prepared.round, event.decision);
         }
+        const isLogged = event.kind === 'prepared' || event.kind === 'advanced';
+        const step = (isLogged ? nameStagedStep(event.prepared) : undefined) ?? event.kind;
         if (sim.trace.isRead && event.kind !== 'loaded')
-          sim.trace.line(
-            `shard ${id} on node ${port.components.infrastructure.node}: ${event.kind}`,
-          );
-        this.onStep(event.kind, id);
+          sim.trace.line(`shard ${id} on node ${port.components.infrastructure.node}: ${step}`);
+        this.onStep(step, id);
       });
     });
   }

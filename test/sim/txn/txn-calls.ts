@@ -88,6 +88,13 @@ export class TxnCalls extends ClientCalls {
     }
   }
 
+  /** Works like `multi`, but returns undefined if a fault has failed the request. */
+  tryMulti(argvs: readonly (readonly string[])[]): Promise<RedisValue[] | undefined> {
+    return this.multi(argvs[0]?.[1] ?? '', argvs).catch(
+      (error: unknown) => void isOutcomeUnknown(error),
+    );
+  }
+
   /** Sends commands once, as between MULTI and EXEC. Throws if one of them fails by itself. */
   async multi(firstKey: string, argvs: readonly (readonly string[])[]): Promise<RedisValue[]> {
     const replies = await this.command(argvs, Buffer.from(firstKey), this.withinMs, 0, {

@@ -1,11 +1,15 @@
 import { expect } from 'chai';
+import {
+  defaultRoundLimits,
+  type RoundLimits,
+} from '../../../src/shard/transactions/round-limits.js';
 import { Coverage } from '../coverage.js';
 import { failureReport } from '../failure-report.js';
 import { runNodeScript } from '../node/node-sim.js';
 import { planOfKills } from '../node/step-kills.js';
 import { roundSteps } from './round-faults.js';
-import { RoundStepKills } from './step-kills.js';
-import { txnKind } from './txn-sim.js';
+import { RoundStepKills, stagedSteps, type Role } from './step-kills.js';
+import { txnKind, withoutScriptClock } from './txn-sim.js';
 import { createTxnWorld, txnCovered } from './txn-world.js';
 
 /** `npm run verify` runs more. */
@@ -23,19 +27,43 @@ describe('the simulation of transactions over any keys', function () {
         expect.fail((await failureReport(txnKind, result, seconds)).join('\n'));
       coverage.add(result.coverage);
     }
-    for (const what of ['Txn ok', 'MULTI ok', 'script ok', 'transfer ok', 'slot handed over'])
+    for (const what of [
+      'Txn ok',
+      'MULTI ok',
+      'script ok',
+      'transfer ok',
+      'slot handed over',
+      'several pieces committed',
+    ])
       expect(coverage.counts[what], what).to.be.greaterThan(0);
   });
 
-  for (const [n, role] of (['coordinator', 'participant'] as const).entries())
+  for (const [n, role] of (['coordinator', 'participant'] as const).entries()) {
     it(`T3, T4, T5, T7: a transfer counts once when its ${role} is killed after any step`, async () => {
-      let script: RoundStepKills | undefined;
-      const plan = { ...planOfKills(n + 1), tags: ['a', 'b'], clients: 1, thinkMaxMs: 500 };
-      const { failure, lines } = await runNodeScript(plan, (sim, operator) => {
-        script = new RoundStepKills(createTxnWorld(sim, new Coverage(txnCovered)), operator, role);
-        return script;
-      });
-      expect(failure, lines.join('\n')).to.equal(undefined);
-      expect(script?.killed).to.eql(roundSteps);
+      expect(await killAfterEachStep(n + 1, role)).to.eql(roundSteps);
     });
+
+    it(`T13, T14: a staged round is all or nothing when its ${role} is killed between pieces`, async () => {
+      const limits = { ...defaultRoundLimits, entryRecordsMax: 4, pieceRecordsMax: 1 };
+      expect(await killAfterEachStep(n + 1, role, limits)).to.eql(stagedSteps);
+    });
+  }
 });
+
+/** Returns the steps after which a leader was killed. */
+async function killAfterEachStep(
+  seed: number,
+  role: Role,
+  roundLimits?: RoundLimits,
+): Promise<readonly string[] | undefined> {
+  let script: RoundStepKills | undefined;
+  const plan = { ...planOfKills(seed), tags: ['a', 'b'], clients: 1, thinkMaxMs: 500, roundLimits };
+  const { failure, lines } = await withoutScriptClock(() =>
+    runNodeScript(plan, (sim, operator) => {
+      script = new RoundStepKills(createTxnWorld(sim, new Coverage(txnCovered)), operator, role);
+      return script;
+    }),
+  );
+  expect(failure, lines.join('\n')).to.equal(undefined);
+  return script?.killed;
+}

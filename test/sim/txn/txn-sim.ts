@@ -1,7 +1,7 @@
 /**
  * Simulates transactions over any keys on whole nodes. Their history must be strictly serializable,
  * transfers must keep their total, and watchers must see exactly the committed writes. After healing,
- * transactions commit again, and no lock or decision record remains.
+ * transactions commit again, and no lock, piece or decision record remains.
  */
 import type { GroupId } from '../../../raft/index.js';
 import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
@@ -17,9 +17,13 @@ import { WatchClient } from '../watch/watch-client.js';
 import { clusterCovered } from '../watch/watch-sim.js';
 import { watchCovered, WatchWorld } from '../watch/watch-world.js';
 import { boundAttempts } from './attempt-bound.js';
+import { Backlog } from './backlog.js';
 import { Teller } from './bank.js';
+import { raceWithExpiry } from './expiry-race.js';
 import { ListClient } from './list-client.js';
 import { RoundFaults } from './round-faults.js';
+import { requireNoPieces } from './staged-rounds.js';
+import type { TxnCalls } from './txn-calls.js';
 import { createTxnWorld, drawTxnPlan, txnCovered, type TxnWorld } from './txn-world.js';
 
 const firstPlace = 970;
@@ -34,18 +38,24 @@ export const txnKind = {
   rare: [],
   run: async (options: NodeRunOptions) => {
     const coverage = new Coverage(txnCovered);
-    // Scripts yield after some real time, which would make a run depend on the machine's speed.
-    const { monotonicMs } = stopwatch;
-    Object.assign(stopwatch, { monotonicMs: () => 0 });
     let stopObserving: (() => void) | undefined;
-    const result = await runPlan(drawTxnPlan(options.seed), options, (sim, operator) => {
-      stopObserving = boundAttempts((error) => sim.fail(error));
-      return new TxnScript(createTxnWorld(sim, coverage), operator, options.seconds);
-    }).finally(() => stopObserving?.());
-    Object.assign(stopwatch, { monotonicMs });
+    const result = await withoutScriptClock(() =>
+      runPlan(drawTxnPlan(options.seed), options, (sim, operator) => {
+        const world = createTxnWorld(sim, coverage);
+        stopObserving = boundAttempts(world);
+        return new TxnScript(world, operator, options.seconds);
+      }),
+    ).finally(() => stopObserving?.());
     return { ...result, coverage: { ...result.coverage, ...coverage.counts } };
   },
 };
+
+/** Scripts yield after some real time, which would make a run depend on the machine's speed. */
+export function withoutScriptClock<T>(run: () => Promise<T>): Promise<T> {
+  const { monotonicMs } = stopwatch;
+  Object.assign(stopwatch, { monotonicMs: () => 0 });
+  return run().finally(() => Object.assign(stopwatch, { monotonicMs }));
+}
 
 class TxnScript implements Script {
   private readonly world: TxnWorld;
@@ -56,6 +66,7 @@ class TxnScript implements Script {
   private readonly faults: RoundFaults;
   private readonly lists: readonly [ListClient, ...ListClient[]];
   private readonly tellers: readonly [Teller, ...Teller[]];
+  private readonly backlogs: readonly Backlog[];
   private readonly watchers: readonly WatchClient[];
   private readonly ranges: RangeReader;
   /** The shard whose leader dies after the current event. */
@@ -76,6 +87,10 @@ class TxnScript implements Script {
     this.faults = new RoundFaults(world, random.split());
     this.lists = [createList(0), createList(1), createList(2), createList(3)];
     this.tellers = [createTeller(4), createTeller(5)];
+    this.backlogs = [
+      new Backlog(world, 'wide', plan.tags.slice(0, 3), random.split()),
+      new Backlog(world, 'narrow', plan.tags.slice(-1), random.split()),
+    ];
     this.ranges = new RangeReader(this.watchWorld, random.split());
     this.watchers = ['', `{${plan.tags[0]}}`, `{${plan.tags[1]}}log`].map((key, n) => {
       const keys = { key, prefix: n < 2, keysOnly: false };
@@ -89,14 +104,15 @@ class TxnScript implements Script {
   }
 
   async play(): Promise<void> {
-    const { random, faults, lists, tellers, operator } = this;
+    const { random, faults, lists, tellers } = this;
     const { sim } = this.world;
     faults.faultChance = random.pick([0, 0, 0.002, 0.02]) ?? 0;
     // A plan without crashes promises its watchers that they lose no event.
     const mayKill = this.watchWorld.mayReset({ key: '', prefix: false, keysOnly: false });
     const killChance = mayKill ? (random.pick([0, 0.001, 0.004]) ?? 0) : 0;
-    faults.onStep = (_step, shard) => {
-      if (random.chance(killChance)) this.victim = shard;
+    faults.onStep = (step, shard) => {
+      if (random.chance(step.startsWith('piece') ? 3 * killChance : killChance))
+        this.victim = shard;
     };
     for (const watcher of this.watchers) watcher.connectAfter(random.between(0, this.stormMs / 2));
     const thinkMs = random.pick([30, 150, 400]) ?? 0;
@@ -107,11 +123,31 @@ class TxnScript implements Script {
       ),
       this.repeat(300, () => lists[0].persist()),
       this.repeat(1000, () => this.ranges.readRandomRange()),
-      random.chance(0.4) && this.repeat(2000, () => tellers[0].backUp(operator)),
+      random.chance(0.4) && this.repeat(2000, () => this.backUp()),
+      random.chance(0.7) && this.sendLargeJobs(),
     ]).catch((error: unknown) => {
       sim.fail(error);
     });
     await lists[0].calls.pause(this.stormMs);
+  }
+
+  private async sendLargeJobs(): Promise<void> {
+    const { world, random, lists } = this;
+    const pickCalls = (): TxnCalls => (random.pick(lists) ?? lists[0]).calls;
+    await Promise.all([
+      this.repeat(2000, () => raceWithExpiry(world, pickCalls(), random)),
+      ...this.backlogs.flatMap((backlog) => [
+        this.repeat(2000, () => backlog.advance(pickCalls())),
+        this.repeat(2000, () => backlog.readAll(pickCalls())),
+        this.repeat(400, () => backlog.readSome(pickCalls())),
+        this.repeat(400, () => backlog.readRange(this.ranges)),
+      ]),
+    ]);
+  }
+
+  private async backUp(): Promise<void> {
+    const records = await this.tellers[0].backUp(this.operator);
+    if (records !== undefined) for (const backlog of this.backlogs) backlog.checkBackup(records);
   }
 
   afterEvent(): void {
@@ -135,8 +171,17 @@ class TxnScript implements Script {
       });
       await this.insist('the total cannot be read', () => teller.readTotal());
     }
+    const { calls } = this.lists[0];
+    for (const backlog of this.backlogs) {
+      await this.insist('no large job succeeds', () => backlog.advance(calls));
+      await this.insist('a backlog cannot be read', () => backlog.readAll(calls));
+    }
+    await this.insist('expiring keys cannot be written', () =>
+      raceWithExpiry(this.world, calls, this.random),
+    );
     await this.insist('the lists cannot be read', () => this.lists[0].readAll());
     await this.waitUntilNone(() => this.faults.findRemains());
+    await requireNoPieces(this.world.sim);
     const verdict = checkStrictSerializable(this.world.history);
     if (verdict.valid !== true) throw new Error(JSON.stringify(verdict).slice(0, 4000));
     await this.waitUntilNone(() => this.watchers.map((each) => each.findMissing()).find(Boolean));

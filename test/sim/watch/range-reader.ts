@@ -39,9 +39,14 @@ export class RangeReader {
 
   /** Returns false if the node could not read the range. Throws if the result is wrong. */
   async read(query: RangeQuery): Promise<boolean> {
+    return (await this.readChecked(query)) !== undefined;
+  }
+
+  /** Works like `read`, but returns the keys. */
+  async readChecked(query: RangeQuery): Promise<readonly KeyValueMessage[] | undefined> {
     const { log, coverage } = this.world;
     const { life, port } = this.world.pickNode(this.random) ?? {};
-    if (life === undefined || port === undefined) return false;
+    if (life === undefined || port === undefined) return undefined;
     const from = log.now;
     const death = new Promise<undefined>((resolve) => {
       life.onEnd(() => {
@@ -51,7 +56,7 @@ export class RangeReader {
     const kvs = await Promise.race([death, readPages(port.services.views, query)]);
     coverage.count(kvs === undefined ? 'range failed' : 'range ok');
     if (kvs !== undefined) this.check(query, kvs, from);
-    return kvs !== undefined;
+    return kvs;
   }
 
   private check(query: RangeQuery, kvs: readonly KeyValueMessage[], from: number): void {

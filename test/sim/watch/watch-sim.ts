@@ -78,6 +78,12 @@ class WatchScript implements Script {
 
   onAssembled(node: SimNode): void {
     this.world.log.follow(node);
+    node.port?.components.shards.onShardOpened(({ machine }) => {
+      machine.onRoundEvent((event) => {
+        if (event.kind === 'advanced' && event.parts.length > 0)
+          this.world.coverage.count('piece applied');
+      });
+    });
   }
 
   async play(): Promise<void> {
@@ -137,7 +143,7 @@ class WatchScript implements Script {
     }
   }
 
-  /** Adds what the other clients lack: keys in many slots, and entries with several or large events. */
+  /** Adds what the other clients lack: keys in many slots, entries with several or large events, and staged rounds. */
   private async write(): Promise<void> {
     const { random } = this;
     const { tags, bytesPerSecond } = this.world.sim.plan;
@@ -145,6 +151,7 @@ class WatchScript implements Script {
     const names = random.chance(0.4)
       ? [`free/${random.integer(0, 20)}`]
       : [0, 1, 2].map((n) => `${tag}lot${n}`);
+    if (random.chance(0.15)) names.push(...tags.map((each) => `{${each}}lot3`));
     const isLarge = bytesPerSecond > 1000 * KiB && random.chance(0.05);
     const then = names.map((name) => {
       const key = Buffer.from(name);

@@ -1,4 +1,8 @@
 /** What the clients of the watch simulation share, and the plans of its runs. */
+import {
+  defaultRoundLimits,
+  type RoundLimits,
+} from '../../../src/shard/transactions/round-limits.js';
 import type { Coverage } from '../coverage.js';
 import { drawNodePlan, type NodeFault, type NodeOperation, type NodePlan } from '../node/plan.js';
 import type { NodeWorld, SimNode } from '../node/sim-node.js';
@@ -17,6 +21,7 @@ export const watchCovered = [
   'event',
   'expiry seen',
   'fragment',
+  'piece applied',
   'range ok',
   'range failed',
   'lease renewed',
@@ -71,6 +76,16 @@ export function drawWatchPlan(seed: number): NodePlan {
     historyKib: flavour === 'tiny' ? (random.pick([1, 4, 16]) ?? 1) : 4096,
     faults: select(plan.faults),
     operations,
+    roundLimits: seed % 4 === 0 ? undefined : drawRoundLimits(random),
+  };
+}
+
+function drawRoundLimits(random: SimRandom): RoundLimits {
+  return {
+    ...defaultRoundLimits,
+    lightKeysMax: random.pick([4, 16, 64]) ?? 0,
+    entryRecordsMax: random.pick([2, 6, 10]) ?? 0,
+    pieceRecordsMax: random.pick([2, 6, 10]) ?? 0,
   };
 }
 
