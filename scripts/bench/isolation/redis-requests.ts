@@ -74,7 +74,7 @@ const keyspace = define(
   'EVALSHA <read-keys-sha> #keys keys',
   'EVALSHA_RO <read-keys-sha> #keys keys',
   'SCRIPT LOAD <long-script>',
-  'WATCH sketches; UNWATCH',
+  'WATCH <channels>; UNWATCH',
   'UNLINK drop:keys',
   'MSET drop:expiring=v',
   'BLPOP <absent> 0.1',
@@ -137,26 +137,24 @@ const lists = define(
   'BLMPOP 1 1 drop:list RIGHT COUNT #elements',
 );
 
-const sets = [
-  ...defineRefused(overLimit, 'DUMP set'),
-  ...define(
-    'SMEMBERS set',
-    'SMISMEMBER set <members>',
-    'SRANDMEMBER set #pairs',
-    'SSCAN set 0 COUNT #elements',
-    'COPY set new:set2',
-    'SUNION set set2',
-    'SINTER set set2',
-    'SINTERCARD 2 set set2',
-    'SDIFF set set2',
-    'SREM drop:set2 <members>',
-    'SINTERSTORE new:set2 set set',
-    'SPOP drop:set2 #pairs',
-    'SDIFFSTORE new:set2 set none',
-    'RENAMENX drop:set2 renamed',
-    'PEXPIRE drop:set 1',
-  ),
-];
+const sets = define(
+  'DUMP set',
+  'SMEMBERS set',
+  'SMISMEMBER set <members>',
+  'SRANDMEMBER set #pairs',
+  'SSCAN set 0 COUNT #elements',
+  'COPY set new:set2',
+  'SUNION set set2',
+  'SINTER set set2',
+  'SINTERCARD 2 set set2',
+  'SDIFF set set2',
+  'SREM drop:set2 <members>',
+  'SINTERSTORE new:set2 set set',
+  'SPOP drop:set2 #pairs',
+  'SDIFFSTORE new:set2 set none',
+  'RENAMENX drop:set2 renamed',
+  'PEXPIRE drop:set 1',
+);
 
 const sortedSets = define(
   'ZRANGE zset 0 -1 WITHSCORES',
@@ -202,8 +200,8 @@ const geo = define(
 );
 
 const streams = define(
-  'XADD wide * <entry>',
-  'XRESTORE wide2 ENTRY 1-0 <entry>',
+  'XADD wide * <fields>',
+  'XRESTORE wide2 ENTRY 1-0 <fields>',
   'XRANGE stream - +',
   'XREVRANGE stream + -',
   'XREAD STREAMS stream 0',

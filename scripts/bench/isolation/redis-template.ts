@@ -12,7 +12,14 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { commands } from '../../../src/resp/command-table.js';
 import { extractKeys } from '../../../src/resp/command.js';
 import { encodeCommands, type Words } from '../load/resp-connection.js';
-import { elementWords, fixtures, generate, type FixtureUse, type Sizes } from './fixtures.js';
+import {
+  computeSizes,
+  elementWords,
+  fixtures,
+  generate,
+  type FixtureUse,
+  type Sizes,
+} from './fixtures.js';
 import type { HeavyClient, HeavyRequest } from './heavy-request.js';
 import { listScatteredKeys } from './keys.js';
 
@@ -30,8 +37,6 @@ const placeholders: Readonly<Record<string, Placeholder>> = {
   members: repeatWords('elements', member),
   names: repeatWords('pairs', member),
   fields: repeatWords('pairs', field),
-  // All fields of a stream entry together are one value.
-  entry: repeatWords('pairs', () => ['f', 'v']),
   scored: repeatWords('pairs', scored),
   places: repeatWords('triples', place),
   ids: repeatWords('triples', (n) => [`${n + 1}`]),
@@ -40,7 +45,7 @@ const placeholders: Readonly<Record<string, Placeholder>> = {
   'bit-gets': repeatWords('triples', (n) => ['GET', 'u8', `#${n}`]),
   'bit-sets': repeatWords('pairs', (n) => ['SET', 'u8', `#${n}`, '0'], 2),
   'command-names': repeatWords('elements', () => ['get']),
-  patterns: repeatWords('elements', (n) => [`*${n.toString(36)}`]),
+  patterns: () => generate(defaultLimits.keyBytesMax / 4, (n) => `*${n.toString(36)}`),
   absent: ({ sizes }) => listScatteredKeys('a:', sizes.keys),
   value: ({ sizes }) => ['\0'.repeat(sizes.bytes)],
   text: () => ['ab'.repeat(2047)],
@@ -48,7 +53,8 @@ const placeholders: Readonly<Record<string, Placeholder>> = {
   'too-many-keys': () => listScatteredKeys('a:', jobBudget.keys + 1),
   'too-many-members': () => generate(jobBudget.records + 1, member).flat(),
   dump: async ({ redis, sizes }) => {
-    await redis.run([['SADD', 'dumped', ...generate(sizes.triples, member).flat()]]);
+    // The payload is one value, in which a member takes about 12 bytes.
+    await redis.run([['SADD', 'dumped', ...generate(sizes.bytes / 12, member).flat()]]);
     return [(await redis.run([['DUMP', 'dumped']])).lastBulk?.toString('latin1') ?? ''];
   },
   'read-keys': () => [readKeysScript],
@@ -73,7 +79,13 @@ function parseFixtureUse(word: string): FixtureUse | undefined {
   return { fixture, effect: effect === 'new' || effect === 'drop' ? effect : 'keep' };
 }
 
-function parseWord(word: string): Placeholder {
+/** Only bulk commands may have more arguments than a batch has operations. */
+function limitArguments(sizes: Sizes): Sizes {
+  const { elements, pairs, triples } = computeSizes((0.99 * sizes.operations) / jobBudget.records);
+  return { ...sizes, keys: pairs, operations: elements, elements, pairs, triples };
+}
+
+function parseWord(word: string, isBulk: boolean): Placeholder {
   const fixture = fixtures.get(parseFixtureUse(word)?.fixture ?? '');
   if (fixture !== undefined)
     return ({ sizes }) =>
@@ -82,7 +94,8 @@ function parseWord(word: string): Placeholder {
   if (!word.startsWith('<')) return () => [word];
   const placeholder = placeholders[word.slice(1, -1)];
   if (placeholder === undefined) throw new RangeError(`there is no placeholder ${word}`);
-  return placeholder;
+  if (isBulk) return placeholder;
+  return (client) => placeholder({ ...client, sizes: limitArguments(client.sizes) });
 }
 
 function findFirstKey(pipeline: readonly Words[]): string | undefined {
@@ -98,7 +111,11 @@ function findFirstKey(pipeline: readonly Words[]): string | undefined {
 export function defineRedisRequest(template: string): HeavyRequest {
   const lines = template.split('; ').map((line) => {
     const [name = '', ...words] = line.replace(/^each /, '').split(' ');
-    return { name, words, args: words.map(parseWord), isRepeated: line.startsWith('each ') };
+    const command = commands.get(name.toLowerCase());
+    const isBulk = command?.kind === 'slot' && command.isBulk;
+    const isRepeated = line.startsWith('each ');
+    const args = words.map((word) => parseWord(word, isBulk || isRepeated));
+    return { name, words, args, isRepeated };
   });
   return {
     name: template.replaceAll(/(new|drop):/g, ''),
