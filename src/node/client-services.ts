@@ -96,7 +96,7 @@ export class ClientServices {
     const memory = (this.callMemory = createCallMemory(components));
     const dispatch = this.createDispatch();
     const txnAdmission = new TxnAdmission(memory.bytesMax / 2, clock);
-    const kv = new KvService({ dispatch, limits, txnAdmission });
+    const kv = new KvService({ dispatch, limits, clock, txnAdmission });
     const admission = (this.admission = new AdmissionQueue(clock, measureIdleMs));
     const terms = { dispatch, limits, clock, deadlines, memory, admission };
     const { meters } = components.infrastructure;

@@ -80,3 +80,14 @@ export function getResultRecord({ kind, reply }: ResultBody): ReplyOf<'get'>['kv
       return undefined;
   }
 }
+
+/** Returns the size of the value and its lease in an operation's result, or 0 if it has none. */
+export function countValueBytes(result: OperationResultMessage): number {
+  const body = unwrapResult(result);
+  const record = body && getResultRecord(body);
+  return record ? record.value.length + (record.lease?.key.length ?? 0) : 0;
+}
+
+export function sumValueBytes(results: readonly OperationResultMessage[]): number {
+  return results.reduce((sum, result) => sum + countValueBytes(result), 0);
+}

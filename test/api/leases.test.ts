@@ -64,7 +64,7 @@ class ScriptedNode {
     };
     const batches = new BatchService({ dispatch, limits, clock, deadlines: new Deadlines(clock) });
     this.methods = new Map([
-      ...new KvService({ dispatch, limits }).unaryMethods,
+      ...new KvService({ dispatch, limits, clock }).unaryMethods,
       ...new LeaseService({ dispatch, limits, clock }).unaryMethods,
       [rpc.batch.path, batches.handleUnaryBatch],
     ]);

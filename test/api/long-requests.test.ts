@@ -4,6 +4,9 @@ import type { RpcMethod } from '../../proto/rpc-method.js';
 import { BatchService } from '../../src/api/services/batch-service.js';
 import { KvService } from '../../src/api/services/kv-service.js';
 import { LeaseService } from '../../src/api/services/lease-service.js';
+import { sendResults } from '../../src/api/services/reply-size.js';
+import { MiB } from '../../src/bytes.js';
+import { timeSliceMs } from '../../src/observe/time-slice.js';
 import { batchWaves, renewalWaves } from '../../src/api/services/waves.js';
 import { defaultLimits as limits } from '../../src/config/limits.js';
 import type { KvError } from '../../src/errors.js';
@@ -215,5 +218,50 @@ describe('a long gRPC request', () => {
       [slotOf(own), 2],
       [pin, 9],
     ]);
+  });
+});
+
+describe('a large gRPC reply', () => {
+  const value = Buffer.alloc(MiB);
+  const results = countTo(12).map((revision) => ({
+    get: { found: true, kv: { key: Buffer.of(1), value, revision, expiresAtMs: 0 } },
+  }));
+  let encodedCount: number;
+
+  /** Sends the reply through an encoder of which each call uses up a time slice. */
+  function sendReply({ clock, call }: HeldNode): Promise<Uint8Array | undefined> {
+    encodedCount = 0;
+    const encode: typeof rpc.txn.reply.encode = (message) => {
+      encodedCount += message.results?.length ?? 0;
+      clock.stall(timeSliceMs);
+      return rpc.txn.reply.encode(message);
+    };
+    return new Promise((resolve) => {
+      sendResults(
+        { ...rpc.txn.reply, encode },
+        { succeeded: true, revision: 7, results },
+        { bytesMax: 11 * MiB, clock, call, done: (_, bytes) => resolve(bytes) },
+      );
+    });
+  }
+
+  it('R48: is encoded over several turns, with all its fields and the values that fit', async () => {
+    const sent = sendReply(new HeldNode());
+    await new Promise(setImmediate);
+    expect(encodedCount).to.be.below(3);
+    const reply = rpc.txn.reply.decode((await sent) ?? Buffer.of());
+    expect(reply).to.include({ succeeded: true, revision: 7 });
+    expect(reply.results?.map(({ get, error }) => get?.kv?.revision ?? error?.code)).to.deep.equal([
+      ...countTo(10),
+      'KV_TOO_LARGE',
+      'KV_TOO_LARGE',
+    ]);
+  });
+
+  it('is not encoded further after its caller has gone', async () => {
+    const node = new HeldNode();
+    const sent = sendReply(node);
+    node.call.ended = true;
+    expect([await sent, encodedCount]).to.deep.equal([undefined, 1]);
   });
 });

@@ -3,12 +3,13 @@
  * encode replies, and choose how many replies may wait for the client.
  */
 import type { Codec } from '../../../proto/definitions.js';
-import type { BatchRequest } from '../../../proto/messages.js';
+import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError, messageOf } from '../../errors.js';
 import { tooManyError } from '../../router/convert.js';
 import { encodeWatchReply } from '../../watch/key-events.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
+import { encodeLargeReply, isLargeReply } from '../../wire/large-replies.js';
 import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { unreadMsMax, type ReplySink, type StreamMethods } from './stream-methods.js';
@@ -59,8 +60,16 @@ export function createPipelineHandler(
   return (requests, call) =>
     pipeline(
       decodeBatches(requests, call.terms.limits),
-      createSink(call, (reply) => call.send(encodeBatchReply(reply), pipelineLimits)),
+      createSink(call, (reply) => sendBatchReply(call, reply)),
     );
+}
+
+async function sendBatchReply(call: StreamingCall, reply: BatchReply): Promise<void> {
+  const encoded = isLargeReply(reply)
+    ? await encodeLargeReply({ encode: encodeBatchReply }, reply, call.terms.clock, call)
+    : encodeBatchReply(reply);
+  // Awaiting the client here would keep the encoded reply alive beside its framed copy.
+  return encoded && call.send(encoded, pipelineLimits);
 }
 
 /** Creates the handler of KV.Watch, whose service has its own budget for unread events. */

@@ -43,7 +43,7 @@ import {
 import type { PipelineSink } from '../grpc/stream-methods.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { parseReadLevel, type Level } from '../../router/read-level.js';
-import { fitResultsToLimit, getReplyBytesMax } from './reply-size.js';
+import { getReplyBytesMax, sendResults } from './reply-size.js';
 import {
   decodeToken,
   buildReplyToken,
@@ -115,15 +115,8 @@ export class BatchService {
     this.executeBatch(
       request,
       call,
-      (reply) => {
-        const encoded = replyCodec.encode(reply);
-        const bytes = encoded.length;
-        if (bytes <= bytesMax) done(undefined, encoded);
-        else {
-          const results = fitResultsToLimit(reply.results ?? [], { bytes, bytesMax });
-          done(undefined, replyCodec.encode({ ...reply, results }));
-        }
-      },
+      (reply) =>
+        sendResults(replyCodec, reply, { bytesMax, clock: this.options.clock, call, done }),
       done,
     );
   };

@@ -6,6 +6,7 @@
 import { type RpcMethod } from '../../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../../proto/messages.js';
 import { KvError, invalid, messageOf } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
 import type { Write } from '../../shard/apply/command.js';
 import { listWriteKeys, readsLeaseMembers } from '../../shard/apply/commands/write-slot.js';
 import type { SlotPosition } from '../../shard/reads/slot-position.js';
@@ -29,7 +30,7 @@ import type { Dispatch, Done } from '../../router/dispatch.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { toKvError } from '../../wire/status.js';
 import { parseReadLevel } from '../../router/read-level.js';
-import { fitResultsToLimit, getReplyBytesMax, returnsValue } from './reply-size.js';
+import { getReplyBytesMax, returnsValue, sendResults } from './reply-size.js';
 import { deadlineError } from '../grpc/unary-call.js';
 import { assumedValueBytes, type TxnAdmission } from './txn-admission.js';
 import { decodeToken, buildReplyToken } from '../../router/session-token.js';
@@ -37,7 +38,7 @@ import type { CallContext, UnaryDone, UnaryMethod, UnaryMethods } from '../../ro
 import type { WriteKind, WriteBody } from '../../wire/operations.js';
 import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
-import { writeKinds } from '../../wire/operations.js';
+import { sumValueBytes, writeKinds } from '../../wire/operations.js';
 import { roundNeeded, type WriteOutcome, type WriteResults } from '../../router/outcomes.js';
 import { readRequestOptions } from './request-header.js';
 import { coordinateWrite, isKnownToSpanSlots } from '../../router/round-writes.js';
@@ -74,8 +75,8 @@ interface WriteCall {
   readonly write: Write;
   /** The key used for routing. For a transaction, this is its first key. */
   readonly key: Uint8Array;
-  /** Encodes the RPC's reply from the write's outcome. */
-  readonly reply: (result: WriteOutcome, header: ReplyHeader) => Uint8Array;
+  /** Encodes the RPC's reply from the write's outcome, and passes it to `send`. */
+  readonly reply: (result: WriteOutcome, header: ReplyHeader, send: UnaryDone) => void;
 }
 
 /**
@@ -89,15 +90,18 @@ export class KvService {
   private readonly dispatch: Dispatch;
   private readonly txnAdmission: TxnAdmission | undefined;
   private readonly limits: ApiLimits;
+  private readonly clock: Clock;
 
   constructor(options: {
     readonly dispatch: Dispatch;
     readonly limits: ApiLimits;
+    readonly clock: Clock;
     readonly txnAdmission?: TxnAdmission;
   }) {
     this.dispatch = options.dispatch;
     this.txnAdmission = options.txnAdmission;
     this.limits = options.limits;
+    this.clock = options.clock;
     const guarded = (method: UnaryMethod): UnaryMethod => catchErrors(method.bind(this));
     this.unaryMethods = new Map([
       [rpc.get.path, guarded(this.handleGet)],
@@ -152,8 +156,8 @@ export class KvService {
   /** Creates the handler of the Put, Delete or Increment RPC. */
   private createWriteHandler(kind: WriteKind): UnaryMethod {
     const { reply, ...codecs } = writeRpcs[kind];
-    const encode: WriteCall['reply'] = (result, header) =>
-      reply.encode(toResultMessage(expectKind(result, kind), header)[kind] ?? {});
+    const encode: WriteCall['reply'] = (result, header, send) =>
+      send(undefined, reply.encode(toResultMessage(expectKind(result, kind), header)[kind] ?? {}));
     return (bytes, call, done) => {
       const request = decodeRequest(codecs, bytes);
       const body = { kind, request } as WriteBody;
@@ -180,18 +184,13 @@ export class KvService {
       header: request.header,
       write: { operation, session: parseSession(request.session) },
       key,
-      reply: (result, header) => {
+      reply: (result, header, send) => {
         const { succeeded, results, revision } = expectKind(result, 'transaction');
         const messages = results.map((each) => toResultMessage(each, undefined));
         const reply = { header, succeeded, results: messages, revision };
-        const encoded = rpc.txn.reply.encode(reply);
-        const bytes = encoded.length;
-        return bytes <= bytesMax
-          ? encoded
-          : rpc.txn.reply.encode({
-              ...reply,
-              results: fitResultsToLimit(messages, { bytes, bytesMax }),
-            });
+        // A large reply holds its values for several turns.
+        call.reservation?.grow(sumValueBytes(messages));
+        sendResults(rpc.txn.reply, reply, { bytesMax, clock: this.clock, call, done: send });
       },
     };
     const valueCount = [...(request.then ?? []), ...(request.else ?? [])].filter(
@@ -233,9 +232,10 @@ export class KvService {
     const operation = parseGrant(request, this.limits);
     call.access?.requireKey('write', key);
     this.dispatch.requireLeases();
-    const reply: WriteCall['reply'] = (result, header) => {
+    const reply: WriteCall['reply'] = (result, header, send) => {
       const { applied, revision } = expectKind(result, 'grant');
-      return rpc.grant.reply.encode({ header, applied, lease: applied ? { key, revision } : null });
+      const lease = applied ? { key, revision } : null;
+      send(undefined, rpc.grant.reply.encode({ header, applied, lease }));
     };
     const write = { operation, session: parseSession(request.session) };
     this.dispatchWrite(call, { header: request.header, write, key, reply }, done);
@@ -246,7 +246,8 @@ export class KvService {
     const { key, revision } = parseLeaseId(request.lease, this.limits);
     call.access?.requireKey('write', key);
     const operation = { kind: 'revoke', key, revision, ifRenewal: 0 } as const;
-    const reply: WriteCall['reply'] = (_, header) => rpc.revoke.reply.encode({ header });
+    const reply: WriteCall['reply'] = (_, header, send) =>
+      send(undefined, rpc.revoke.reply.encode({ header }));
     const write = { operation, session: parseSession(request.session) };
     this.dispatchWrite(call, { header: request.header, write, key, reply }, done);
   }
@@ -272,7 +273,7 @@ export class KvService {
         done(toKvError(new Error('a command of one write has no result')), undefined);
       else {
         const seen = (): readonly SlotPosition[] => result.getPositions(key);
-        done(undefined, reply(first, this.buildReplyHeader(header, result.logTimeMs, seen)));
+        reply(first, this.buildReplyHeader(header, result.logTimeMs, seen), done);
       }
     };
     if (isKnownToSpanSlots(this.dispatch, write))

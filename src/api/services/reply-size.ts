@@ -2,16 +2,21 @@
  * Limits the size of batch and transaction replies, by replacing the values that do not fit with
  * errors.
  */
+import type { Codec } from '../../../proto/definitions.js';
 import type {
   OperationMessage,
   OperationResultMessage,
   RequestHeader,
 } from '../../../proto/messages.js';
 import type { ApiLimits } from '../../config/limits.js';
+import type { Clock } from '../../observe/clock.js';
+import type { CallContext, UnaryDone } from '../../router/unary.js';
 import { valueOmittedError } from '../../router/outcomes.js';
 import type { ValueOrigin } from '../../shard/apply/command.js';
-import { toErrorDetail } from '../../wire/status.js';
-import { unwrapResult, getResultRecord } from '../../wire/operations.js';
+import { toErrorDetail, toKvError } from '../../wire/status.js';
+import { encodeLargeReply, isLargeReply, type ReplyWithResults } from '../../wire/large-replies.js';
+import { countValueBytes } from '../../wire/operations.js';
+import { deadlineError } from '../grpc/unary-call.js';
 
 /** An upper bound on the encoded size of one error in a reply. */
 const errorBytesMax = 250;
@@ -27,19 +32,37 @@ export function getReplyBytesMax(
   return (header?.mapVersion ?? 0) > 0 ? largeReplyBytesMax : replyBytesMax;
 }
 
-/** Returns the size of the value and its lease in an operation's result, or 0 if it has none. */
-export function countValueBytes(result: OperationResultMessage): number {
-  const body = unwrapResult(result);
-  const record = body && getResultRecord(body);
-  return record ? record.value.length + (record.lease?.key.length ?? 0) : 0;
-}
-
 export function returnsValue({ get, put, delete: remove }: OperationMessage): boolean {
   return Boolean(get) || put?.returnPrevious === true || remove?.returnPrevious === true;
 }
 
-export function sumValueBytes(results: readonly OperationResultMessage[]): number {
-  return results.reduce((sum, result) => sum + countValueBytes(result), 0);
+export interface ReplyTarget {
+  readonly bytesMax: number;
+  readonly clock: Clock;
+  readonly call: CallContext;
+  readonly done: UnaryDone;
+}
+
+/** Encodes the reply of a Batch or Txn, without the values that exceed `bytesMax`, and sends it. */
+export function sendResults<Reply extends ReplyWithResults>(
+  codec: Codec<Reply>,
+  reply: Reply,
+  target: ReplyTarget,
+): void {
+  const { bytesMax, clock, call, done } = target;
+  const onEncoded = (encoded: Uint8Array | undefined): void => {
+    if (encoded === undefined) done(deadlineError(call.mayHaveApplied), undefined);
+    else if (encoded.length <= bytesMax) done(undefined, encoded);
+    else {
+      const results = fitResultsToLimit(reply.results ?? [], { bytes: encoded.length, bytesMax });
+      sendResults(codec, { ...reply, results }, { ...target, bytesMax: Infinity });
+    }
+  };
+  if (!isLargeReply(reply)) onEncoded(codec.encode(reply));
+  else
+    encodeLargeReply(codec, reply, clock, call).then(onEncoded, (error: unknown) =>
+      done(toKvError(error), undefined),
+    );
 }
 
 /**

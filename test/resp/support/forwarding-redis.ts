@@ -55,7 +55,7 @@ function createMethods(
     clusterLevel: () => served.level,
   });
   return new Map([
-    ...new KvService({ dispatch, limits }).unaryMethods,
+    ...new KvService({ dispatch, limits, clock }).unaryMethods,
     [rpc.batch.path, batches.handleUnaryBatch],
     [rpc.command.path, command],
   ]);
