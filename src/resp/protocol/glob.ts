@@ -24,7 +24,7 @@ export class Glob {
    */
   private readonly table: Int32Array;
   private readonly wordsPerRow: number;
-  private positions = 0;
+  private readonly positions: number = 0;
 
   constructor(pattern: Buffer) {
     this.wordsPerRow = (pattern.length >> 5) + 1;

@@ -86,9 +86,13 @@ export class ElementBudget extends WorkMeter {
     this.requireRoom(0);
   }
 
+  hasRoom(bytes: number): boolean {
+    return this.currentJobBytes + bytes <= this.bytesMax;
+  }
+
   /** Throws KvError if the job cannot read this many more bytes. */
   requireRoom(bytes: number): void {
-    if (this.currentJobBytes + bytes > this.bytesMax)
+    if (!this.hasRoom(bytes))
       throw new KvError(
         `the elements that are read together have more than ${this.bytesMax} bytes: read fewer at once, for example with SCAN`,
         { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: this.bytesMax },

@@ -5,6 +5,7 @@ import {
   type SampleSource,
 } from '../../../src/resp/commands/support/random-sample.js';
 import { idleMeter } from '../../../src/shard/values/work-meter.js';
+import { ElementBudget } from '../../../src/shard/values/stored-elements.js';
 
 describe('random sampling of a Redis collection (as in SRANDMEMBER)', () => {
   const all = ['a', 'b', 'c', 'd'];
@@ -57,5 +58,25 @@ describe('random sampling of a Redis collection (as in SRANDMEMBER)', () => {
   it('rejects a count that would exhaust memory', async () => {
     const error = await choose(-1_000_000).catch((reason: unknown) => reason);
     expect(String(error)).to.include('take more than 16777216 bytes');
+  });
+});
+
+describe('a large random sample', () => {
+  it('reads the collection in order if the read limit allows that, and picks otherwise', async () => {
+    const all = Array.from({ length: 20_000 }, (_, n) => Buffer.from(String(n)));
+    const countPicks = async (byteLength: number): Promise<number> => {
+      let picks = 0;
+      const source = {
+        size: all.length,
+        byteLength,
+        listAll: () => all,
+        pickElement: () => all[picks++],
+        getName: (name: Buffer) => name,
+      };
+      const work = new ElementBudget(() => Promise.resolve());
+      expect(await sampleElements(source, 2000, { random: () => 0.5, work })).to.have.length(2000);
+      return picks;
+    };
+    expect([await countPicks(1e5), await countPicks(1e9)]).to.deep.equal([0, 2000]);
   });
 });

@@ -5,6 +5,7 @@ import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { toMapKey } from '../../../shard/values/packed.js';
 import { lightUnits } from '../../../shard/values/work-meter.js';
 import { CommandError } from '../../command.js';
+import { ElementBudget, entryOverheadBytes } from '../../../shard/values/stored-elements.js';
 
 const sampleBytesMax = 16 * MiB;
 /** The estimated memory overhead of one sampled element until the reply is sent. */
@@ -45,7 +46,7 @@ export async function sampleElements<T>(
       `ERR value is out of range: so many elements take more than ${sampleBytesMax} bytes, ask for fewer`,
     );
   const { random, work } = sampler;
-  const all = shouldReadAll(source, -count) ? await source.listAll() : undefined;
+  const all = shouldReadAll(source, -count, sampler) ? await source.listAll() : undefined;
   const chosen: T[] = [];
   for (let left = -count; left > 0; left--) {
     if (work.charge(lightUnits)) await work.pause();
@@ -63,7 +64,8 @@ export async function sampleDistinct<T>(
   count: number,
   sampler: Sampler,
 ): Promise<readonly T[]> {
-  if (shouldReadAll(source, count)) return selectionSample(await source.listAll(), count, sampler);
+  if (shouldReadAll(source, count, sampler))
+    return selectionSample(await source.listAll(), count, sampler);
   const chosen = new Map<string, T>();
   // The number of tries is bounded, because some elements are much less likely to be picked than
   // others.
@@ -78,8 +80,19 @@ export async function sampleDistinct<T>(
 const toArray = <T>(element: T | undefined): readonly T[] =>
   element === undefined ? [] : [element];
 
-const shouldReadAll = ({ size }: { readonly size: number }, count: number): boolean =>
-  size <= smallCollectionLength || count > size / 4;
+/** One random pick takes about as long as reading this many elements in order. */
+const elementsPerPick = 50;
+
+function shouldReadAll<T>(
+  { size, byteLength }: SampleSource<T>,
+  count: number,
+  { work }: Sampler,
+): boolean {
+  if (size <= smallCollectionLength || count > size / 4) return true;
+  if (count <= smallCollectionLength || count * elementsPerPick < size) return false;
+  // The overhead is doubled to cover the engine key of each element.
+  return work instanceof ElementBudget && work.hasRoom(byteLength + 2 * size * entryOverheadBytes);
+}
 
 /**
  * Selection sampling: picks each element with the probability (elements still wanted) / (elements
