@@ -207,6 +207,14 @@ function functionCommand([subcommand, ...rest]: readonly Buffer[]): Reply {
   throw new CommandError('ERR FUNCTION FLUSH only supports SYNC|ASYNC option');
 }
 
+const scriptOptions = {
+  keys: noKeys,
+  findKeys: findOptionalKeysAfterCount(2),
+  loadsKeys: true,
+  isBulk: true,
+  forbiddenInScripts: true,
+};
+
 /** Defines the scripting commands. Scripts look up the commands that they call with `findCommand`. */
 export function createScriptingCommands(
   findCommand: ScriptExecution['findCommand'],
@@ -237,14 +245,7 @@ export function createScriptingCommands(
         throw cause;
       }
     };
-  const options = {
-    keys: noKeys,
-    findKeys: findOptionalKeysAfterCount(2),
-    loadsKeys: true,
-    isBulk: true,
-    leavesSlot: createLeavingTest(normalizeHash),
-    forbiddenInScripts: true,
-  };
+  const options = { ...scriptOptions, leavesSlot: createLeavingTest(normalizeHash) };
   const evalOptions = {
     ...options,
     leavesSlot: createLeavingTest(hashSource),
