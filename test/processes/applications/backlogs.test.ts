@@ -12,15 +12,15 @@ import { areProgramsInstalled, RunningProgram } from './running-program.js';
 const jobCount = process.env['FULL_SIZES'] === '1' ? 50_000 : 10_500;
 const programTimeoutMs = 20 * jobCount;
 const programs = {
-  BullMQ: 'bullmq.cjs',
+  'BullMQ with drain': 'bullmq.cjs drain', 'BullMQ with clean': 'bullmq.cjs clean',
   Sidekiq: 'sidekiq.rb',
   Celery: 'celery_backlog.py',
   RQ: 'rq_backlog.py',
 };
 /** Test clusters usually elect faster than real ones. */
 const defaultTiming = { 'tick-ms': '25', 'election-ticks': '16', 'heartbeat-ticks': '4' };
-const runs = Object.entries(programs).flatMap(([library, file]) =>
-  [0, 1].map((database) => ({ name: `${library} in database ${database}`, file, database })),
+const runs = Object.entries(programs).flatMap(([library, command]) =>
+  [0, 1].map((database) => ({ name: `${library} in database ${database}`, command, database })),
 );
 
 describe(`a backlog of ${jobCount} jobs`, function () {
@@ -37,15 +37,14 @@ describe(`a backlog of ${jobCount} jobs`, function () {
     'backlogs',
     runs.map(({ name }) => name),
   );
-  for (const { name, file, database } of runs.filter((run) => chosen.includes(run.name)))
+  for (const { name, command, database } of runs.filter((run) => chosen.includes(run.name)))
     it(`is removed by ${name}`, async () => {
       if (quorate === undefined) throw new Error('the cluster has not started');
       const { cluster } = quorate;
       const { redisPlainAddress } = cluster.node(await followerOf(cluster));
-      const program = prepareProgram(
-        `backlogs/${file}`,
-        `redis://${redisPlainAddress}/${database}`,
-      );
+      const [file, ...args] = command.split(' ');
+      const url = `redis://${redisPlainAddress}/${database}`;
+      const program = prepareProgram(`backlogs/${file}`, url, ...args);
       const env = { ...program.env, JOBS: String(jobCount) };
       const lines = await new RunningProgram({ ...program, env }).finish(programTimeoutMs);
       expect(lines.at(-1)).to.equal('end');

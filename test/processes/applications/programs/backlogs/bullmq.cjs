@@ -1,4 +1,4 @@
-/** Pauses, drains and cleans backlogs of BullMQ, and fails if a count is wrong. */
+/** Pauses and drains a backlog of BullMQ, or cleans one, and fails if a count is wrong. */
 const assert = require('node:assert/strict');
 const { Queue } = require('../load.cjs')('bullmq');
 
@@ -10,7 +10,7 @@ async function fill(opts) {
   for (let added = 0; added < count; added += jobs.length) await queue.addBulk(jobs);
 }
 
-async function main() {
+async function drain() {
   await fill({});
   await queue.pause();
   assert.equal(await queue.isPaused(), true);
@@ -21,10 +21,16 @@ async function main() {
   await queue.drain();
   assert.equal(await queue.count(), 0);
   assert.equal(await queue.getJob(String(count)), undefined);
+}
 
+async function clean() {
   await fill({ delay: 3_600_000 });
   assert.equal((await queue.clean(0, 0, 'delayed')).length, count);
   assert.equal(await queue.count(), 0);
+}
+
+async function main() {
+  await { drain, clean }[process.argv[2]]();
   await queue.obliterate();
   await queue.close();
   console.log('end');
