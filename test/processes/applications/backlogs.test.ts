@@ -12,7 +12,8 @@ import { areProgramsInstalled, RunningProgram } from './running-program.js';
 const jobCount = process.env['FULL_SIZES'] === '1' ? 50_000 : 10_500;
 const programTimeoutMs = 20 * jobCount;
 const programs = {
-  'BullMQ with drain': 'bullmq.cjs drain', 'BullMQ with clean': 'bullmq.cjs clean',
+  'BullMQ with drain': 'bullmq.cjs drain',
+  'BullMQ with clean': 'bullmq.cjs clean',
   Sidekiq: 'sidekiq.rb',
   Celery: 'celery_backlog.py',
   RQ: 'rq_backlog.py',
