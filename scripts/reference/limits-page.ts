@@ -39,7 +39,7 @@ import {
   preAuthCommandBytesMax,
   preAuthCommandsMax,
 } from '../../src/resp/connection/admission.js';
-import { outboxBytesMax } from '../../src/resp/pubsub/outbox.js';
+import { outboxBytesMax, outboxMessagesMax } from '../../src/resp/pubsub/outbox.js';
 import {
   resultDepthMax,
   scriptTimeoutMs,
@@ -267,7 +267,11 @@ const redis: readonly Row[] = [
     `${count(jobBudget.keys)} that exist, ${count(jobBudget.lookups)} in all, ${size(loadedBytesMax)}`,
     '`ERR`',
   ],
-  ['messages that a script publishes', size(outboxBytesMax), '`ERR`'],
+  [
+    'messages that a script publishes',
+    `${count(outboxMessagesMax)}, ${size(outboxBytesMax)}`,
+    '`ERR`',
+  ],
   [
     'cached scripts per node',
     size(scriptCacheBytesMax),

@@ -283,11 +283,12 @@ export function buildJobRequest(
         };
         const run = { keyspace, job, isBlind: false };
         const endReport =
-          slotJob.wantChanges === true ? beginChangeReport(keys, keyspace) : undefined;
+          slotJob.wantChanges === true ? await beginChangeReport(keys, keyspace) : undefined;
         const replies = await runJob(blocking?.findResumedSteps?.() ?? steps, run, slotJob, limits);
         wasBlind = run.isBlind;
         checkChangedKeys(keys, keyspace, limits);
-        const buildReport = replies.length === steps.length ? endReport?.() : undefined;
+        const buildReport =
+          endReport && replies.length === steps.length ? await endReport() : undefined;
         appendReport = buildReport && (() => replies.push(buildReport()));
         if (slotJob.wantPosition === true)
           replies.push(...buildHistoryPositionReply(keys, keyspace));

@@ -27,6 +27,13 @@ interface HeldChange {
   readonly change: KeyChange;
 }
 
+/** A large job has too many events for one tick, so the rest, and all later events, wait in order. */
+const eventsPerTickMax = 4000;
+/** Beyond this many ticks' worth of waiting events, the oldest are published at once. */
+const backlogTicksMax = 50;
+
+type KeyEvent = readonly [event: KeyspaceEvent, storedKey: Uint8Array];
+
 export class KeyspaceNotifier {
   /** The cluster setting, as far as this node knows it. */
   flags = 0;
@@ -35,6 +42,9 @@ export class KeyspaceNotifier {
   private kinds: readonly NotificationKind[] = [];
   private events: ReadonlySet<KeyspaceEvent> = new Set();
   private readonly held: HeldChange[] = [];
+  /** Holds the events of each following tick. */
+  private readonly backlog: KeyEvent[][] = [];
+  private sentInTick = 0;
 
   constructor(options: KeyspaceNotifierOptions) {
     this.options = options;
@@ -62,6 +72,27 @@ export class KeyspaceNotifier {
   /** Publishes an event on all nodes, if its class is enabled. */
   publish(event: KeyspaceEvent, storedKey: Uint8Array): void {
     if (!this.wants(event)) return;
+    const last = this.backlog.at(-1);
+    if (last === undefined && this.sentInTick < eventsPerTickMax) {
+      this.send(event, storedKey);
+      return;
+    }
+    // The key may be part of a buffer that is reused after this tick.
+    const waiting: KeyEvent = [event, Buffer.from(storedKey)];
+    if (last !== undefined && last.length < eventsPerTickMax) last.push(waiting);
+    else if (this.backlog.push([waiting]) > backlogTicksMax) this.sendOldest();
+  }
+
+  private sendOldest(): void {
+    for (const [event, storedKey] of this.backlog.shift() ?? []) this.send(event, storedKey);
+  }
+
+  private send(event: KeyspaceEvent, storedKey: Uint8Array): void {
+    if (this.sentInTick++ === 0)
+      this.options.atEndOfTick(() => {
+        this.sentInTick = 0;
+        this.sendOldest();
+      });
     keyspaceCounts.notifications++;
     for (const kind of this.kinds)
       this.options.broker.publish({

@@ -11,6 +11,8 @@ import type { KeyspaceNotifier } from './keyspace-notifier.js';
 
 /** Limits the channels and payloads of one job together. */
 export const outboxBytesMax = 4 * MiB;
+/** A job's messages are all sent in one tick. */
+export const outboxMessagesMax = 20_000;
 /** Further keyspace notifications of a job are dropped, because they must not make it fail. */
 const eventsMax = 100_000;
 
@@ -22,6 +24,7 @@ export class Outbox {
   private readonly broker: PubSubBroker;
   private readonly notifier: KeyspaceNotifier | undefined;
   private readonly items: OutboxItem[] = [];
+  private messageCount = 0;
   bytes = 0;
 
   constructor(broker: PubSubBroker, notifier?: KeyspaceNotifier) {
@@ -34,6 +37,8 @@ export class Outbox {
     this.bytes += message.channel.length + message.payload.length;
     if (this.bytes > outboxBytesMax)
       throw overLimitError('size of the published messages in bytes', this.bytes, outboxBytesMax);
+    if (++this.messageCount > outboxMessagesMax)
+      throw overLimitError('number of published messages', this.messageCount, outboxMessagesMax);
     this.items.push({ kind: 'message', message });
     return this.broker.countReceivers(message);
   }

@@ -14,14 +14,15 @@ const codes = { shared: -1, none: -2 } as const;
  * Called before a job runs. The result must be called when the job ends, and its result after the
  * commit, because later jobs of the same commit may change the keys too.
  */
-export function beginChangeReport(
+export async function beginChangeReport(
   storedKeys: readonly Uint8Array[],
   keyspace: TransactionKeyspace,
-): () => () => Reply {
-  const revisions = storedKeys.map((key) => keyspace.getRevision(key));
-  const startTests = storedKeys.map((key) => keyspace.createChangeTest(key));
-  return () => {
-    const endTests = storedKeys.map((key, n) =>
+): Promise<() => Promise<() => Reply>> {
+  const { work } = keyspace;
+  const revisions = await work.map(storedKeys, (key) => keyspace.getRevision(key));
+  const startTests = await work.map(storedKeys, (key) => keyspace.createChangeTest(key));
+  return async () => {
+    const endTests = await work.map(storedKeys, (key, n) =>
       startTests[n]?.() === true ? keyspace.createChangeTest(key) : undefined,
     );
     const encode = (key: Uint8Array, n: number): number => {

@@ -66,13 +66,11 @@ describe('Redis jobs over the keys of three shards', () => {
       expect(ttl).to.be.within(90_000, 98_000);
     });
 
-  it('refuse to take more elements to another slot than one job may write', async () => {
+  it('take more elements to another slot than one log entry holds', async () => {
     for (const _ of numbers(2)) await redis.run(['RPUSH', b, ...numbers(5001)]);
-    const failure = await redis.run(`SET ${c} 1`, `RENAME ${b} ${a}`).catch(String);
-    expect(failure).to.match(/10002 elements, the limit is 10000: .* same {tag}/);
-    const sameSlot = `{${b}}x`;
-    const replies = await redis.run(`GET ${c}`, `RENAME ${b} ${sameSlot}`, `LLEN ${sameSlot}`);
-    expect(replies).to.deep.equal([null, 'OK', 10_002]);
+    expect(await redis.run(`SET ${c} 1`, `RENAME ${b} ${a}`)).to.deep.equal(['OK', 'OK']);
+    const replies = await redis.run(`GET ${c}`, `EXISTS ${b}`, `LLEN ${a}`);
+    expect(replies).to.deep.equal(['1', 0, 10_002]);
   });
 
   it('count and delete keys of every type without reading their values', async () => {

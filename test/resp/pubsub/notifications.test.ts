@@ -268,3 +268,24 @@ describe('keyspace notifications', () => {
     expect(replies[1]).to.deep.equal(['notify-keyspace-events', 'AE']);
   });
 });
+
+describe('the notifications of a large job', () => {
+  it('are spread over several ticks, and later ones do not overtake them', () => {
+    const keys: number[] = [];
+    const ticks: (() => void)[] = [];
+    const notifier = new KeyspaceNotifier({
+      broker: new PubSubBroker(({ payload }) => keys.push(Number(payload))),
+      atEndOfTick: (run) => ticks.push(run),
+      storeFlags: () => Promise.resolve(),
+    });
+    notifier.configure(parseNotificationFlags('Eg') ?? 0);
+    const all = Array.from({ length: 9000 }, (_, n) => n);
+    for (const n of all) notifier.publish('del', Buffer.from(String(n)));
+    expect(keys).to.have.length(4000);
+    ticks.shift()?.();
+    notifier.publish('del', Buffer.from('-1'));
+    expect(keys).to.have.length(8000);
+    for (const run of ticks) run();
+    expect(keys).to.deep.equal([...all, -1]);
+  });
+});
