@@ -16,10 +16,13 @@ describe('a pipeline on the plain port', () => {
   let client: RedisClient;
   let level: number;
 
-  async function open(plainOrder: 'connection' | 'slot'): Promise<void> {
+  async function open(
+    plainOrder: 'connection' | 'slot',
+    keysInFlightMax = limits.keysInFlightMax,
+  ): Promise<void> {
     listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },
-      limits,
+      limits: { ...limits, keysInFlightMax },
       context: {
         store,
         plainOrder,
@@ -59,6 +62,14 @@ describe('a pipeline on the plain port', () => {
     expect(await client.askAll(['GET a', 'GET b'])).to.deep.equal(['2', '2']);
     for (const command of ['MSET a 1 b 1', 'SET a 1', 'GET b']) await client.ask(command);
     expect(store.requests).to.deep.equal(['job a b a', 'job a b', 'job a b', 'write a', 'read b']);
+  });
+
+  it('becomes several light jobs if it names over 1,000 keys', async () => {
+    await close();
+    await open('connection', 10_000);
+    await client.askAll(new Array<string>(600).fill('EXISTS a b c d'));
+    const keyCounts = store.requests.map((request) => request.split(' ').length - 1);
+    expect(Math.max(...keyCounts)).to.equal(1000);
   });
 
   it('D178: starts no command before the earlier ones have finished', async () => {
