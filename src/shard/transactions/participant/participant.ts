@@ -227,7 +227,10 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     propose: () => Promise<ProposeOutcome<Vote>>,
     bytes = 0,
   ): Promise<ProposeOutcome<Vote>> | undefined {
-    const release = this.options.reservations.holdForProposal(round, slots);
+    const { group, reservations } = this.options;
+    // The last room for proposals is kept for lease renewals, and for rounds that already hold locks.
+    if (group.isBacklogged) throw writeError({ kind: 'notApplied', reason: 'overloaded' });
+    const release = reservations.holdForProposal(round, slots);
     if (release === undefined) return undefined;
     const id = formatRoundId(round);
     const outcome = propose().finally(() => {
