@@ -66,7 +66,7 @@ export type ReserveReply =
         readonly isLeader: boolean;
       };
       readonly slots: readonly ReservedSlot[];
-      /** One for each key of the request. */
+      /** One for each key of the request. From level 6, a reply with large values ends early. */
       readonly keys: readonly ReservedKey[];
       /** True if the shard's disks are too full for data to grow. */
       readonly isDiskFull: boolean;

@@ -191,6 +191,8 @@ describe('a participant: reads', () => {
   it('limits the values of a reply, but returns the heads of any number', async () => {
     const keys = numberKeys('large', 42);
     for (const key of keys) await served.replica.one(write(put(key, 'x'.repeat(MiB))));
+    expect(requireGranted(await look(...keys)).keys).to.have.length(1);
+    served.level = 5;
     const refused = track(look(...keys));
     await served.until('the refusal', () => !refused.isPending);
     expect(refused.error?.code).to.equal('KV_TOO_LARGE');

@@ -216,6 +216,15 @@ describe('staged rounds', () => {
     expect(await readAll()).to.deep.equal([undefined]);
   });
 
+  it('reads large values of one shard in several calls', async () => {
+    const names = [1, 2, 3, 4].map((n) => besideKey(b, n));
+    const values = names.map((name) => name.padEnd(600_000));
+    for (const name of names) await world.run(TextJob.setAll([name], name.padEnd(600_000)));
+    world.link.history.length = 0;
+    expect(await world.run(TextJob.getAll(names))).to.deep.equal(values);
+    expect(world.link.history.filter((call) => call === 'reserve 2')).to.have.length(2);
+  });
+
   it('refuses a job with more slots than the setting allows', async () => {
     world.slotsMax = 2;
     const job = await world.outcome(world.submit(TextJob.setAll(keys, 'x')));

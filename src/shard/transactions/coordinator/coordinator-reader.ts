@@ -221,9 +221,8 @@ export class CoordinatorReader implements RoundReader {
       const loaded = await this.reserve(step, 'prefetch');
       for (const [n, key] of step.entries()) {
         const each = loaded[n];
-        this.prefetchedBytes +=
-          each === undefined ? prefetchedBytesMax : (each.record?.length ?? 0);
-        if (each !== undefined) this.keys.set(toMapKey(key), each);
+        if (each === undefined) this.prefetchedBytes = prefetchedBytesMax;
+        else this.keys.set(toMapKey(key), each);
       }
     }
   }
@@ -313,7 +312,7 @@ export class CoordinatorReader implements RoundReader {
       addToGroup(indexesByShard, place.shard, at);
     }
     const loaded = new Array<LoadedKey>(keys.length);
-    const reservations = [...indexesByShard].map(async ([shard, indexes]) => {
+    const reserveAt = async (shard: GroupId, indexes: readonly number[]): Promise<void> => {
       const request = { claim, keys: indexes.map((at) => getAt(keys, at)), withoutValues };
       const send = (): Promise<ReserveReply | undefined> => {
         const reply = reach(shard).reserve(request);
@@ -321,12 +320,18 @@ export class CoordinatorReader implements RoundReader {
       };
       const reply = await calls.ask({ shard, keys: request.keys, ticksMax: reserveTicksMax, send });
       if (reply === undefined || (reply.kind === 'occupied' && purpose === 'prefetch')) return;
-      for (const [n, each] of this.acceptReply(shard, request.keys, reply).entries()) {
-        if (purpose !== 'prefetch') this.countBytes(each.record?.length ?? 0);
+      const answered = this.acceptReply(shard, request.keys, reply);
+      for (const [n, each] of answered.entries()) {
+        if (purpose === 'prefetch') this.prefetchedBytes += each.record?.length ?? 0;
+        else this.countBytes(each.record?.length ?? 0);
         loaded[getAt(indexes, n)] = each;
       }
-    });
-    await Promise.all(reservations);
+      if (answered.length === indexes.length) return;
+      if (purpose === 'prefetch' && this.prefetchedBytes >= prefetchedBytesMax) return;
+      await this.pause();
+      await reserveAt(shard, indexes.slice(answered.length));
+    };
+    await Promise.all(Array.from(indexesByShard, ([shard, indexes]) => reserveAt(shard, indexes)));
     return loaded;
   }
 

@@ -32,6 +32,8 @@ import {
 
 /** Limits the bytes of the records in one reply. It equals the read limit of one job. */
 const replyBytesMax = 40 * MiB;
+/** From cluster level 6, a reply ends after this many bytes of values, and the caller asks again. */
+const partialReplyBytes = MiB;
 
 type SlotVersion = Pick<SlotRead, 'slot' | 'change'>;
 type StoredRecord = Uint8Array | undefined;
@@ -99,19 +101,23 @@ export class ParticipantReader {
     );
   }
 
-  /** Reads value records, or only their heads. Rejects with KvError if they are too large. */
+  /** Reads the heads of all keys, or the values of at least the first. Rejects with KvError. */
   async readValues(keys: readonly SlotKey[], isHeadOnly: boolean): Promise<StoredRecord[]> {
     const { machine } = this;
     const { loadCount } = machine;
     const pause = timeSlice(this.clock);
     const records: StoredRecord[] = [];
     let bytes = 0;
-    while (records.length < keys.length) {
+    const mayEndEarly = !isHeadOnly && hasFeature(this.level(), 'largeCommits');
+    while (records.length < keys.length && !(mayEndEarly && bytes >= partialReplyBytes)) {
       if (records.length > 0) await pause();
       const engineKeys = keys
         .slice(records.length, records.length + keysPerTick)
         .map(({ slot, key }) => machine.valueKey(slot, key, machine.live.slotState(slot)));
-      for (const found of await machine.engine.getManyWithinBytes(engineKeys, replyBytesMax)) {
+      const some = await machine.engine.getManyWithinBytes(engineKeys, partialReplyBytes);
+      // The engine reads at least one key, but that need not be the first.
+      const first = some[0] === null && (await machine.engine.getMany(engineKeys.slice(0, 1)));
+      for (const found of first || some) {
         if (found === null) break;
         const record = isHeadOnly && found ? copyValueHead(found) : found;
         bytes += record?.length ?? 0;

@@ -144,12 +144,13 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
       : { wallMs: logTimeMs, logMs: logTimeMs };
     await this.logExpiries(records);
     slotLoad.rotateWindow();
-    for (const { slot } of located) slotLoad.count(slot);
+    const answered = located.slice(0, records.length);
+    for (const { slot } of answered) slotLoad.count(slot);
     return {
       kind: 'granted',
       time: { wallMs, logMs, appliedMs: Math.min(machine.logTimeMs, logMs), isLeader },
       slots: described,
-      keys: located.map(({ slot }, n) => ({ slot, record: records[n] })),
+      keys: answered.map(({ slot }, n) => ({ slot, record: records[n] })),
       isDiskFull: isDiskFull(),
     };
   }
