@@ -66,4 +66,12 @@ export const overloadMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'congestedBytes = 32 * MiB',
     checks: [tests('transport/tcp-transport')],
   },
+  {
+    name: 'groups-apply-in-one-tick',
+    breaks: 'Many groups apply large batches in one event-loop tick (R81)',
+    file: 'src/group/apply-turns.ts',
+    find: 'this.tickBytes >= tickBytesMax || ',
+    replace: '',
+    checks: [tests('group/apply-turns')],
+  },
 ];

@@ -7,6 +7,7 @@ import { keysPerPageMax, pageBytesMax } from '../../src/api/services/scan-servic
 import { anonymousConnectionsMax } from '../../src/auth/connection-budget.js';
 import { pendingBytesMax, pendingOperationsMax } from '../../src/client/batching/batcher.js';
 import { timeoutMsMax as clientTimeoutMsMax } from '../../src/client/client-options.js';
+import { commandTimeoutMs } from '../../src/router/command-deadline.js';
 import { pausedChangesMax } from '../../src/cluster/migration/drivers.js';
 import { instancesMax, loadConfig } from '../../src/config/config.js';
 import { defaultLimits } from '../../src/config/limits.js';
@@ -128,6 +129,11 @@ const requests: readonly Row[] = [
     'duration of a call',
     `${duration(defaultLimits.timeoutMsDefault)} without a deadline, and at most ${duration(defaultLimits.timeoutMsMax)}; in the client library at most ${duration(clientTimeoutMsMax)}`,
     '`KV_DEADLINE`',
+  ],
+  [
+    'duration of a Redis command, including waits for its slots',
+    duration(commandTimeoutMs),
+    '`TIMEOUT`, or `UNKNOWN` for a write in flight',
   ],
   [
     'page of a scan',

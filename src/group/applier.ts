@@ -15,6 +15,7 @@ import {
 } from '../../raft/index.js';
 import { putAppliedMarker } from '../../storage/index.js';
 import { splitIntoBatches } from './apply-batches.js';
+import { smallBatchBytesMax, stepBytes } from './apply-turns.js';
 import type { GroupContext } from './group-context.js';
 import type { ProposeOutcome } from './group.js';
 import type { StateHashes } from './state-hashes.js';
@@ -160,7 +161,9 @@ export class Applier<R> {
     const { engine } = dependencies;
     const last = entries[entries.length - 1];
     if (last === undefined) return;
-    if (dependencies.throttle.isThrottling('apply')) await this.waitForCompaction(entries);
+    const bytes = entries.reduce((sum, { data }) => sum + data.length, 0);
+    if (dependencies.throttle.isThrottling('apply')) await this.waitForCompaction(bytes);
+    if (bytes > smallBatchBytesMax) await dependencies.applyTurns.wait(bytes, this.awaitNextTick);
     const commands = entries.filter((entry) => entry.kind === EntryKind.command);
     const batch = engine.batch();
     const { results, clears } = await machine.apply(
@@ -193,6 +196,11 @@ export class Applier<R> {
   }
 
   private readonly yieldToEventLoop = async (): Promise<void> => {
+    await this.awaitNextTick();
+    await this.driver.dependencies.applyTurns.wait(stepBytes, this.awaitNextTick);
+  };
+
+  private readonly awaitNextTick = async (): Promise<void> => {
     const { clock } = this.driver.dependencies;
     await new Promise<void>((resolve) => {
       clock.atEndOfTick(resolve);
@@ -200,8 +208,7 @@ export class Applier<R> {
     this.checkOpenAndReportProgress();
   };
 
-  private waitForCompaction(entries: readonly Entry[]): Promise<void> {
-    const bytes = entries.reduce((sum, { data }) => sum + data.length, 0);
+  private waitForCompaction(bytes: number): Promise<void> {
     return this.driver.dependencies.throttle.wait('apply', bytes, () => {
       this.checkOpenAndReportProgress();
     });

@@ -22,6 +22,7 @@ import type { ClockRange } from './clock-range.js';
 import type { LogMemory } from './log-memory.js';
 import type { ReplicaNodes } from './replica-nodes.js';
 import type { ResultBudget, StateMachine } from './state-machine.js';
+import type { ApplyTurns } from './apply-turns.js';
 import type { WriteThrottle } from './write-throttle.js';
 
 /** The services and settings that the node provides to each of its groups. */
@@ -38,6 +39,7 @@ export interface DriverDependencies {
   readonly memory: LogMemory;
   /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
+  readonly applyTurns: ApplyTurns;
   /** The node's rate limit for snapshots, state hashes and backups. */
   readonly bulkRate: BulkRateLimit;
   /** Returns true if the disk is too full to retain the log for followers that are catching up. */

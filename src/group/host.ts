@@ -32,6 +32,7 @@ import { LogMemory, type LogMemoryLimits } from './log-memory.js';
 import { recoverReplica, assertNoEngineState } from './recover.js';
 import { clearRemovedReplicas } from './removed-replicas.js';
 import type { StateMachine } from './state-machine.js';
+import { ApplyTurns } from './apply-turns.js';
 import { WriteThrottle } from './write-throttle.js';
 
 export type RaftSettings = Omit<RaftOptions, 'id' | 'seed' | 'silentTicks'>;
@@ -117,6 +118,7 @@ export class Host {
   refusesBulkData: DriverDependencies['refusesBulkData'] = () => false;
   /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
+  private readonly applyTurns: ApplyTurns;
   readonly bulkRate: BulkRateLimit;
   readonly memory: LogMemory;
   private readonly options: HostOptions;
@@ -139,6 +141,7 @@ export class Host {
     this.options = options;
     this.memory = new LogMemory(options.memory);
     this.throttle = new WriteThrottle(options.engine, options.clock);
+    this.applyTurns = new ApplyTurns(options.clock);
     this.bulkRate = new BulkRateLimit(options.bulkBytesPerSecond ?? Infinity, options.clock);
     this.readContextPrefix = options.readContexts ?? randomBytes(8).toString('hex');
   }
@@ -365,6 +368,7 @@ export class Host {
       wake,
       memory: this.memory,
       throttle: this.throttle,
+      applyTurns: this.applyTurns,
       bulkRate: this.bulkRate,
       isNearDiskReserve: () => this.isNearDiskReserve(),
       ownNode: this.options.node,

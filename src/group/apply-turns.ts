@@ -1,0 +1,36 @@
+/**
+ * Spreads the large apply batches of all groups of a node over event-loop ticks (R81). A state machine
+ * yields within a long batch, but 64 groups that each take one step would still block the loop.
+ * Groups get their turns in order of arrival, and small batches never wait.
+ */
+import { KiB } from '../bytes.js';
+import type { Clock } from '../observe/clock.js';
+
+export const smallBatchBytesMax = 4 * KiB;
+const tickBytesMax = 64 * KiB;
+/** The charge for one step of a state machine. No batch costs more, because it yields by itself. */
+export const stepBytes = tickBytesMax / 2;
+
+export class ApplyTurns {
+  private tickBytes = 0;
+  private readonly waiting = new Set<object>();
+  private readonly clock: Pick<Clock, 'atEndOfTick'>;
+
+  constructor(clock: ApplyTurns['clock']) {
+    this.clock = clock;
+  }
+
+  /** Resolves when a group may apply `bytes`. Rejects if `awaitNextTick` does. */
+  async wait(bytes: number, awaitNextTick: () => Promise<void>): Promise<void> {
+    const ticket = {};
+    this.waiting.add(ticket);
+    try {
+      while (this.tickBytes >= tickBytesMax || this.waiting.values().next().value !== ticket)
+        await awaitNextTick();
+    } finally {
+      this.waiting.delete(ticket);
+    }
+    if (this.tickBytes === 0) this.clock.atEndOfTick(() => (this.tickBytes = 0));
+    this.tickBytes += Math.min(bytes, stepBytes);
+  }
+}
