@@ -1,7 +1,8 @@
 /**
  * Divides `--memory-mib` among a node's caches and buffers. The engine, the caches that have an
  * option, and the process itself come first. The rest is cut into 14 equal shares, of which three
- * stay spare for garbage and fragmentation. With 2,048 MiB, a share is 64 MiB.
+ * are left for the one heavy job that a node runs at a time, and for garbage. With 2,048 MiB, a
+ * share is 64 MiB.
  */
 import { MiB } from '../bytes.js';
 

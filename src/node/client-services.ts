@@ -97,7 +97,7 @@ export class ClientServices {
     const dispatch = this.createDispatch();
     const txnAdmission = new TxnAdmission(memory.bytesMax / 2, clock);
     const kv = new KvService({ dispatch, limits, clock, txnAdmission });
-    const admission = (this.admission = new AdmissionQueue(clock, measureIdleMs));
+    const admission = (this.admission = new AdmissionQueue(clock, () => measureIdleMs(clock)));
     const terms = { dispatch, limits, clock, deadlines, memory, admission };
     const { meters } = components.infrastructure;
     const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });

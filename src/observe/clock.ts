@@ -71,9 +71,9 @@ export function createStopwatch(clock: Clock): Pick<Clock, 'monotonicMs'> {
   return clock === systemClock ? { monotonicMs: () => performance.now() } : clock;
 }
 
-/** Returns the total time for which the event loop has waited for work. */
-export function measureIdleMs(): number {
-  return performance.nodeTiming.idleTime;
+/** Returns the total time for which the event loop has waited for work. Simulated time passes only then. */
+export function measureIdleMs(clock: Clock): number {
+  return clock === systemClock ? performance.nodeTiming.idleTime : clock.monotonicMs();
 }
 
 const resolvedPromise = Promise.resolve();

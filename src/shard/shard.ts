@@ -171,14 +171,7 @@ export class Shard {
     const proposeBootstrap = this.commands.proposeBootstrap.bind(this.commands);
     this.expirySweep = new ExpirySweep({ ...common, proposeBootstrap });
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
-    const commits = new ProposalBatcher<Uint8Array, CommitResult>({
-      group,
-      pacingClock: clock,
-      isFull: () => group.isBacklogged,
-      encode: (encoded) => encodeCommitsCommand(encoded, nowMs()),
-      measureBytes: ({ length }) => length,
-      pickResult: ({ commitResults }, n) => commitResults?.[n] ?? 'changed',
-    });
+    const commits = createCommitBatcher(group, clock, nowMs);
     this.executor = new OptimisticExecutor({
       ...common,
       commit: (run) => this.deferIfFenced(run) ?? commits.add(encodeCommit(run)),
@@ -499,4 +492,20 @@ export class Shard {
       this.fences.end(backupFence);
     });
   }
+}
+
+/** Batches the commits of single-slot jobs, with the pacing and the backpressure of puts. */
+function createCommitBatcher(
+  group: Group<CommandResult>,
+  clock: Clock,
+  nowMs: () => number,
+): ProposalBatcher<Uint8Array, CommitResult> {
+  return new ProposalBatcher<Uint8Array, CommitResult>({
+    group,
+    pacingClock: clock,
+    isFull: () => group.isBacklogged,
+    encode: (encoded) => encodeCommitsCommand(encoded, nowMs()),
+    measureBytes: ({ length }) => length,
+    pickResult: ({ commitResults }, n) => commitResults?.[n] ?? 'changed',
+  });
 }
