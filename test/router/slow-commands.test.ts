@@ -4,7 +4,11 @@ import { CommandDeadline, commandTimeoutMs } from '../../src/router/command-dead
 import { Deadlines } from '../../src/router/deadlines.js';
 import { notLeaderError } from '../../src/router/dispatch-errors.js';
 import { RetryWindow } from '../../src/router/retry-window.js';
-import { keyMovedError, slotLockedError } from '../../src/shard/base/shard-errors.js';
+import {
+  slotInUseError,
+  keyMovedError,
+  slotLockedError,
+} from '../../src/shard/base/shard-errors.js';
 import { slotBusyError } from '../../src/shard/transactions/coordinator/round-errors.js';
 import { groupId } from '../../raft/index.js';
 import { deadlineError } from '../../src/api/grpc/unary-call.js';
@@ -109,6 +113,7 @@ describe('the retry window', () => {
   });
 
   it('D300: lasts until the deadline for a slot that live transactions keep busy', () => {
-    expect(findEndMs(slotBusyError(groupId(1), undefined), 1000)).to.equal(44_000);
+    expect(findEndMs(slotInUseError(), 1000)).to.equal(44_000);
+    expect(findEndMs(slotBusyError(groupId(1), undefined), 1000)).to.be.at.most(10_000);
   });
 });

@@ -27,8 +27,8 @@ export const slotWaitMsMax = 5000;
 const waitersMax = 100_000;
 /** No round waits for a job of one slot that has executed for this long. */
 const slowJobMs = 100;
-/** The time that such a round has to come back after the job; see `keepForRound`. */
-const keptMs = 100;
+/** The time that such a round has to come back after the job. A heavy one has more to do again. */
+const [keptMs, keptForHeavyMs] = [100, 2500];
 
 /** Called without an error when the turn has come. It must start its work synchronously. */
 type TurnCallback = (error: KvError | undefined) => void;
@@ -221,7 +221,7 @@ export class SlotTurns {
     if (this.reserved.has(slot)) return;
     this.reserved.set(slot, round);
     let wasIdle = false;
-    const stop = this.options.clock.every(keptMs, () => {
+    const stop = this.options.clock.every(isHeavyRound(round) ? keptForHeavyMs : keptMs, () => {
       if (wasIdle) this.release(slot);
       wasIdle = this.isIdle(slot);
     });

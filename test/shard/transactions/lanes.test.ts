@@ -54,6 +54,42 @@ describe('the two lanes of a coordinator', () => {
     expect([job.error.code, job.call.mayHaveApplied]).to.deep.equal(['KV_MOVING', false]);
   });
 
+  it('answers a read of an occupied slot without waiting for the heavy round', async () => {
+    submitSlow([c, b], 3000);
+    await world.pass(50);
+    const read = world.submit(TextJob.getAll([a, b]));
+    await world.pass(50);
+    expect(read.result).to.deep.equal([undefined, undefined]);
+  });
+
+  it('rejects queued heavy jobs that cannot finish in time, without starting them', async () => {
+    const jobs = [1, 2, 3].map(() => submitSlow([a], 1000));
+    for (const { call } of jobs)
+      Object.assign(call, { deadlineMs: world.clock.monotonicMs() + 2600 });
+    await world.pass(2200);
+    expect([jobs[1]?.result, jobs[2]?.executions, jobs[2]?.error.code]).to.deep.equal([
+      'OK',
+      0,
+      'KV_OVERLOADED',
+    ]);
+  });
+
+  it('fails a wide job that keeps meeting the lock of a dead coordinator', async () => {
+    const finishes = world.link.hold('finish', 2);
+    world.link.hold('status');
+    await world.run(TextJob.setAll([c, b], 'L'));
+    finishes.stop();
+    const wide = submitSlow([a, a2, c, keyOn(3, 'x'), keyOn(3, 'y'), b], 10);
+    expect((await world.outcome(wide)).error.message).to.include('is locked by');
+  });
+
+  it('fails only the jobs that need a shard whose log is backlogged', async () => {
+    Object.defineProperty(world.leader(2).group, 'isBacklogged', { value: true });
+    const [refused, other] = [b, c].map((key) => world.submit(TextJob.setAll([a, key], 'x')));
+    await world.pass(1200);
+    expect([refused?.error.code, other?.result]).to.deep.equal(['KV_OVERLOADED', 'OK']);
+  });
+
   it('gives a light job its turn between two heavy jobs on its slot', async () => {
     const heavy = [1, 2, 3].map(() => submitSlow([b], 300));
     await world.pass(50);

@@ -31,7 +31,12 @@ import type { RoundExecutor, RoundJob, RoundRunner } from '../job.js';
 import { Decisions } from './decisions.js';
 import { HeavyPermit } from './heavy-permit.js';
 import { JobQueue, type QueuedJob } from './job-queue.js';
-import { coordinatorFullError, needsLargeCommitsError, notLeadingError } from './round-errors.js';
+import {
+  coordinatorFullError,
+  heavyLaneFullError,
+  needsLargeCommitsError,
+  notLeadingError,
+} from './round-errors.js';
 import { Round, type RoundOptions } from './round.js';
 import { conflictsBeforeLock, Settlement } from './settlement.js';
 
@@ -181,10 +186,11 @@ export class Coordinator implements RoundRunner {
   }
 
   private async runHeavyRound(): Promise<void> {
-    const { clock, limits } = this.options;
+    const { clock, limits, group } = this.options;
     const permit = HeavyPermit.of(clock);
     this.wantsPermit = true;
     await permit.acquire();
+    this.queues.heavy.rejectLate(permit.lastRoundMs, () => heavyLaneFullError(group.id));
     const running = this.beginRound('heavy');
     if (running === undefined) {
       this.wantsPermit = false;
@@ -195,6 +201,7 @@ export class Coordinator implements RoundRunner {
     const outcome = await round.run();
     this.running.heavy = undefined;
     this.wantsPermit = false;
+    permit.lastRoundMs = round.elapsedMs;
     // After a round that held many slots, the requests that waited for them get as much time.
     const isWide = round.reader.slotCount > limits.lightKeysMax;
     permit.release(isWide ? Math.min(round.elapsedMs, restMsMax) : 0);

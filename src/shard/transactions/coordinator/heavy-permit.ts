@@ -6,6 +6,8 @@ import type { Clock } from '../../../observe/clock.js';
 
 export class HeavyPermit {
   private static readonly byClock = new WeakMap<Clock, HeavyPermit>();
+  /** The duration of the latest heavy round, which is the estimate for the next one. */
+  lastRoundMs = 0;
   private readonly clock: Clock;
   private readonly waiting: (() => void)[] = [];
   private isTaken = false;

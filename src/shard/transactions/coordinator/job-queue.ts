@@ -21,6 +21,8 @@ export interface QueuedJob {
   readonly executor: RoundExecutor<RoundJob>;
   /** The wall-clock time of the job's arrival, which is its priority. */
   readonly arrivedAtMs: number;
+  /** The monotonic time at which the job reached this coordinator. */
+  readonly queuedAtMs: number;
   /** Only jobs of one cohort share a round. New jobs have 0, and a failed round forms new cohorts. */
   cohort: number;
   /**
@@ -76,6 +78,7 @@ export class JobQueue {
       job,
       executor,
       arrivedAtMs: Math.floor(this.clock.wallMs() - (job.waitedMs ?? 0)),
+      queuedAtMs: this.clock.monotonicMs(),
       cohort: 0,
       isPatient: false,
       ownConflicts: 0,
@@ -117,6 +120,19 @@ export class JobQueue {
     if (this.entries.delete(entry)) entry.job.reject(error);
   }
 
+  /**
+   * Rejects the jobs that have used over half of their time, and have less than `neededMs` left. In a
+   * standing queue, each would otherwise start just before its deadline, and none would commit.
+   */
+  rejectLate(neededMs: number, createError: () => Error): void {
+    const nowMs = this.clock.monotonicMs();
+    for (const entry of this.entries) {
+      const remainingMs = (entry.job.call.deadlineMs ?? Infinity) - nowMs;
+      if (remainingMs < Math.min(neededMs, nowMs - entry.queuedAtMs))
+        this.reject(entry, createError());
+    }
+  }
+
   /** Rejects all jobs except those of the running round, and stops probing. */
   rejectWaiting(error: Error, running: readonly QueuedJob[]): void {
     this.obstacles.clear();
@@ -156,6 +172,11 @@ export class JobQueue {
       entry.obstacle =
         this.findObstacle(listDeclaredKeys(job), blockage.keys) ??
         this.findObstacle(listUndeclaredKeys(job), blockage.keys);
+    }
+    // A heavy job may get its next turn only after the obstacle is forgotten, so its wait starts here.
+    for (const entry of this.options.lane === 'heavy' ? entries : []) {
+      const error = this.wait(entry);
+      if (error !== undefined) this.reject(entry, error);
     }
     if (blockage.isSilent !== true) return;
     // If no job is held back, the shard was asked only for predicted keys, which any job may need.

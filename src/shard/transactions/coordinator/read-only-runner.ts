@@ -35,12 +35,20 @@ export class ReadOnlyRunner implements RoundRunner {
 
   submit<J extends RoundJob>(job: J, executor: RoundExecutor<J>): void {
     // An error may stem from inconsistent reads that were never validated, so the coordinator retries.
-    this.run(job, executor).catch((cause: unknown) => {
-      job.reject(new RoundInterrupted('the job needs a round', { cause }));
-    });
+    this.attempt(job, executor)
+      .then((deliver) => {
+        deliver(undefined);
+      })
+      .catch((cause: unknown) => {
+        job.reject(new RoundInterrupted('the job needs a round', { cause }));
+      });
   }
 
-  private async run<J extends RoundJob>(job: J, executor: RoundExecutor<J>): Promise<void> {
+  /** Executes and validates a job, and returns the function that answers it. */
+  async attempt<J extends RoundJob>(
+    job: J,
+    executor: RoundExecutor<J>,
+  ): Promise<(position: undefined) => void> {
     requireWithinBudget('keys', job.keys.length);
     const { link, clock } = this.options;
     const calls = new RoundCalls(() => undefined);
@@ -70,7 +78,7 @@ export class ReadOnlyRunner implements RoundRunner {
     await reader.check(parts);
     // Delivery encodes the replies, which can take as long as the execution.
     await lane.wait();
-    deliver(undefined);
+    return deliver;
   }
 }
 

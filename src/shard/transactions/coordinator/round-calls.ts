@@ -155,6 +155,7 @@ export function classifyRefusal(vote: Exclude<RoundVote, 'valid'>): Setback {
 export function toSetback(shard: GroupId, keys: readonly Uint8Array[], thrown: unknown): Setback {
   const error = toJobError(shard, toKvError(thrown));
   if (error.code === 'KV_MOVING') return { kind: 'blocked', scope: 'slot', keys, error };
-  if (error.code === 'KV_UNAVAILABLE') return { kind: 'blocked', scope: 'shard', keys, error };
+  if (error.code === 'KV_UNAVAILABLE' || error.code === 'KV_OVERLOADED')
+    return { kind: 'blocked', scope: 'shard', keys, error };
   return { kind: 'failed', error };
 }

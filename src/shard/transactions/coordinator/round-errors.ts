@@ -51,10 +51,17 @@ export function coordinatorFullError(shard: GroupId, what: string, limit: number
   });
 }
 
+export function heavyLaneFullError(shard: GroupId): KvError {
+  return new KvError(
+    `the leader of shard ${shard} has too many large transactions to finish this one in time: try again later`,
+    { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs },
+  );
+}
+
 export function slotBusyError(shard: GroupId, lockedBy: GroupId | undefined): KvError {
   const cause =
     lockedBy === undefined
-      ? 'is in use by another transaction, a migration or a backup'
+      ? 'is held by another transaction, a migration or a backup'
       : `is locked by a transaction that shard ${lockedBy} coordinates`;
   return new KvError(`a slot of shard ${shard} ${cause}: try again`, {
     code: 'KV_MOVING',

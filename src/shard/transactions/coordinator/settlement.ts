@@ -6,18 +6,20 @@ import { noKey } from '../../../slots/slot.js';
 import { findGiveUpMs } from '../../../wire/give-up-time.js';
 import { toKvError } from '../../../wire/status.js';
 import { isHeavyRound, type RoundLane } from '../../apply/transactions/part.js';
+import { slotInUseError } from '../../base/shard-errors.js';
 import { toMapKey } from '../../values/packed.js';
 import type { ProbeRequest, TransactionLink } from '../calls.js';
-import { isAbandonedWait, listDeclaredKeys } from '../job.js';
+import { isAbandonedWait, listDeclaredKeys, type RoundJob } from '../job.js';
 import { reserveWaitMsMax } from '../participant/reservations.js';
 import type { JobQueue, QueuedJob } from './job-queue.js';
+import { ReadOnlyRunner } from './read-only-runner.js';
 import type { Setback } from './round-calls.js';
-import { callEndedError, slotBusyError } from './round-errors.js';
+import { callEndedError } from './round-errors.js';
 import type { Round, RoundOutcome } from './round.js';
 
 export interface SettlementOptions {
   readonly clock: Clock;
-  readonly link: Pick<TransactionLink, 'leaderOf'>;
+  readonly link: Pick<TransactionLink, 'locate' | 'leaderOf'>;
   readonly queues: Readonly<Record<RoundLane, JobQueue>>;
 }
 
@@ -45,13 +47,10 @@ export class Settlement {
     if (outcome.kind === 'validated') {
       for (const entry of entries) if (outcome.finished.has(entry.job)) queue.remove(entry);
       transactionCounts.jobs += outcome.finished.size;
-      for (const [job, deliver] of outcome.finished) {
-        try {
+      for (const [job, deliver] of outcome.finished)
+        answer(job, () => {
           deliver(outcome.position);
-        } catch (error) {
-          job.reject(toKvError(error));
-        }
-      }
+        });
     } else if (outcome.kind === 'unknown') {
       for (const entry of entries)
         if (outcome.finished.has(entry.job) && !entry.job.isReadOnly)
@@ -91,6 +90,8 @@ export class Settlement {
         const held = findUsers(round, entries, [setback.key]);
         const waitMs = Math.min(Math.ceil(setback.waitMs) + 1, skewWaitMsMax);
         for (const entry of held) entry.hasWaitedForSkew = true;
+        // Their next round accepts skew, so no job that has not waited may join it.
+        queue.closeCohort(held);
         queue.holdUntil(held, new Promise<void>((end) => this.options.clock.after(waitMs, end)));
         queue.closeCohort(entries);
         break;
@@ -125,26 +126,47 @@ export class Settlement {
     const { clock, link } = this.options;
     const startMs = clock.monotonicMs();
     while (entries.some((entry) => queue.has(entry))) {
+      const reads = entries
+        .filter((entry) => entry.job.isReadOnly && this.options.queues.light.has(entry))
+        .map((entry) => this.readWithoutRound(queue, entry));
+      const probed = link.leaderOf(shard).probe(probe);
       // If the shard does not answer, the jobs' next round finds that too, and handles it.
-      if (
-        await link
-          .leaderOf(shard)
-          .probe(probe)
-          .catch(() => true)
-      )
-        return;
+      const [isVacant] = await Promise.all([probed.catch(() => true), ...reads]);
+      if (isVacant) return;
       const nextAnswerMs = clock.monotonicMs() + reserveWaitMsMax;
       for (const entry of entries) {
         const { ended, deadlineMs } = entry.job.call;
         if (ended === true) queue.reject(entry, callEndedError());
         else if (nextAnswerMs >= findGiveUpMs(startMs, deadlineMs))
-          queue.reject(entry, slotBusyError(shard, undefined));
+          queue.reject(entry, slotInUseError());
       }
     }
   }
 
+  /** Tries a read-only job without reservations, so that it passes a round on other keys (T8). */
+  private async readWithoutRound(queue: JobQueue, entry: QueuedJob): Promise<void> {
+    const { clock, link } = this.options;
+    const leaders = { locate: link.locate, nearestOf: link.leaderOf };
+    const attempt = new ReadOnlyRunner({ clock, link: leaders }).attempt(entry.job, entry.executor);
+    // A job whose attempt fails stays queued, and its round reports any lasting error.
+    const deliver = await attempt.catch(() => undefined);
+    if (deliver === undefined || !queue.has(entry)) return;
+    queue.remove(entry);
+    answer(entry.job, () => {
+      deliver(undefined);
+    });
+  }
+
   private getQueue({ id }: Round): JobQueue {
     return this.options.queues[isHeavyRound(id) ? 'heavy' : 'light'];
+  }
+}
+
+function answer(job: RoundJob, deliver: () => void): void {
+  try {
+    deliver();
+  } catch (error) {
+    job.reject(toKvError(error));
   }
 }
 

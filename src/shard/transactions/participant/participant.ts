@@ -306,6 +306,7 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     if (this.reader.isMoving(key)) return round !== undefined;
     const { slot } = this.reader.locate(key);
     if (round !== undefined) return reservations.waitUntilVacant(round, slot);
+    if (group.isBacklogged) throw writeError({ kind: 'notApplied', reason: 'overloaded' });
     return (await reservations.reserve(undefined, [slot])).kind === 'granted';
   }
 
