@@ -98,7 +98,11 @@ describe('a large commit during a migration, a backup, a range and a watch', fun
   }
 
   before(async () => {
-    running = await startCluster({ shards: 3, redis: true, flags: { 'election-ticks': '50' } });
+    running = await startCluster({
+      shards: 3,
+      redis: true,
+      flags: { 'election-ticks': '50', 'redis-flush': 'true' },
+    });
     folder = join(running.directory, 'backup');
     quorate = new QuorateCommand(running.cluster.endpoints);
     const keys = Array.from({ length: keyCount }, (_, n) => `big:${n + 1}`);
@@ -166,6 +170,56 @@ describe('a large commit during a migration, a backup, a range and a watch', fun
       );
       await quorate.expect('cluster check', 0, /ok/);
     });
+
+  it('D293: reaches subscribers and caches in full, and is awaited by DBSIZE and FLUSHALL', async () => {
+    const { cluster } = running;
+    const [redis, subscriber, cache] = [
+      connect(cluster, 1),
+      connect(cluster, 2),
+      connect(cluster, 3),
+    ];
+    const receiveAllKeys = async (from: RedisClient): Promise<void> => {
+      const keys = new Set<string>();
+      while (keys.size < keyCount) {
+        const message = JSON.stringify(await from.reply());
+        expect(message).to.include('big:');
+        for (const [key] of message.matchAll(/big:\d+/g)) keys.add(key);
+      }
+    };
+    const askDuringCommit = async (line: string): Promise<unknown> => {
+      await cluster.waitFor(
+        'no lock is left',
+        30_000,
+        async () => (await listLocks(cluster)).length === 0,
+      );
+      version++;
+      let isAnswered = false;
+      const committing = commit(2).finally(() => (isAnswered = true));
+      await cluster.waitFor(
+        'a lock',
+        60_000,
+        async () => isAnswered || (await listLocks(cluster)).length > 0,
+      );
+      const reply = await redis.ask(line);
+      expect(await committing).to.equal(version);
+      return reply;
+    };
+    try {
+      await redis.ask('CONFIG SET notify-keyspace-events K$');
+      await subscriber.ask('PSUBSCRIBE __keyspace@0__:big:*');
+      await cache.askAll(['HELLO 3', 'CLIENT TRACKING ON BCAST PREFIX big:']);
+      const [size] = await Promise.all([
+        askDuringCommit('DBSIZE'),
+        receiveAllKeys(subscriber),
+        receiveAllKeys(cache),
+      ]);
+      expect(size).to.equal(keyCount + 2);
+      expect(await askDuringCommit('FLUSHALL')).to.equal('OK');
+      expect(await redis.ask('DBSIZE')).to.equal(0);
+    } finally {
+      for (const each of [redis, subscriber, cache]) each.close();
+    }
+  });
 });
 
 describe('a coordinator that stops after the prepare', function () {
