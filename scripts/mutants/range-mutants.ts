@@ -17,8 +17,8 @@ export const rangeMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'view-without-read-index',
     breaks: 'A view misses acknowledged writes (D156)',
     file: 'src/shard/reads/views/shard-view.ts',
-    find: "{ kind: 'linearizable' }",
-    replace: "{ kind: 'stale', maxStalenessMs: 5000 }",
+    find: 'await gate.waitForReadIndex();',
+    replace: '',
     checks: [viewTests],
   },
   {

@@ -161,7 +161,8 @@ export class Shard {
     });
     this.exports = new ShardExports(machine, clock, () => this.leadership * (isLeading() ? 1 : -1));
     this.views = new ShardViews({ ...common, gate });
-    const fences = (this.fences = new Fences({ ...common, gate }));
+    const commits = createCommitBatcher(group, clock, nowMs);
+    const fences = (this.fences = new Fences({ ...common, gate, commits }));
     this.commands = new ShardCommands({
       ...common,
       fences,
@@ -171,7 +172,6 @@ export class Shard {
     const proposeBootstrap = this.commands.proposeBootstrap.bind(this.commands);
     this.expirySweep = new ExpirySweep({ ...common, proposeBootstrap });
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
-    const commits = createCommitBatcher(group, clock, nowMs);
     this.executor = new OptimisticExecutor({
       ...common,
       commit: (run) => this.deferIfFenced(run) ?? commits.add(encodeCommit(run)),

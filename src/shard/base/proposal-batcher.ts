@@ -69,7 +69,8 @@ export class ProposalBatcher<Item, Result> {
     else this.cancelTimer = pacingClock.after(batchDelayMsMax, this.flush);
   }
 
-  private readonly flush = (): void => {
+  /** Proposes the waiting items now. */
+  readonly flush = (): void => {
     const { pending } = this;
     if (pending.length === 0) return;
     this.cancelTimer?.();

@@ -291,6 +291,8 @@ export class ShardReads {
   private answerRead(read: ActiveRead, logTimeMs: number): void {
     const { lease, done, lookups, budget } = read;
     let refused: Map<number, KvError> | undefined;
+    // Creating an error is slow, and a full reply may omit thousands of values.
+    let omission: KvError | undefined;
     let n = -1;
     for (const lookup of lookups) {
       n++;
@@ -298,7 +300,7 @@ export class ShardReads {
       const error =
         checkOwnershipAfterRead(this.machine, lookup) ??
         (lookup.lock === 'waiting' ? undefined : lookup.lock) ??
-        (isOmitted ? explainOmission(budget) : undefined) ??
+        (isOmitted ? (omission ??= explainOmission(budget)) : undefined) ??
         (lookup.visible?.kv?.type ? wrongTypeError(lookup.visible.kv.type) : undefined);
       if (error === undefined) continue;
       (refused ??= new Map()).set(n, error);

@@ -112,6 +112,22 @@ describe('a closed fence', () => {
     expect(served.replica.machine.keys).to.equal(0);
   });
 
+  it('D292: has applied the moves that were waiting for a log entry when it closed', async () => {
+    const { shard, group } = served;
+    shard.fences.end('test');
+    group.atOnce = false;
+    for (const line of ['RPUSH b x', 'LMOVE {a}from {a}to LEFT LEFT']) {
+      void run(served, line);
+      await served.settle();
+    }
+    await shard.drainForFlush('next', allSlots);
+    const change = served.replica.change('a');
+    const closing = shard.fences.close('next').then(() => served.replica.change('a'));
+    await served.settle();
+    await group.applyWaiting();
+    expect(await closing).to.equal(change + 1);
+  });
+
   it('D291: lapses without renewals, and a late call does not hide that', async () => {
     await served.pass(fenceIdleMsMax);
     expect(await run(served, 'LMOVE {a}from {a}to LEFT LEFT')).to.equal('x');

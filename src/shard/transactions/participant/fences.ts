@@ -41,6 +41,8 @@ export interface FencesOptions {
   readonly clock: Clock;
   readonly gate: ReadGate;
   readonly reservations: Reservations;
+  /** Batches the commits of single-slot jobs. */
+  readonly commits: { flush(): void };
   readonly isLeading: () => boolean;
   /** Logs the current time, and resolves when that entry is applied here. */
   readonly commitLogTime: () => Promise<void>;
@@ -95,7 +97,7 @@ export class Fences {
 
   /** Stops all rounds, and awaits those that have proposed. Resolves with false if the fence is lost. */
   async close(name: string): Promise<boolean> {
-    const { group, clock, gate, reservations, commitLogTime } = this.options;
+    const { commits, clock, gate, reservations, commitLogTime } = this.options;
     // The log of a new leader may hold prepares whose locks it does not know yet.
     await gate.waitForReadIndex();
     const fence = this.byName.get(name);
@@ -103,10 +105,8 @@ export class Fences {
     fence.cancelClosedTimer ??= clock.after(fenceClosedMsMax, this.end.bind(this, name));
     fence.allRounds ??= reservations.exclude(fence.covers);
     await fence.allRounds.whenFree;
-    // The single-slot commits that have passed the open fence are proposed by the end of this tick.
-    await new Promise<void>((resolve) => {
-      group.atEndOfTick(resolve);
-    });
+    // The single-slot commits that have passed the open fence must be applied before any scan.
+    commits.flush();
     await commitLogTime();
     return this.byName.get(name) === fence;
   }
