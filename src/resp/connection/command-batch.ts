@@ -41,8 +41,12 @@ const singleCommandErrorCodes: ReadonlySet<string> = new Set([
   'KV_DISK_FULL',
   'KV_UNIMPLEMENTED',
 ]);
-/** Slots are probed with WATCH, because it accepts a key of any type, and counts as no hit or miss. */
-const probeCommand = Buffer.from('watch');
+/**
+ * Both probes accept a key of any type, and count as no hit or miss. WATCH waits only for a lock on its
+ * key, like a read. A script waits for any lock on its slot, like a write.
+ */
+const keyProbe = [Buffer.from('watch')];
+const slotProbe = ['eval_ro', 'return 0', '1'].map((word) => Buffer.from(word));
 /** The batch has already waited for its slots, so a probe must not take as long again. */
 const probeTimeoutMs = 2000;
 
@@ -143,10 +147,12 @@ async function executeAroundUnavailableSlots(
   await context.store.waitForTurn();
   if (context.client.socket.destroyed) return;
   const failures = new Map<Slot, KvError>();
+  const writers = entries.filter((entry) => !isRead(entry) || entry.command.loadsKeys);
+  const wholeSlots = findKeyPerSlot(writers, context);
   await Promise.all(
     [...findKeyPerSlot(entries, context)].map(async ([slot, key]) => {
       try {
-        const commands = [[probeCommand, key]];
+        const commands = [[...(wholeSlots.has(slot) ? slotProbe : keyProbe), key]];
         await executeSlotJob({ commands, version, database, timeoutMs: probeTimeoutMs }, context);
       } catch (cause) {
         failures.set(slot, toKvError(cause));

@@ -99,7 +99,27 @@ class ScriptThread {
 
 /** The thread that was used last comes last, so that the others start only when scripts overlap. */
 const idleThreads = Array.from({ length: workerThreadsMax }, () => new ScriptThread());
-const waitingScripts: ((thread: ScriptThread) => void)[] = [];
+const waitingScripts = new Set<(thread: ScriptThread) => void>();
+
+function waitForThread(pause: Pause): Promise<ScriptThread> {
+  return new Promise((resolve, reject) => {
+    const leave = (): void => {
+      stopChecks();
+      waitingScripts.delete(accept);
+    };
+    const accept = (thread: ScriptThread): void => {
+      leave();
+      resolve(thread);
+    };
+    const stopChecks = systemClock.every(jobCheckMs, () => {
+      pause().catch((cause: Error) => {
+        leave();
+        reject(cause);
+      });
+    });
+    waitingScripts.add(accept);
+  });
+}
 
 /** Runs a script in a worker thread, and answers its calls. Rejects if `host` or `pause` does. */
 export async function runInWorker(
@@ -107,13 +127,11 @@ export async function runInWorker(
   host: HostCallHandler,
   pause: Pause,
 ): Promise<LuaResult | Stopped> {
-  const thread =
-    idleThreads.pop() ??
-    (await new Promise<ScriptThread>((resolve) => waitingScripts.push(resolve)));
+  const thread = idleThreads.pop() ?? (await waitForThread(pause));
   try {
     return await thread.run(request, host, pause);
   } finally {
-    const next = waitingScripts.shift();
+    const [next] = waitingScripts;
     if (next === undefined) idleThreads.push(thread);
     else next(thread);
   }

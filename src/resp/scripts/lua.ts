@@ -5,7 +5,7 @@
  * A script that handles large values, or computes or waits for longer where Lua cannot yield, is
  * aborted, and replayed in a worker thread. It restarts from the beginning and receives the
  * recorded replies to its earlier calls, so that no command executes twice (D65). An abort ruins
- * the interpreter, so the scripts that are suspended in it are replayed too.
+ * the interpreter, so the scripts that are suspended in it are replayed too, in a new one on the main thread.
  */
 import { isDeepStrictEqual } from 'node:util';
 import { LRUCache } from 'lru-cache';
@@ -39,6 +39,8 @@ const [sliceMsMax, graceMs] = [40, 10];
 const [recordedBytesMax, allRecordedBytesMax] = [8 * MiB, 96 * MiB];
 /** Larger arguments or replies would take too long to copy into Lua on the main thread. */
 const [argumentsMax, replyBytesMax] = [65_536, 8 * MiB];
+/** A script that has lost its interpreter this often moves to a worker thread, where it is safe from others. */
+const restartsMax = 4;
 const mainThreadOptions = { copiedBytesMax: 4 * MiB, libraryBytesMax: MiB / 4, isShared: true };
 
 export type { HostCallHandler } from './lua-workers.js';
@@ -75,17 +77,25 @@ export async function runLua(
     await pauseJob();
   };
   const calls = new RecordedCalls(host);
-  const attempt = new MainThreadAttempt(script, calls);
+  let attempt = new MainThreadAttempt(script, calls);
   try {
     const needsWorker =
       recentlyAborted.has(script.source) || script.keys.length + script.args.length > argumentsMax;
-    const result = needsWorker ? undefined : await attempt.run(pause);
-    if (result !== undefined) return result;
-    const request = { script, timeLeftMs: scriptTimeoutMs - attempt.spentMs };
-    const replayed = await runInWorker(request, calls.replayOrExecute.bind(calls), pause);
-    if (replayed.kind === 'stopped') throw scriptStoppedError(replayed.reason);
+    let result = needsWorker ? undefined : await attempt.run(pause);
+    for (let restarts = 0; attempt.hasLostInterpreter && restarts < restartsMax; restarts++) {
+      calls.rewind();
+      attempt = new MainThreadAttempt(script, calls);
+      result = await attempt.run(pause);
+    }
+    if (result === undefined) {
+      calls.rewind();
+      const request = { script, timeLeftMs: scriptTimeoutMs - attempt.spentMs };
+      const replayed = await runInWorker(request, calls.replayOrExecute.bind(calls), pause);
+      if (replayed.kind === 'stopped') throw scriptStoppedError(replayed.reason);
+      result = replayed;
+    }
     calls.checkAllReplayed();
-    return replayed;
+    return result;
   } finally {
     calls.release();
     if (attempt.wasAborted) recentlyAborted.set(script.source, true);
@@ -132,6 +142,8 @@ class MainThreadAttempt {
   /** The time spent in the script, without its calls and the waits for other scripts. */
   spentMs = 0;
   wasAborted = false;
+  /** True if another script has ruined the interpreter while this one was suspended. */
+  hasLostInterpreter = false;
   private readonly luaRun: LuaRun;
   private readonly calls: RecordedCalls;
   private sliceStartMs = 0;
@@ -145,7 +157,7 @@ class MainThreadAttempt {
     );
   }
 
-  /** Resolves to undefined if the script must be replayed in the worker thread. */
+  /** Resolves to undefined if the script must be replayed. */
   async run(pause: Pause): Promise<LuaResult | undefined> {
     const { luaRun } = this;
     // The interpreter is not reentrant, so a script never starts on the stack of another one's call.
@@ -163,8 +175,10 @@ class MainThreadAttempt {
           await pause();
         }
         while (isTurnOver()) await nextTurn;
+        const isReplyTooLarge = this.calls.lastBytes > replyBytesMax;
+        this.hasLostInterpreter = !interpreter.isUsable && !isReplyTooLarge;
         if (!interpreter.isUsable) return undefined;
-        if (this.calls.lastBytes > replyBytesMax) {
+        if (isReplyTooLarge) {
           interpreter.forget(luaRun);
           return undefined;
         }
@@ -256,6 +270,11 @@ class RecordedCalls {
     return this.recordedBytes > recordedBytesMax && RecordedCalls.allBytes > allRecordedBytesMax;
   }
 
+  /** Called before the script starts again. */
+  rewind(): void {
+    this.replayedCount = 0;
+  }
+
   /** Called when the script has ended. */
   release(): void {
     RecordedCalls.allBytes -= this.recordedBytes;
@@ -264,7 +283,7 @@ class RecordedCalls {
   /** Returns an exception of the host as a rejection, because it must not unwind through Lua. */
   executeAndRecord(name: string, values: readonly LuaValue[]): LuaValue | Promise<LuaValue> {
     const record = (reply: LuaValue): LuaValue => {
-      this.calls.push({ name, values, reply });
+      this.replayedCount = this.calls.push({ name, values, reply });
       const bytes = estimateValueBytes(values) + estimateValueBytes([reply]);
       this.lastBytes = bytes;
       this.recordedBytes += bytes;
@@ -272,6 +291,7 @@ class RecordedCalls {
       return reply;
     };
     try {
+      if (this.replayedCount < this.calls.length) return this.replayOrExecute(name, values);
       const reply = this.host(name, values);
       return reply instanceof Promise ? reply.then(record) : record(reply);
     } catch (cause) {

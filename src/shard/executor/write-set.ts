@@ -30,12 +30,15 @@ class WriteSetSize {
   records = 0;
   elements = 0;
   bytes = 0;
+  /** The keys that `bytes` leaves out, because the limit of one entry does not count them. */
+  keyBytes = 0;
   private largestBytes = 0;
 
   add(mutation: Mutation, bytes = measureMutation(mutation)): void {
     this.records++;
     if (mutation.kind === 'put' || mutation.kind === 'take') this.elements++;
     this.bytes += bytes;
+    if (mutation.kind !== 'put') this.keyBytes += mutation.key.length;
     this.largestBytes = Math.max(this.largestBytes, bytes);
   }
 
@@ -48,24 +51,24 @@ class WriteSetSize {
 /** Throws KvError if a write set has grown too large. */
 export type SizeCheck = (size: WriteSetSize) => void;
 
+function requireLight(size: WriteSetSize, jobs: number): void {
+  const bytesLeft = jobs * lightJob.bytes - size.keyBytes;
+  if (size.records > jobs * lightJob.records || bytesLeft < 0 || size.exceedsBytes(bytesLeft))
+    throw new HeavyJobError();
+}
+
 export const sizeChecks = {
-  lightJob: (size) => {
-    if (size.records > lightJob.records || size.exceedsBytes(lightJob.bytes))
-      throw new HeavyJobError();
-  },
+  lightJob: (size) => requireLight(size, 1),
   /** A batch ends after the job that fills it, so it may be twice as large as a light job. */
-  batch: (size) => {
-    if (size.records > 2 * lightJob.records || size.exceedsBytes(2 * lightJob.bytes))
-      throw new HeavyJobError();
-  },
+  batch: (size) => requireLight(size, 2),
   oneEntry: (size) => {
     if (size.elements > oneEntryLimits.elements) throw overOneEntryError('elements', size.elements);
     if (size.exceedsBytes(oneEntryLimits.bytes)) throw overOneEntryError('bytes', size.bytes);
   },
-  budget: ({ records, elements, bytes }) => {
+  budget: ({ records, elements, bytes, keyBytes }) => {
     // Keys count separately, so that a collection of the largest size can be renamed.
     requireWithinBudget('records', Math.max(elements, records - elements));
-    requireWithinBudget('bytes', bytes);
+    requireWithinBudget('bytes', bytes + keyBytes);
   },
 } satisfies Record<string, SizeCheck>;
 

@@ -1,5 +1,6 @@
 /** The thresholds that decide a job's lane, and the size of its log entries. Tests use smaller ones. */
-import { KiB, MiB } from '../../bytes.js';
+import { KiB } from '../../bytes.js';
+import { lightJob } from '../executor/job-size.js';
 
 export interface RoundLimits {
   /** A job with more keys is heavy. A light round batches jobs up to about as many. */
@@ -15,8 +16,8 @@ export interface RoundLimits {
 
 export const defaultRoundLimits: RoundLimits = {
   lightKeysMax: 1024,
-  entryRecordsMax: 2000,
-  entryBytesMax: 2 * MiB,
+  entryRecordsMax: lightJob.records,
+  entryBytesMax: 2 * lightJob.bytes,
   pieceRecordsMax: 1000,
   pieceBytesMax: 768 * KiB,
 };

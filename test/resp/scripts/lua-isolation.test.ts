@@ -9,6 +9,7 @@ import {
   stopwatch,
   suspended,
 } from '../../../src/resp/scripts/lua-interpreter.js';
+import { workerThreadsMax } from '../../../src/resp/scripts/lua-workers.js';
 
 const noCalls: HostCallHandler = () => Promise.reject(new Error('the script should call nothing'));
 
@@ -190,6 +191,31 @@ describe('a Lua script that shares the interpreter with other users', () => {
     }
     expect(result).to.deep.equal({ kind: 'value', value: 2 + 3 * 1500 * 3001 + 8 * 3000 + 1500 });
     expect(pauses).to.be.above(50);
+  });
+
+  it("D288: survives another script's abort, and can be cancelled, while all worker threads are taken", async () => {
+    const releases: ((reply: LuaValue) => void)[] = [];
+    const holders: Promise<LuaValue>[] = [];
+    const takeThread = (): Promise<void> =>
+      new Promise((taken) => {
+        const hold = (): Promise<LuaValue> =>
+          new Promise((release) => {
+            releases.push(release);
+            taken();
+          });
+        holders.push(run(`${inWorker} return redis.call("hold")`, hold));
+      });
+    const takeAll = (): Promise<unknown> =>
+      Promise.all(Array.from({ length: workerThreadsMax }, takeThread));
+    expect(
+      await runAround('return redis.call("a") .. redis.call("b") .. redis.call("c")', takeAll),
+    ).to.equal('123');
+    const script = { source: inWorker, keys: [], args: [], seed: 0 };
+    expect(
+      await runLua(script, noCalls, () => Promise.reject(new Error('ended'))).catch(String),
+    ).to.equal('Error: ended');
+    for (const release of releases) release(1);
+    expect(new Set(await Promise.all(holders))).to.deep.equal(new Set([1]));
   });
 
   it('passes a large table to a worker thread and back in several steps', async () => {
