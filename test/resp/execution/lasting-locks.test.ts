@@ -113,7 +113,7 @@ describe('a request for a slot that stays unavailable', () => {
       const { served } = redis;
       await lock(served.replica, store('k', 'new'));
       let replies: readonly unknown[] | undefined;
-      const pipeline = ['INCR a', 'SET k 1', 'GET k', 'INCR a', 'INCR b'];
+      const pipeline = ['INCR a', 'GET k', 'SET {k}other 1', 'INCR a', 'INCR b'];
       const { timersSet } = served.clock;
       void redis
         .client()
