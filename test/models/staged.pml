@@ -5,6 +5,9 @@
  * four entries at each shard: 0 and 1 lock one key each, and 2 and 3 are the pieces of those keys. An ordinary round
  * does all four in one entry. Sets of keys are bit masks.
  *
+ * The server has fewer intermediate states: it locks all keys in its first entry, may move the lock's time in a
+ * second, and drops all pieces of an aborted round at once.
+ *
  * As in commit.pml, a step is one applied entry or one message, reservations are left out, and `truth` is a single
  * store in which a transaction happens at its decision.
  */

@@ -43,6 +43,8 @@ export function boundAttempts({ sim, coverage }: TxnWorld): () => void {
     if (outcome.kind === 'heavy') coverage.count('job restarted as heavy');
     if (outcome.kind === 'occupied' && !isHeavyRound(this.id))
       coverage.count('light round turned away');
+    if (this.batch.jobs[0]?.isHeavy === true && this.reader.slotCount === 1)
+      coverage.count('heavy job of one slot');
     if (this.batch.mustLock) coverage.count('job locked after conflicts');
     const { jobs } = this.batch;
     for (const job of jobs) {

@@ -5,6 +5,7 @@
  */
 import type { GroupId } from '../../../raft/index.js';
 import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
+import { lightJob } from '../../../src/shard/executor/job-size.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { checkStrictSerializable } from '../../../src/testing/history/strict-serializability.js';
 import { Coverage } from '../coverage.js';
@@ -38,14 +39,19 @@ export const txnKind = {
   rare: [],
   run: async (options: NodeRunOptions) => {
     const coverage = new Coverage(txnCovered);
+    const plan = drawTxnPlan(options.seed);
+    // This limit sends the backlog of a single slot from that slot's executor to a staged round (D285).
+    const { records } = lightJob;
+    if (plan.roundLimits !== undefined) Object.assign(lightJob, { records: 10 });
     let stopObserving: (() => void) | undefined;
     const result = await withoutScriptClock(() =>
-      runPlan(drawTxnPlan(options.seed), options, (sim, operator) => {
+      runPlan(plan, options, (sim, operator) => {
         const world = createTxnWorld(sim, coverage);
         stopObserving = boundAttempts(world);
         return new TxnScript(world, operator, options.seconds);
       }),
     ).finally(() => stopObserving?.());
+    Object.assign(lightJob, { records });
     return { ...result, coverage: { ...result.coverage, ...coverage.counts } };
   },
 };

@@ -30,6 +30,7 @@ export const txnCovered = [
   'round finished as aborted',
   'job restarted as heavy',
   'light round turned away',
+  'heavy job of one slot',
   'both lanes running',
   'job locked after conflicts',
   'job executed again under locks',

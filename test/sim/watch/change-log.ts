@@ -28,6 +28,10 @@ export interface LoggedEntry {
   readonly sequence: number;
   readonly changes: Change[];
   readonly text: string;
+  /** True if the entry applies a piece of a staged round, and its shard has a further one. */
+  readonly hasNextPiece: boolean;
+  /** The entry of that further piece, once a replica has applied it. */
+  nextPiece?: LoggedEntry;
 }
 
 const eventKinds = {
@@ -42,6 +46,7 @@ export const toText = (bytes: Uint8Array | undefined): string =>
 export class ChangeLog {
   private readonly world: NodeWorld;
   private readonly entries = new Map<string, LoggedEntry>();
+  private readonly latestPieces = new Map<string, LoggedEntry>();
   private readonly changesByKey = new Map<string, Change[]>();
 
   constructor(world: NodeWorld) {
@@ -115,14 +120,22 @@ export class ChangeLog {
         this.world.fail(new Error(`${id} has ${known.text}, and on another replica ${text}`));
       return;
     }
+    const piece = events.find((event) => event.kind === 'piece');
     const entry: LoggedEntry = {
       id,
       text,
       atMs: this.world.timeline.now,
       sequence: this.now,
       changes: [],
+      hasNextPiece: piece?.isLast === false,
     };
     this.entries.set(id, entry);
+    if (piece !== undefined) {
+      const name = `${shard} ${piece.round}`;
+      const previous = this.latestPieces.get(name);
+      if (previous !== undefined) previous.nextPiece = entry;
+      this.latestPieces.set(name, entry);
+    }
     if (this.world.trace.isRead) this.world.trace.line(`${id}: ${text.slice(0, 300)}`);
     for (const event of events.filter(isKeyChange))
       this.addChange({ ...event, name: toText(event.key), entry });

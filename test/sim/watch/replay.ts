@@ -131,6 +131,18 @@ export class Replay {
     for (const [{ id, changes }, count] of counts)
       if (changes.filter(({ name }) => this.matches(name)).length !== count)
         throw new Error(`a token follows ${count} events of ${id}, which are not all`);
+    if (this.keys.prefix) for (const entry of counts.keys()) this.requireLaterPieces(entry, counts);
+  }
+
+  /** No token divides what a staged round writes on one shard (D295). */
+  private requireLaterPieces(
+    { id, hasNextPiece, nextPiece }: LoggedEntry,
+    received: ReadonlyMap<LoggedEntry, number>,
+  ): void {
+    if (!hasNextPiece || (nextPiece !== undefined && received.has(nextPiece))) return;
+    if (nextPiece === undefined || nextPiece.changes.some(({ name }) => this.matches(name)))
+      throw new Error(`a token follows ${id}, but not the next piece of its round`);
+    this.requireLaterPieces(nextPiece, received);
   }
 
   /** Keeps the versions of a key that can explain what the watcher received. */
