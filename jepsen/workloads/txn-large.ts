@@ -48,7 +48,7 @@ export class LargeTxnWorkload extends TxnWorkload {
     if (!isLargeGroup(key)) return super.readBack(actor, key);
     const commands = listHashes(key).flatMap((hash) => [
       ['HMGET', hash, ...fields] as const,
-      ...listStrings(hash).map((name) => ['GET', name] as const),
+      ['MGET', ...listStrings(hash)] as const,
     ]);
     return this.read(actor, key, commands);
   }
@@ -62,7 +62,14 @@ export class LargeTxnWorkload extends TxnWorkload {
       // Lua's `unpack` takes fewer than 8,000 words.
       for (const half of [fields.slice(0, fields.length / 2), fields.slice(fields.length / 2)])
         commands.push(['HSET', hash, ...half.flatMap((field) => [field, String(value)])]);
-      for (const name of listStrings(hash)) commands.push(['SET', name, String(value)]);
+      // With a SET for each string, a script would fetch its undeclared keys one round trip at a time.
+      const [first, ...others] = listStrings(hash);
+      commands.push([
+        'MSET',
+        first,
+        String(value),
+        ...others.flatMap((name) => [name, String(value)]),
+      ]);
     }
     // The request is sent after an await, when both operations have recorded their start.
     let sent: Promise<unknown> | undefined;
@@ -108,6 +115,6 @@ function listHashes(group: string): readonly string[] {
   return Array.from({ length: slotCount }, (_, n) => (n === 0 ? group : `${group}/${n}`));
 }
 
-function listStrings(hash: string): readonly string[] {
-  return Array.from({ length: stringsPerSlot }, (_, n) => `{${hash}}${n}`);
+function listStrings(hash: string): readonly [string, ...string[]] {
+  return [`{${hash}}`, ...Array.from({ length: stringsPerSlot - 1 }, (_, n) => `{${hash}}${n}`)];
 }
