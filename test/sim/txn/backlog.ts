@@ -29,6 +29,7 @@ export class Backlog {
   readonly strings: readonly string[];
   private readonly world: TxnWorld;
   private readonly random: SimRandom;
+  private readonly source: string;
   private readonly prefixes: readonly string[];
   private readonly lists: readonly string[];
   /** The highest version that any client has been told. */
@@ -39,6 +40,8 @@ export class Backlog {
   constructor(world: TxnWorld, name: string, tags: readonly string[], random: SimRandom) {
     this.world = world;
     this.random = random;
+    // With a script of its own, a backlog in one slot starts in that slot's executor.
+    this.source = `${script}${world.scriptSuffix} ${name}`;
     // The operator pins keys that begin with `l` or `d`. The list moves within slots and between them.
     this.prefixes = tags.map((tag) => `{${tag}}label/${name}/`);
     this.strings = this.prefixes.flatMap((prefix) => [0, 1, 2].map((n) => prefix + n));
@@ -51,7 +54,7 @@ export class Backlog {
     keys: readonly string[] = this.random.shuffled(this.strings),
   ): Promise<boolean> {
     const before = this.seenVersion;
-    const command = ['EVAL', script, String(keys.length), ...keys, ...this.lists];
+    const command = ['EVAL', this.source, String(keys.length), ...keys, ...this.lists];
     this.possibleJobs++;
     try {
       const [version] = await calls.multi(keys[0] ?? '', [command]);

@@ -6,6 +6,9 @@ import type { SimRandom } from '../random.js';
 import type { TxnCalls } from './txn-calls.js';
 import type { TxnWorld } from './txn-world.js';
 
+/** This leaves time to commit the keys, so that the race begins at the first expiry. */
+const firstTtlMs = 300;
+
 /** Returns whether the transaction was acknowledged and checked. */
 export async function raceWithExpiry(
   { sim, coverage, nextNumber }: TxnWorld,
@@ -16,9 +19,11 @@ export async function raceWithExpiry(
     { length: 12 },
     () => `{${random.pick(sim.plan.tags)}}brief${nextNumber()}`,
   );
-  const gapMs = random.integer(10, 80);
-  const sets = keys.map((key, n) => ['SET', key, 'v', 'PX', String((n + 1) * gapMs)]);
+  const gapMs = random.integer(3, 25);
+  const sets = keys.map((key, n) => ['SET', key, 'v', 'PX', String(firstTtlMs + n * gapMs)]);
+  const firstExpiry = calls.pause(firstTtlMs);
   if ((await calls.tryMulti(sets)) === undefined) return false;
+  await firstExpiry;
   const [persisted, expired] = await Promise.all([
     calls.tryMulti(keys.map((key) => ['PERSIST', key])),
     findExpired(calls, keys, gapMs),

@@ -154,9 +154,10 @@ export class ListClient {
     const commands = steps.map(toCommand);
     return this.record(steps, async () => {
       const texts = commands.map((command) => JSON.stringify(command));
+      const source = script + this.world.scriptSuffix;
       const replies =
         how === 'script ok'
-          ? ((await this.calls.multi(first, [['EVAL', script, '1', first, ...texts]]))[0] ?? [])
+          ? ((await this.calls.multi(first, [['EVAL', source, '1', first, ...texts]]))[0] ?? [])
           : await this.calls.multi(first, commands);
       this.world.coverage.count(how);
       return steps.map((step, n) =>

@@ -5,6 +5,7 @@
  */
 import type { GroupId } from '../../../raft/index.js';
 import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
+import { compileLua } from '../../../src/resp/scripts/lua.js';
 import { lightJob } from '../../../src/shard/executor/job-size.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { checkStrictSerializable } from '../../../src/testing/history/strict-serializability.js';
@@ -42,7 +43,7 @@ export const txnKind = {
     const plan = drawTxnPlan(options.seed);
     // This limit sends the backlog of a single slot from that slot's executor to a staged round (D285).
     const { records } = lightJob;
-    if (plan.roundLimits !== undefined) Object.assign(lightJob, { records: 10 });
+    if (plan.roundLimits !== undefined) Object.assign(lightJob, { records: 7 });
     let stopObserving: (() => void) | undefined;
     const result = await withoutScriptClock(() =>
       runPlan(plan, options, (sim, operator) => {
@@ -57,9 +58,11 @@ export const txnKind = {
 };
 
 /** Scripts yield after some real time, which would make a run depend on the machine's speed. */
-export function withoutScriptClock<T>(run: () => Promise<T>): Promise<T> {
+export async function withoutScriptClock<T>(run: () => Promise<T>): Promise<T> {
   const { monotonicMs } = stopwatch;
   Object.assign(stopwatch, { monotonicMs: () => 0 });
+  // The first script of a process also starts the interpreter, which changes the order of microtasks.
+  await compileLua('');
   return run().finally(() => Object.assign(stopwatch, { monotonicMs }));
 }
 
@@ -117,7 +120,7 @@ class TxnScript implements Script {
     const mayKill = this.watchWorld.mayReset({ key: '', prefix: false, keysOnly: false });
     const killChance = mayKill ? (random.pick([0, 0.001, 0.004]) ?? 0) : 0;
     faults.onStep = (step, shard) => {
-      if (random.chance(step.startsWith('piece') ? 3 * killChance : killChance))
+      if (random.chance(step.startsWith('piece') ? 5 * killChance : killChance))
         this.victim = shard;
     };
     for (const watcher of this.watchers) watcher.connectAfter(random.between(0, this.stormMs / 2));

@@ -57,11 +57,19 @@ export interface TxnWorld {
   readonly history: Operation[];
   /** Returns a greater number on each call, which orders the events of one virtual instant too. */
   readonly nextNumber: () => number;
+  /**
+   * A Lua comment that makes this run's scripts new to the process, which caches scripts and notes
+   * those that leave their slot. Without it, a run would depend on the runs before it.
+   */
+  readonly scriptSuffix: string;
 }
+
+let worldCount = 0;
 
 export function createTxnWorld(sim: NodeWorld, coverage: TxnWorld['coverage']): TxnWorld {
   let last = 0;
-  return { sim, coverage, history: [], nextNumber: () => ++last };
+  const scriptSuffix = ` -- ${String(++worldCount).padStart(9)}`;
+  return { sim, coverage, scriptSuffix, history: [], nextNumber: () => ++last };
 }
 
 /** The plans of the watch simulation reshard often, and every third one loses no node. */

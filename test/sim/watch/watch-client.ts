@@ -10,7 +10,8 @@ import type { SimRandom } from '../random.js';
 import { Replay, type WatchedNames } from './replay.js';
 import type { WatchWorld } from './watch-world.js';
 
-const temporaryErrors = new Set(['KV_UNAVAILABLE', 'KV_OVERLOADED']);
+/** A watch cannot start, with KV_MOVING, while a coordinator without a quorum holds locks in its range. */
+const temporaryErrors = new Set(['KV_UNAVAILABLE', 'KV_OVERLOADED', 'KV_MOVING']);
 
 export class WatchClient {
   readonly name: string;
