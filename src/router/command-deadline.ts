@@ -17,10 +17,13 @@ import type { CallContext } from './unary.js';
 export const commandTimeoutMs = jobBudget.milliseconds + 15_000;
 /** A command fails when two consecutive checks find no leader. One might merely meet an election. */
 const leaderCheckMs = 5000;
+const clientCheckMs = 250;
 
 export interface CommandWait {
   /** Returns false if this node knows that the command's shard has no leader. */
   readonly hasLeader: () => boolean;
+  /** Returns true if the command should stop, because nobody waits for it. It must have no effect. */
+  readonly isAbandoned?: (() => boolean) | undefined;
   readonly timeoutMs?: number | undefined;
   /** The time for which a blocking command waits anyway, with or without a leader. */
   readonly blockingMs?: number | undefined;
@@ -34,8 +37,9 @@ interface Timers {
 export class CommandDeadline implements DeadlineWaiter {
   readonly call: CallContext & { ended: boolean };
   /** The time of the next check. The command's own deadline is that of `call`. */
-  deadlineMs: number;
+  deadlineMs = 0;
   waiterIndex = 0;
+  private nextLeaderCheckMs: number;
   private hadLeader = true;
   private readonly startMs: number;
   private readonly timers: Timers;
@@ -55,8 +59,14 @@ export class CommandDeadline implements DeadlineWaiter {
       mayHaveApplied: false,
       isMerged: false,
     };
-    this.deadlineMs = this.startMs + Math.min(timeoutMs, blockingMs + leaderCheckMs);
-    timers.deadlines.add(this);
+    this.nextLeaderCheckMs = this.startMs + Math.min(timeoutMs, blockingMs + leaderCheckMs);
+    this.scheduleCheck(this.startMs);
+  }
+
+  private scheduleCheck(nowMs: number): void {
+    const clientMs = this.wait.isAbandoned === undefined ? Infinity : nowMs + clientCheckMs;
+    this.deadlineMs = Math.min(this.nextLeaderCheckMs, clientMs);
+    this.timers.deadlines.add(this);
   }
 
   end(): void {
@@ -73,8 +83,17 @@ export class CommandDeadline implements DeadlineWaiter {
   }
 
   expire(): void {
-    const { call, timers } = this;
-    const nowMs = timers.clock.monotonicMs();
+    const nowMs = this.timers.clock.monotonicMs();
+    if (this.wait.isAbandoned?.() === true)
+      this.fail(
+        new KvError('the connection is closed', { code: 'KV_CANCELLED', outcome: 'notApplied' }),
+      );
+    else if (nowMs < this.nextLeaderCheckMs) this.scheduleCheck(nowMs);
+    else this.checkLeader(nowMs);
+  }
+
+  private checkLeader(nowMs: number): void {
+    const { call } = this;
     const hasLeader = this.wait.hasLeader();
     const isOver = nowMs >= call.deadlineMs;
     const outcome = call.mayHaveApplied ? 'unknown' : 'notApplied';
@@ -82,8 +101,8 @@ export class CommandDeadline implements DeadlineWaiter {
     else if (isOver) this.fail(commandTimeoutError(outcome));
     else {
       this.hadLeader = hasLeader;
-      this.deadlineMs = Math.min(call.deadlineMs, nowMs + leaderCheckMs);
-      timers.deadlines.add(this);
+      this.nextLeaderCheckMs = Math.min(call.deadlineMs, nowMs + leaderCheckMs);
+      this.scheduleCheck(nowMs);
     }
   }
 }

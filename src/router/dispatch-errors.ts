@@ -46,6 +46,11 @@ export function isLeadersAnswer({ code }: KvError): boolean {
   return status === GrpcStatus.FAILED_PRECONDITION || status === GrpcStatus.OUT_OF_RANGE;
 }
 
+/** Returns true if a request was refused by a queue that will soon have room again. */
+export function isQueueFull({ code, outcome, fields }: KvError): boolean {
+  return code === 'KV_OVERLOADED' && outcome === 'notApplied' && (fields.retryAfterMs ?? 0) > 0;
+}
+
 /** Returns true if a request may have taken effect, but its reply has not arrived. */
 export function isReplyLost(cause: unknown): boolean {
   const { code, outcome } = toKvError(cause);

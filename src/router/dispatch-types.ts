@@ -118,6 +118,8 @@ export interface RequestContext {
   readonly wantPositions: boolean;
   /** The time for which the request is retried; see retry-window.ts. */
   readonly retryTimeoutMs?: number;
+  /** True if a full queue is retried too, because the client would not do that. */
+  readonly waitsForRoom?: boolean;
 }
 
 /** A request whose destination slot is known. */

@@ -18,6 +18,7 @@ import { isPin } from '../slots/pins.js';
 import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';
 import {
   isLeadersAnswer,
+  isQueueFull,
   noLeaderError,
   notLeaderError,
   unreadableReplyError,
@@ -36,7 +37,7 @@ import type {
   WriteRequest,
 } from './dispatch-types.js';
 import { readWithLogTime } from './log-time-read.js';
-import { retryDelayMs, RetryWindow } from './retry-window.js';
+import { fullQueueDelayMs, retryDelayMs, RetryWindow } from './retry-window.js';
 import { toKvError } from '../wire/status.js';
 import { toWriteResults, type WriteResults, type WriteOutcome } from './outcomes.js';
 import type { ForwardedRequest } from './forwarded-request.js';
@@ -416,7 +417,7 @@ export class Dispatch {
       return;
     }
     const hintedSlot = this.findHintedSlot(request.destination.hashSlot, error.fields);
-    clock.after(retryDelayMs, () => {
+    clock.after(isQueueFull(error) ? fullQueueDelayMs : retryDelayMs, () => {
       if (!request.call.ended) this.attempt(attempts, hintedSlot ?? request.destination.slot());
     });
   }
@@ -492,9 +493,10 @@ function findHashSlot(write: Write | undefined): Slot {
 /** Returns true if a failed attempt should be retried on this node. */
 function shouldRetry(
   error: KvError,
-  { call, redirect, spansSlots = false }: RoutedRequest,
+  { call, redirect, spansSlots = false, waitsForRoom = false }: RoutedRequest,
 ): boolean {
-  if (!isTransientError(error) || call.ended || isLeftToCaller(error, call)) return false;
+  const mayPass = isTransientError(error) || (waitsForRoom && isQueueFull(error));
+  if (!mayPass || call.ended || isLeftToCaller(error, call)) return false;
   // A migrating slot must not delay the rest of its batch; the client retries its keys separately.
   if (spansSlots && isRoutingError(error)) return false;
   // Only the first node retries a forwarded request (rule D41). A client that asked for redirects

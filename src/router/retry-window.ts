@@ -6,11 +6,14 @@
  * then loses its leader gets a whole window to find the next one. The request's deadline ends all retries.
  */
 import type { KvError } from '../errors.js';
+import { isSlotInUse } from '../shard/base/shard-errors.js';
 import { slotWaitMsMax } from '../shard/locks/slot-turns.js';
 import { findGiveUpMs } from '../wire/give-up-time.js';
 
 /** The delay between two attempts of a request. */
 export const retryDelayMs = 15;
+/** The longer delay after a full queue, to which each attempt adds load. */
+export const fullQueueDelayMs = 100;
 const windowMsDefault = 5000;
 /** A request that meets an election or a slot's handover late is still retried for this long. */
 const graceMsMax = 1500;
@@ -50,8 +53,9 @@ export class RetryWindow {
 }
 
 /** Only the message tells held slots apart, because released clients retry them by the code KV_MOVING. */
-function findCause({ code, message }: KvError): Cause {
+function findCause(error: KvError): Cause {
+  const { code, message } = error;
   if (code === 'KV_UNAVAILABLE' || code === 'KV_NOT_LEADER') return 'noLeader';
-  if (message.includes('is in use by')) return 'inUse';
+  if (isSlotInUse(error)) return 'inUse';
   return message.includes('is locked by') ? 'locked' : 'moving';
 }

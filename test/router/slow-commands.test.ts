@@ -8,6 +8,7 @@ import {
   slotInUseError,
   keyMovedError,
   slotLockedError,
+  writeError,
 } from '../../src/shard/base/shard-errors.js';
 import { slotBusyError } from '../../src/shard/transactions/coordinator/round-errors.js';
 import { groupId } from '../../raft/index.js';
@@ -47,6 +48,25 @@ describe('a slow Redis command', () => {
   it('D301: gets TIMEOUT if its slot is held all the time', async () => {
     redis.links.push(delay(44_000, (_, done) => done(slotLockedError(7), undefined)));
     expect(await ask('SET k 1')).to.match(/^-TIMEOUT nothing was applied/);
+  });
+
+  it('waits for room in a full queue', async () => {
+    redis.links.push((_, done) => {
+      done(writeError({ kind: 'notApplied', reason: 'overloaded' }), undefined);
+      redis.entry.served.clock.jump(100);
+    });
+    expect(await ask('INCR k')).to.equal(1);
+  });
+
+  it('stops reading when its client is gone, but finishes a write', async () => {
+    const { jobs, served } = redis.entry;
+    const calls = new Map<boolean, { readonly ended: boolean }>();
+    jobs.execute = ({ isRead, call }) => void calls.set(isRead, call);
+    for (const line of ['HGETALL k', 'HSET k f v']) void ask(line).catch(() => undefined);
+    await served.until('both run', () => calls.size === 2);
+    expect(await ask('CLIENT KILL TYPE normal')).to.equal(2);
+    served.clock.jump(300);
+    expect([calls.get(true)?.ended, calls.get(false)?.ended]).to.deep.equal([true, false]);
   });
 
   it('is not run again when an inquiry shows that it timed out without effect', async () => {

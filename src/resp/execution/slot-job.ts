@@ -209,6 +209,8 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
     const wait = session?.isInquiry === true ? undefined : slotJob.wait;
     const job = Object.assign({}, slotJob, { wait, plainPort, session, sendsHashes, firstKey });
     const request = buildJobRequest(job, store.limits, origin);
+    if (request.isRead && wait === undefined)
+      return Object.assign(request, { isAbandoned: () => client.socket.destroyed });
     return session?.isInquiry === true ? attachSession(request, session, job.version) : request;
   };
   const hasReceipt = plainPort?.allowsAnyKeys === true || (slotJob.database ?? 0) > 0;

@@ -72,6 +72,8 @@ export type RedisJobRequest = Pick<
   RoutedJob,
   'job' | 'reach' | 'isRead' | 'growsData' | 'buildForwarded'
 > & {
+  /** Returns true once the client cannot receive the reply. It is set only for a read, which then stops. */
+  readonly isAbandoned?: () => boolean;
   /** Replaces the default timeout of a job that does not block. */
   readonly timeoutMs?: number | undefined;
   /** Returns a promise if the job has published on this node, and its reply must wait (rule D252). */
@@ -329,7 +331,9 @@ export class Store {
       });
     const destination = dispatch.findDestination(first);
     return this.callWithDeadline<readonly Reply[]>(
-      this.describeWait(first, request.timeoutMs, blocking?.timeoutMs),
+      Object.assign(this.describeWait(first, request.timeoutMs, blocking?.timeoutMs), {
+        isAbandoned: request.isAbandoned,
+      }),
       (call, done, fail) => {
         // A blocking command waits for a leader as long as it would wait for an element, so it
         // survives a slow election.
@@ -410,7 +414,14 @@ function buildRoutingOptions(
   waitMs = leaderWaitMs,
 ): RequestContext {
   const mapVersion = dispatch.mapVersion();
-  return { call, redirect: false, mapVersion, wantPositions: false, retryTimeoutMs: waitMs };
+  return {
+    call,
+    redirect: false,
+    mapVersion,
+    wantPositions: false,
+    retryTimeoutMs: waitMs,
+    waitsForRoom: true,
+  };
 }
 
 function missingResultError(): KvError {
