@@ -5,9 +5,25 @@ const { Queue } = require('../load.cjs')('bullmq');
 const count = Number(process.env.JOBS);
 const queue = new Queue('backlog', { connection: { url: process.env.REDIS_URL } });
 
-async function fill(opts) {
-  const jobs = Array.from({ length: 500 }, (_, n) => ({ name: 'mail', data: { n }, opts }));
-  for (let added = 0; added < count; added += jobs.length) await queue.addBulk(jobs);
+/** BullMQ runs a script for each job that it adds, so the backlog consists of copies of one job. */
+async function fill(options) {
+  const client = await queue.client;
+  const { id } = await queue.add('mail', { to: 'someone' }, options);
+  const fields = await client.hgetall(queue.toKey(id));
+  const score = await client.zscore(queue.toKey('delayed'), id);
+  for (let from = 2; from <= count; from += 500) {
+    const ids = Array.from({ length: Math.min(500, count + 1 - from) }, (_, n) => from + n);
+    const pipeline = client.pipeline();
+    for (const each of ids) pipeline.hset(queue.toKey(each), fields);
+    if (score === null) pipeline.lpush(queue.toKey('wait'), ids);
+    else
+      pipeline.zadd(
+        queue.toKey('delayed'),
+        ids.flatMap((each) => [score, each]),
+      );
+    for (const [error] of await pipeline.exec()) assert.ifError(error);
+  }
+  assert.equal((await queue.getJob(String(count))).name, 'mail');
 }
 
 async function drain() {
