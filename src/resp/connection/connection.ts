@@ -221,6 +221,10 @@ export class RespConnection implements ConnectedClient {
       this.flow.evict('it may have missed messages that another node could not relay');
   }
 
+  onPatternTooCostly(): void {
+    this.flow.evict('its patterns take too long to match a channel: use shorter channel names');
+  }
+
   pushInvalidation(bytes: Buffer, onWritten?: () => void, size = bytes.length): void {
     const { blockedCommand } = this;
     if (blockedCommand !== undefined) blockedCommand.isOvertaken = true;

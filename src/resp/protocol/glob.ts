@@ -14,6 +14,8 @@ const [star, question, open, close, caret, dash, escape] = Buffer.from('*?[]^-\\
 const [invertedRow, starRow, rowCount] = [256, 257, 258];
 /** `filter` may yield after this many bytes of a text. */
 const sliceBytes = 1024;
+/** `matchesWithin` consults its budget after this many bytes. */
+const budgetedBytes = 256;
 
 export class Glob {
   /** Every key that matches the pattern starts with these bytes. */
@@ -44,6 +46,20 @@ export class Glob {
   matches(text: Uint8Array): boolean {
     const state = this.createState();
     return this.advance(state, text, 0, text.length) === true;
+  }
+
+  /**
+   * Like `matches`, for a caller that cannot yield. A test that goes beyond the first bytes of the
+   * text uses up `budget`, and returns undefined once that is gone.
+   */
+  matchesWithin(text: Uint8Array, budget: { steps: number }): boolean | undefined {
+    const state = this.createState();
+    for (let from = 0; from === 0 || budget.steps > 0; from += budgetedBytes) {
+      if (from > 0) budget.steps -= budgetedBytes * state.length;
+      const isMatch = this.advance(state, text, from, Math.min(text.length, from + budgetedBytes));
+      if (isMatch !== undefined) return isMatch;
+    }
+    return undefined;
   }
 
   /** Returns the items whose text matches, and yields to the event loop as needed. */

@@ -32,6 +32,8 @@ export interface Subscriber {
   pushMessage(bytes: Buffer): void;
   /** Called when messages were lost, of which the latest was published this long ago. */
   onMessagesLost?(agoMs: number): void;
+  /** Called when a message may be missed, because matching its channel exceeded `matchStepsMax`. */
+  onPatternTooCostly?(): void;
 }
 
 /** A channel or pattern that has subscribers on this node. */
@@ -46,6 +48,12 @@ interface Topic {
 
 /** Decides whether a subscriber of a topic receives a message. */
 type DeliveryFilter = (subscriber: Subscriber, topic: Topic) => boolean;
+
+/**
+ * Limits the pattern matching of one message to about 10 ms, since a delivery cannot yield. A step
+ * compares one byte of a channel with 32 of a pattern. Only channels of over 256 bytes count.
+ */
+const matchStepsMax = 2_000_000;
 
 export class PubSubBroker {
   private readonly topics: Readonly<Record<SubscriptionKind, Map<string, Topic>>> = {
@@ -125,9 +133,14 @@ export class PubSubBroker {
     if (channelTopic?.isSentinel === false)
       count += pushToSubscribers(channelTopic, [bulk(messageType), ...content], filter);
     if (isSharded) return count;
-    for (const topic of this.topics.pattern.values())
-      if (!topic.isSentinel && topic.glob?.matches(channel) === true)
+    const budget = { steps: matchStepsMax };
+    for (const topic of this.topics.pattern.values()) {
+      const isMatch = !topic.isSentinel && topic.glob?.matchesWithin(channel, budget);
+      if (isMatch === true)
         count += pushToSubscribers(topic, [bulk('pmessage'), bulk(topic.name), ...content], filter);
+      else if (isMatch === undefined)
+        for (const each of topic.subscribers) each.onPatternTooCostly?.();
+    }
     return count;
   }
 
@@ -150,8 +163,9 @@ export class PubSubBroker {
   countReceivers({ channel, isSharded }: Message): number {
     let count = this.countSubscribers(isSharded ? 'shard' : 'channel', channel);
     if (isSharded) return count;
+    const budget = { steps: matchStepsMax };
     for (const { glob, subscribers } of this.topics.pattern.values())
-      if (glob?.matches(channel) === true) count += subscribers.size;
+      if (glob?.matchesWithin(channel, budget) === true) count += subscribers.size;
     return count;
   }
 
