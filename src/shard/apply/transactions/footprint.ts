@@ -13,26 +13,27 @@ export function hashFootprintKey(key: Uint8Array): number {
   return crc32(key) >>> 2;
 }
 
+type FootprintSource = { readonly parts: readonly Part[] } | { readonly hashes: readonly number[] };
+
+function listHashes(source: FootprintSource): readonly number[] {
+  if ('hashes' in source) return source.hashes;
+  const hashes = listWrittenKeys(source.parts).map(hashFootprintKey);
+  for (const { readSet } of source.parts)
+    for (const { key } of readSet) hashes.push(hashFootprintKey(key));
+  return hashes;
+}
+
 export class Footprint {
+  /** The set is built at the first lookup, because no read meets most locks. */
   private hashes: ReadonlySet<number> | undefined;
-  private readonly listHashes: () => readonly number[];
+  private readonly source: FootprintSource;
 
-  /** `listHashes` is called at the first lookup, because no read meets most locks. */
-  constructor(listHashes: () => readonly number[]) {
-    this.listHashes = listHashes;
-  }
-
-  static ofParts(parts: readonly Part[]): Footprint {
-    return new Footprint(() => {
-      const hashes = listWrittenKeys(parts).map(hashFootprintKey);
-      for (const { readSet } of parts)
-        for (const { key } of readSet) hashes.push(hashFootprintKey(key));
-      return hashes;
-    });
+  constructor(source: FootprintSource) {
+    this.source = source;
   }
 
   has(key: Uint8Array): boolean {
-    this.hashes ??= new Set(this.listHashes());
+    this.hashes ??= new Set(listHashes(this.source));
     return this.hashes.has(hashFootprintKey(key));
   }
 }

@@ -184,7 +184,7 @@ function decodePrepared(stored: Uint8Array): PreparedRound {
   return {
     round,
     slots: parts.map(({ slot }) => slot),
-    footprint: Footprint.ofParts(parts),
+    footprint: new Footprint({ parts }),
     parts,
     bytes: stored.length,
     preparedAtMs,

@@ -103,7 +103,7 @@ function buildRound(
   return {
     round,
     slots: slots.map(({ slot }) => slot),
-    footprint: new Footprint(() => footprint),
+    footprint: new Footprint({ hashes: footprint }),
     parts: [],
     bytes: 0,
     preparedAtMs,
