@@ -13,8 +13,8 @@ export interface WaveLimits {
   readonly waitMsMax: number;
 }
 
-/** A wave of puts takes each node about 15 ms. */
-export const batchWaves: WaveLimits = { length: 1000, waitMsMax: 100 };
+/** A wave of puts takes each node about 10 ms. */
+export const batchWaves: WaveLimits = { length: 500, waitMsMax: 200 };
 /** A renewal costs more, because it is routed alone, and it must not wait long. */
 export const renewalWaves: WaveLimits = { length: 250, waitMsMax: 10 };
 

@@ -18,6 +18,6 @@ export const defaultRoundLimits: RoundLimits = {
   lightKeysMax: 1024,
   entryRecordsMax: lightJob.records,
   entryBytesMax: 2 * lightJob.bytes,
-  pieceRecordsMax: 1000,
+  pieceRecordsMax: 500,
   pieceBytesMax: 768 * KiB,
 };

@@ -13,7 +13,7 @@
  */
 import type { Awaitable } from './awaitable.js';
 
-export const unitsPerTurn = 2000;
+export const unitsPerTurn = 1000;
 /** Copying, comparing or hashing this many bytes counts as one unit. */
 export const bytesPerUnit = 2048;
 /** The cost of a step that only compares or wraps an element. */
