@@ -61,6 +61,8 @@ export interface CallHandlers {
 export interface ChannelSocket {
   /** Writes a frame, and calls `onSent` when it has left the process. */
   write(frame: Buffer, onSent: () => void): void;
+  /** Writes a frame in two parts, which saves the copy of a large reply. Only the serving end has it. */
+  writeParts?(head: Buffer, tail: Uint8Array, onSent: () => void): void;
   /** Arranges a call of `CallChannel.flush` after the current synchronous code. */
   scheduleFlush(): void;
   /** True if the calling node has presented a node's certificate. Only the serving end sets it. */
@@ -99,9 +101,14 @@ export class CallChannel {
     frame.payload.u32(id);
     frame.payload.u8(method);
     frame.payload.u32(timeoutMs);
-    frame.payload.lengthPrefixed(body);
+    frame.payload.u32(body.length);
     this.frameBodyBytes += body.length;
     this.unsentBytes += body.length;
+    if (body.length >= flushThresholdBytes && this.socket.writeParts !== undefined) {
+      this.socket.writeParts(frame.end(body), body, this.takeSentCallback());
+      return;
+    }
+    frame.payload.raw(body);
     if (frame.size >= flushThresholdBytes) this.flush();
   }
 
@@ -112,12 +119,16 @@ export class CallChannel {
   /** Writes the queued records as one frame. */
   flush(): void {
     if (this.frame.isEmpty || this.isClosed) return;
+    this.socket.write(this.frame.end(), this.takeSentCallback());
+  }
+
+  private takeSentCallback(): () => void {
     const bytes = this.frameBodyBytes;
     this.frameBodyBytes = 0;
-    this.socket.write(this.frame.end(), () => {
+    return () => {
       this.unsentBytes -= bytes;
       this.handler.onSent?.(bytes);
-    });
+    };
   }
 
   /** Passes on the records of a received frame. Throws MalformedMessage. */

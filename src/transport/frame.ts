@@ -61,11 +61,15 @@ export class FrameWriter {
     this.payload.u8(kind);
   }
 
-  /** Fills in the length and checksum, and returns the finished frame. */
-  end(): Buffer {
+  /**
+   * Fills in the length and checksum, and returns the finished frame. A `tail` counts as the end of
+   * the payload but is not copied, so the caller must send it next.
+   */
+  end(tail?: Uint8Array): Buffer {
     const payload = this.payload.view(headerBytes);
-    this.payload.patchU32(0, payload.length);
-    this.payload.patchU32(4, crc32(payload));
+    const crc = crc32(payload);
+    this.payload.patchU32(0, payload.length + (tail?.length ?? 0));
+    this.payload.patchU32(4, tail === undefined ? crc : crc32(tail, crc));
     this.empty = true;
     return this.payload.finish();
   }
@@ -109,8 +113,9 @@ export interface Frame {
 export class FrameParser {
   /** The maximum payload size. A change takes effect from the next frame on. */
   payloadBytesMax: number;
-  private chunks: Buffer[] = [];
-  private bufferedBytes = 0;
+  /** The incomplete header or frame. It is filled as bytes arrive, so that no turn copies much. */
+  private partial: Buffer | undefined;
+  private filledBytes = 0;
   /** The number of bytes needed to continue parsing: first a header, then the whole frame. */
   private bytesNeeded = headerBytes;
 
@@ -123,15 +128,20 @@ export class FrameParser {
    * length.
    */
   push(chunk: Buffer, onFrame: (frame: Frame) => void): void {
-    this.chunks.push(chunk);
-    this.bufferedBytes += chunk.length;
-    // Concatenate only once a whole frame has arrived, so that a large frame is not copied repeatedly.
-    while (this.bufferedBytes >= this.bytesNeeded) {
-      const bytes =
-        this.chunks.length === 1 ? (this.chunks[0] ?? chunk) : Buffer.concat(this.chunks);
+    for (let at = 0; at < chunk.length;) {
+      const bytes = this.partial ?? (at === 0 ? chunk : chunk.subarray(at));
+      if (this.partial === undefined) at = chunk.length;
+      else {
+        const copied = chunk.copy(bytes, this.filledBytes, at);
+        at += copied;
+        this.filledBytes += copied;
+        if (this.filledBytes < bytes.length) return;
+      }
+      this.partial = undefined;
       const used = this.parseFrames(bytes, onFrame);
-      this.chunks = used === bytes.length ? [] : [bytes.subarray(used)];
-      this.bufferedBytes = bytes.length - used;
+      if (used === bytes.length) continue;
+      this.partial = Buffer.allocUnsafe(this.bytesNeeded);
+      this.filledBytes = bytes.copy(this.partial, 0, used);
     }
   }
 

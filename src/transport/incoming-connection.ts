@@ -271,13 +271,17 @@ export class IncomingConnection {
         this.calls?.flush();
       });
     };
-    const write = (frame: Buffer, onSent: () => void): void => {
+    const write = (frame: Uint8Array, onSent?: () => void): void => {
       count('bytesOut', frame.length);
       this.socket.write(frame, onSent);
     };
+    const writeParts = (head: Buffer, tail: Uint8Array, onSent: () => void): void => {
+      write(head);
+      write(tail, onSent);
+    };
     // The peer port accepts a TLS connection only with the certificate of a node.
     const isAuthenticated = this.socket instanceof TLSSocket;
-    this.calls = new CallChannel({ write, scheduleFlush, isAuthenticated }, (channel) =>
+    this.calls = new CallChannel({ write, writeParts, scheduleFlush, isAuthenticated }, (channel) =>
       callHandlers.onIncoming(channel),
     );
   }

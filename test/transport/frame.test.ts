@@ -47,6 +47,17 @@ const asSent = ({ kind, body }: Frame | Sent): { kind: number; body: string } =>
 });
 
 describe('frames of the node-to-node protocol', () => {
+  it('are the same when the end of the payload is sent without a copy', () => {
+    const body = randomBytes(100);
+    const writer = new FrameWriter();
+    writer.begin(FrameKind.calls);
+    writer.payload.raw(body.subarray(0, 30));
+    const tail = body.subarray(30);
+    expect(Buffer.concat([writer.end(tail), tail])).to.deep.equal(
+      encodeFrame(FrameKind.calls, body),
+    );
+  });
+
   it('are parsed as they were written, however the stream is split', () => {
     fc.assert(
       fc.property(anyFrames, anySizes, (frames, sizes) => {

@@ -31,12 +31,14 @@ import { measureArgv } from '../protocol/command-reader.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import {
   array,
+  encodeLargeReply,
   encodeReply,
   error,
   estimateReplyBytes,
   nil,
   nilArray,
   ok,
+  smallReplyBytesMax,
   type Reply,
 } from '../protocol/reply.js';
 import { executeSlotJob } from '../execution/slot-job.js';
@@ -437,5 +439,7 @@ async function executeTransaction(
     }
     results.push(reply ?? error(`ERR not executed: the replies exceed ${bytesMax} bytes`));
   }
-  return array(results);
+  const reply = array(results);
+  if (estimateReplyBytes(reply) <= smallReplyBytesMax) return reply;
+  return { kind: 'encoded', bytes: await encodeLargeReply(reply, job.version, work) };
 }

@@ -5,7 +5,7 @@
 import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, UserPermissions, type AccessControlOptions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError } from '../../errors.js';
+import { invalid, KvError, messageOf } from '../../errors.js';
 import type { Dispatch } from '../../router/dispatch.js';
 import type { CallContext, UnaryDone, UnaryMethod } from '../../router/unary.js';
 import { databaseCount } from '../../slots/databases.js';
@@ -19,14 +19,14 @@ import { resolveScript } from './forwarded-scripts.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
 import type { Message } from '../pubsub/broker.js';
 import { RelayReceiver } from '../pubsub/relay-receiver.js';
-import { encodeReply } from '../protocol/reply.js';
+import { array, encodeReply, estimateReplyBytes, smallReplyBytesMax } from '../protocol/reply.js';
 import type { JobRouter } from './job-router.js';
 import { attachSession, decodeTicket } from './job-sessions.js';
 import { decodeSlotJob, waitIdBytes, buildJobRequest, type SlotJob } from './slot-job.js';
 import { KiB } from '../../bytes.js';
 import { lightUnits } from '../../shard/values/work-meter.js';
 import { JobCommands } from './job-commands.js';
-import { decodeLargeRequest } from './large-requests.js';
+import { decodeLargeRequest, encodeReplies } from './large-requests.js';
 
 export interface CommandMethodOptions extends JobHost {
   /** The request router, which executes a request on the local replica or forwards it. */
@@ -134,17 +134,24 @@ function executeJob(
   const destination = dispatch.findDestination(key);
   const routed = { call, redirect: false, mapVersion, wantPositions: false, destination };
   const unregisterWait = registerWait();
+  const send = (reply: Uint8Array): void => {
+    const room = built.waitForRelay?.();
+    if (room === undefined) done(undefined, reply);
+    else void room.then(() => done(undefined, reply));
+  };
   jobs.execute(Object.assign(routed, jobRequest), (error, replies) => {
     unregisterWait?.();
     const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
     if (replies === undefined) done(error && dispatch.addOwnerHint(error, destination), undefined);
-    else {
+    else if (estimateReplyBytes(array(replies)) <= smallReplyBytesMax) {
       const encoded = replies.map((reply) => encodeReply(reply, slotJob.version));
-      const reply = rpc.command.reply.encode({ header, replies: encoded });
-      const room = built.waitForRelay?.();
-      if (room === undefined) done(undefined, reply);
-      else void room.then(() => done(undefined, reply));
-    }
+      send(rpc.command.reply.encode({ header, replies: encoded }));
+    } else
+      encodeReplies(header, replies, slotJob.version, jobs.createWorkMeter(call)).then(
+        send,
+        // The job has committed, so the error must not say that nothing was applied.
+        (cause: unknown) => done(toKvError(new Error(messageOf(cause))), undefined),
+      );
   });
 }
 

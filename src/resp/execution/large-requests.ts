@@ -1,16 +1,18 @@
 /**
- * Encodes and decodes the commands of a large forwarded job in steps. The generated codec handles a
- * message in one turn, which takes too long for 250,000 arguments. In protobuf, concatenated messages
- * merge, so this file handles only the field `CommandRequest.commands`, and leaves the rest to that codec.
+ * Encodes and decodes the commands and replies of a large forwarded job in steps. The generated codec
+ * handles a message in one turn, which takes too long for 250,000 arguments or 40 MiB. In protobuf,
+ * concatenated messages merge, so this file handles only the lists, and leaves the rest to that codec.
  */
-import type { CommandRequest } from '../../../proto/messages.js';
+import type { CommandRequest, ReplyHeader } from '../../../proto/messages.js';
 import { invalid } from '../../errors.js';
-import { lightUnits, type WorkMeter } from '../../shard/values/work-meter.js';
+import { bytesPerUnit, lightUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 import { rpc } from '../../wire/rpc.js';
 import type { Argv } from '../command.js';
+import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 
 const wireTypes = { varint: 0, fixed64: 1, delimited: 2, fixed32: 5 } as const;
 const commandTag = (2 << 3) | wireTypes.delimited;
+const replyTag = (2 << 3) | wireTypes.delimited;
 const wordTag = (1 << 3) | wireTypes.delimited;
 
 /** Returns the encoding of a request that has nothing but these commands. */
@@ -22,22 +24,44 @@ export async function encodeCommands(commands: readonly Argv[], work: WorkMeter)
   );
   const bytes = Buffer.alloc(sizes.reduce((sum, size) => sum + measureField(size), 0));
   let at = 0;
-  const writeHeader = (tag: number, length: number): void => {
-    bytes[at++] = tag;
-    let rest = length;
-    for (; rest >= 0x80; rest >>>= 7) bytes[at++] = 0x80 | (rest & 0x7f);
-    bytes[at++] = rest;
-  };
   for (const [n, argv] of commands.entries()) {
-    writeHeader(commandTag, sizes[n] ?? 0);
+    at = writeHeader(bytes, at, commandTag, sizes[n] ?? 0);
     for (const word of argv) {
-      writeHeader(wordTag, word.length);
+      at = writeHeader(bytes, at, wordTag, word.length);
       bytes.set(word, at);
       at += word.length;
       if (work.charge(lightUnits)) await work.pause();
     }
   }
   return bytes;
+}
+
+/** Returns the encoding of a `CommandReply`. */
+export async function encodeReplies(
+  header: ReplyHeader,
+  replies: readonly Reply[],
+  version: RespVersion,
+  work: WorkMeter,
+): Promise<Buffer> {
+  const parts = [rpc.command.reply.encode({ header })];
+  for (const reply of replies) {
+    const content = encodeReply(reply, version);
+    const fieldHeader = Buffer.allocUnsafe(measureField(content.length) - content.length);
+    writeHeader(fieldHeader, 0, replyTag, content.length);
+    parts.push(fieldHeader, content);
+    if (work.charge(lightUnits + content.length / bytesPerUnit)) await work.pause();
+  }
+  return work.concat(parts);
+}
+
+/** Writes a field's tag and length, and returns the offset of its content. */
+function writeHeader(bytes: Buffer, offset: number, tag: number, length: number): number {
+  let at = offset;
+  bytes[at++] = tag;
+  let rest = length;
+  for (; rest >= 0x80; rest >>>= 7) bytes[at++] = 0x80 | (rest & 0x7f);
+  bytes[at++] = rest;
+  return at;
 }
 
 /** Returns the size of a field with its tag and length. */

@@ -37,6 +37,7 @@ import {
   encodeReply,
   error,
   isAggregate,
+  smallReplyBytesMax,
   isNil,
   estimateReplyBytes,
   type Reply,
@@ -495,7 +496,7 @@ async function executeJobCommands(
       estimateReplyBytes(reply, wireElementBytes),
       wireBytesMax,
     );
-    if (bytes <= unencodedBytesMax || !isAggregate(reply)) replies.push(reply);
+    if (bytes <= smallReplyBytesMax || !isAggregate(reply)) replies.push(reply);
     else
       replies.push({
         kind: 'encoded',
@@ -504,9 +505,6 @@ async function executeJobCommands(
   }
   return replies;
 }
-
-/** A job encodes its replies beyond this size itself, because it can yield meanwhile. */
-const unencodedBytesMax = MiB / 4;
 
 /** The approximate RESP framing of one element: its length prefix and line endings. */
 const wireElementBytes = 8;

@@ -37,6 +37,11 @@ export class ReplyWriter {
     return this.parts.length === 0 ? last : Buffer.concat([...this.parts, last]);
   }
 
+  /** Works like `finish`, but leaves it to the caller to join the parts. */
+  listParts(): readonly Uint8Array[] {
+    return [...this.parts, this.takeWritten()];
+  }
+
   private reserve(bytes: number): void {
     if (this.end + bytes <= this.block.length) return;
     this.parts.push(this.takeWritten());

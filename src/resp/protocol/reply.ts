@@ -1,5 +1,5 @@
 /** The replies to Redis clients, and their encoding in RESP2 and RESP3. */
-import { encodeAscii } from '../../bytes.js';
+import { asBuffer, encodeAscii, MiB } from '../../bytes.js';
 import { bytesPerUnit, lightUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 import { ReplyWriter } from './reply-writer.js';
 
@@ -158,11 +158,14 @@ export function encodeReply(reply: Reply, version: RespVersion): Buffer {
   if (reply === nil) return nilBytes[version];
   if (reply.kind === 'bulk') return encodeBulk(reply.value);
   if (reply.kind === 'integer') return encodeAscii(`:${reply.value}\r\n`);
-  if (reply.kind === 'encoded') return Buffer.from(reply.bytes);
+  if (reply.kind === 'encoded') return ownEncodedBytes(reply.bytes);
   const writer = new ReplyWriter();
   writeReply(writer, reply, version);
   return writer.finish();
 }
+
+/** Replies beyond this estimated size are encoded with `encodeLargeReply`. */
+export const smallReplyBytesMax = MiB / 4;
 
 /** Works like `encodeReply` for a reply of any size, and yields to the event loop as needed. */
 export async function encodeLargeReply(
@@ -185,7 +188,12 @@ export async function encodeLargeReply(
       item.kind === 'bulk' ? lightUnits + item.value.length / bytesPerUnit : 4 * lightUnits;
     if (work.charge(units)) await work.pause();
   }
-  return writer.finish();
+  return work.concat(writer.listParts());
+}
+
+/** A small reply is copied, so that it does not retain the whole frame in which it arrived. */
+function ownEncodedBytes(bytes: Uint8Array): Buffer {
+  return 2 * bytes.length > bytes.buffer.byteLength ? asBuffer(bytes) : Buffer.from(bytes);
 }
 
 function encodeBulk(value: Uint8Array): Buffer {

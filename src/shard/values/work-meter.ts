@@ -92,6 +92,20 @@ export class WorkMeter {
     }
   }
 
+  /** Works like `Buffer.concat`. Copying into new memory takes over a millisecond per megabyte. */
+  async concat(parts: readonly Uint8Array[]): Promise<Buffer> {
+    const joined = Buffer.allocUnsafe(parts.reduce((sum, { length }) => sum + length, 0));
+    let offset = 0;
+    for (const part of parts)
+      for (let start = 0; start < part.length; start += sliceLength) {
+        const slice = part.length > sliceLength ? part.subarray(start, start + sliceLength) : part;
+        joined.set(slice, offset);
+        offset += slice.length;
+        if (this.charge(lightUnits + slice.length / bytesPerUnit)) await this.pause();
+      }
+    return joined;
+  }
+
   /** Returns a sorted copy, using a stable merge sort. */
   async sort<T extends object>(
     items: readonly T[],

@@ -1,5 +1,10 @@
 import { expect } from 'chai';
-import { decodeLargeRequest, encodeCommands } from '../../../src/resp/execution/large-requests.js';
+import {
+  decodeLargeRequest,
+  encodeCommands,
+  encodeReplies,
+} from '../../../src/resp/execution/large-requests.js';
+import { bulk, encodeReply, noReply, ok } from '../../../src/resp/protocol/reply.js';
 import { WorkMeter } from '../../../src/shard/values/work-meter.js';
 import { rpc } from '../../../src/wire/rpc.js';
 
@@ -29,8 +34,23 @@ describe('the codec of large forwarded jobs', () => {
       work,
     );
     expect(request).to.deep.equal(codec.decode(codec.encode(rest)));
-    expect(pauses).to.equal(2);
+    expect(pauses).to.equal(5);
     expect((await encodeCommands(decoded, work)).equals(expected)).to.equal(true);
+  });
+
+  it('D280: encodes replies like the generated codec, and yields within a large one', async () => {
+    const header = { mapVersion: 3 };
+    const large = { kind: 'encoded', bytes: Buffer.alloc(2 ** 23 + 1, 'abc') } as const;
+    const replies = [ok, noReply, bulk(Buffer.alloc(200)), large, ok];
+    const contents = replies.map((reply) => encodeReply(reply, 2));
+    let pauses = 0;
+    const work = new WorkMeter(() => Promise.resolve(void pauses++));
+    const encoded = await encodeReplies(header, replies, 2, work);
+    expect(encoded.equals(rpc.command.reply.encode({ header, replies: contents }))).to.equal(true);
+    expect(pauses).to.be.at.least(4);
+    expect(contents[3]?.buffer === large.bytes.buffer, 'a large reply is not copied').to.equal(
+      true,
+    );
   });
 
   it('rejects a malformed request', async () => {

@@ -139,7 +139,10 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
     bytes += encoded.length;
     checkKeysReplySize(bytes);
   }
-  return { kind: 'encoded', bytes: Buffer.concat([Buffer.from(`*${count}\r\n`), ...encodedPages]) };
+  return {
+    kind: 'encoded',
+    bytes: await work.concat([Buffer.from(`*${count}\r\n`), ...encodedPages]),
+  };
 }
 
 /**

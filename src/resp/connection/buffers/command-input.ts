@@ -15,6 +15,12 @@ import {
 const parseStepBytes = 2 * KiB;
 const backlogBlockBytes = 64 * KiB;
 
+/**
+ * The rest of a command with more arguments goes through the backlog. One event-loop turn reads up to
+ * 2 MiB from a socket, and would otherwise parse 250,000 arguments.
+ */
+const directArgumentsMax = 4096;
+
 const measureCommand = (parsed: ParsedCommand | undefined): number =>
   parsed?.kind === 'command' ? measureArgv(parsed.argv) : 0;
 
@@ -56,7 +62,8 @@ export class CommandInput {
   }
 
   receive(chunk: Buffer): void {
-    if (this.isExhausted) this.parse(chunk);
+    if (this.isExhausted && this.reader.partialCommandSize.count <= directArgumentsMax)
+      this.parse(chunk);
     else this.addToBacklog(chunk);
   }
 

@@ -25,6 +25,9 @@ export interface LockResolverOptions {
   readonly onFatal: (error: Error) => void;
 }
 
+/** A heavy round has thousands of slots, which would flood the log. */
+const loggedSlotsMax = 16;
+
 export class LockResolver {
   private readonly options: LockResolverOptions;
   /** The rounds whose coordinator is being asked. */
@@ -100,7 +103,7 @@ export class LockResolver {
       await finish({ round, decision });
       log(
         'info',
-        { round: formatRoundId(round), decision, slots: slots.join() },
+        { round: formatRoundId(round), decision, slots: slots.slice(0, loggedSlotsMax).join() },
         'resolved a transaction whose coordinator had not sent its decision',
       );
     } catch (error) {
