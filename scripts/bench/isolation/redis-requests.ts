@@ -137,24 +137,29 @@ const lists = define(
   'BLMPOP 1 1 drop:list RIGHT COUNT #elements',
 );
 
-const sets = define(
-  'DUMP set',
-  'SMEMBERS set',
-  'SMISMEMBER set <members>',
-  'SRANDMEMBER set #pairs',
-  'SSCAN set 0 COUNT #elements',
-  'COPY set new:set2',
-  'SUNION set set2',
-  'SINTER set set2',
-  'SINTERCARD 2 set set2',
-  'SDIFF set set2',
-  'SREM drop:set2 <members>',
-  'SINTERSTORE new:set2 set set',
-  'SPOP drop:set2 #pairs',
-  'SDIFFSTORE new:set2 set none',
-  'RENAMENX drop:set2 renamed',
-  'PEXPIRE drop:set 1',
-);
+const sets = [
+  ...define(
+    'DUMP set',
+    'SMEMBERS set',
+    'SMISMEMBER set <members>',
+    'SRANDMEMBER set #pairs',
+    'SSCAN set 0 COUNT #elements',
+    'COPY set new:set2',
+    'SUNION set none',
+    'SINTER set',
+    'SINTERCARD 2 set set2 LIMIT #triples',
+    'SDIFF set none',
+  ),
+  ...defineRefused(overLimit, 'SUNION set set2', 'SINTER set set2', 'SDIFF set set2'),
+  ...define(
+    'SREM drop:set2 <members>',
+    'SINTERSTORE new:set2 set set',
+    'SPOP drop:set2 #pairs',
+    'SDIFFSTORE new:set2 set none',
+    'RENAMENX drop:set2 renamed',
+    'PEXPIRE drop:set 1',
+  ),
+];
 
 const sortedSets = define(
   'ZRANGE zset 0 -1 WITHSCORES',

@@ -189,6 +189,11 @@ export abstract class NamedElements {
     return elements;
   }
 
+  /** Returns at least how many of `count` different elements must be read from the engine. */
+  countStoredReads(count = this.size): number {
+    return this.stored === undefined ? 0 : Math.max(0, count - this.inMemoryElements.size);
+  }
+
   /** Whether the collection is small, and has lost enough elements to be worth a `rewrite`. */
   get isSparse(): boolean {
     const { size, byteLength, removedCount } = this;

@@ -6,6 +6,7 @@ import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
+import { ElementBudget, entryOverheadBytes } from '../../../shard/values/stored-elements.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import {
   allKeys,
@@ -34,10 +35,18 @@ type SetOperation = (
   countMax: number,
 ) => Promise<SetValue>;
 
+/** Throws KvError before the work if this many reads of stored members exceed the job's limit. */
+function requireRoom(work: WorkMeter, reads: number): void {
+  if (work instanceof ElementBudget) work.requireRoom(reads * entryOverheadBytes);
+}
+
 /** Keeps the members of the first set that are in all other sets or, if `mustContain` is false, in none. */
 function createFilter(mustContain: boolean): SetOperation {
   return async ([first, ...others], work, countMax) => {
     const result = newCollection('set', work);
+    const [second] = others;
+    if (first && second && second !== first && countMax > first.size)
+      requireRoom(work, first.countStoredReads() + second.countStoredReads(first.size));
     const members = (await first?.members()) ?? [];
     await work.forEach(others, (other) => other.expect(members));
     for (const member of members) {
@@ -58,6 +67,10 @@ const intersection: SetOperation = async (sets, work, countMax) => {
 
 const union: SetOperation = async (sets, work, countMax) => {
   const result = newCollection('set', work);
+  requireRoom(
+    work,
+    [...new Set(sets)].reduce((sum, set) => sum + set.countStoredReads(), 0),
+  );
   for (const set of sets) {
     if (work.charge()) await work.pause();
     for (const member of await set.members()) {
