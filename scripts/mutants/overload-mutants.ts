@@ -67,6 +67,14 @@ export const overloadMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('transport/tcp-transport')],
   },
   {
+    name: 'stall-notice-ignored',
+    breaks: 'One garbage collection of a busy leader causes an election (R82)',
+    file: 'src/group/group-ticker.ts',
+    find: 'if (!isMissed) this.node.tick();',
+    replace: 'this.node.tick();',
+    checks: [tests('group/stall-notices')],
+  },
+  {
     name: 'groups-apply-in-one-tick',
     breaks: 'Many groups apply large batches in one event-loop tick (R81)',
     file: 'src/group/apply-turns.ts',

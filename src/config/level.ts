@@ -104,6 +104,7 @@ export const features = {
     level: 6,
     summary: 'FLUSHALL and FLUSHDB keep transactions out, so that no data escapes them',
   },
+  stallNotices: { level: 6, summary: 'Followers wait longer for a leader that reports stalls' },
   largeCommits: {
     level: 6,
     summary: 'Large transactions run apart from small ones, and commit in several log entries',

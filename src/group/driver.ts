@@ -322,8 +322,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   // ---- Events from the host
 
-  tick(): void {
-    this.ticker.tick();
+  tick(isLeaderStalling: boolean): void {
+    this.ticker.tick(isLeaderStalling);
     this.proposals.tick(this.ticker.ticks);
     this.reads.tick(this.ticker.ticks);
     this.ticker.checkQuiescence();

@@ -42,10 +42,12 @@ export class GroupTicker {
     this.ticksCountedUntilMs = dependencies.clock.monotonicMs();
   }
 
-  tick(): void {
-    this.accountElapsedTime(1);
+  /** While the leader reports stalls, a follower misses every second tick (R82). */
+  tick(isLeaderStalling: boolean): void {
+    const isMissed = isLeaderStalling && this.ticks % 2 === 1;
+    this.accountElapsedTime(isMissed ? 0 : 1);
     this.ticks++;
-    this.node.tick();
+    if (!isMissed) this.node.tick();
     if (this.campaignsAtBootstrap) this.campaignAtBootstrap();
   }
 

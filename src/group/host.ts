@@ -31,6 +31,7 @@ import type { Group } from './group.js';
 import { LogMemory, type LogMemoryLimits } from './log-memory.js';
 import { recoverReplica, assertNoEngineState } from './recover.js';
 import { clearRemovedReplicas } from './removed-replicas.js';
+import { StallNotices } from './stall-notices.js';
 import type { StateMachine } from './state-machine.js';
 import { ApplyTurns } from './apply-turns.js';
 import { WriteThrottle } from './write-throttle.js';
@@ -119,6 +120,7 @@ export class Host {
   /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
   private readonly applyTurns: ApplyTurns;
+  private readonly stallNotices: StallNotices;
   readonly bulkRate: BulkRateLimit;
   readonly memory: LogMemory;
   private readonly options: HostOptions;
@@ -142,6 +144,7 @@ export class Host {
     this.memory = new LogMemory(options.memory);
     this.throttle = new WriteThrottle(options.engine, options.clock);
     this.applyTurns = new ApplyTurns(options.clock);
+    this.stallNotices = new StallNotices(options.clock, options.tickMs);
     this.bulkRate = new BulkRateLimit(options.bulkBytesPerSecond ?? Infinity, options.clock);
     this.readContextPrefix = options.readContexts ?? randomBytes(8).toString('hex');
   }
@@ -223,9 +226,13 @@ export class Host {
       onSnapshot: (incoming) => {
         this.onSnapshot(incoming);
       },
+      onStallNotice: (node) => {
+        this.stallNotices.receive(node);
+      },
       onConnection: (node, connected) => {
         this.startTicking();
         if (connected) return;
+        this.stallNotices.forget(node);
         for (const group of this.groups.values()) group.onDisconnected(node);
       },
     });
@@ -243,14 +250,16 @@ export class Host {
 
   /** Ticks the groups that are not idle, or all groups if a connection has changed. */
   private tick(): void {
+    if (this.stallNotices.recordTick()) this.options.transport.sendStallNotice?.();
     const all = this.refreshConnections();
     for (const group of all ? this.groups.values() : this.tickingGroups) {
-      group.tick();
+      group.tick(this.stallNotices.has(group.leaderNode));
       if (group.isAsleep) this.tickingGroups.delete(group);
     }
     if (this.tickingGroups.size > 0) return;
     this.cancelTickTimer?.();
     this.cancelTickTimer = undefined;
+    this.stallNotices.onTicksStopped();
   }
 
   /** Updates the set of connected nodes, and returns true if it changed. */

@@ -25,6 +25,8 @@ export const FrameKind = {
   verdict: 6,
   /** Forwarded requests or their replies (call-channel.ts). */
   calls: 7,
+  /** The sender's event loop has stalled. The frame has no body. */
+  stallNotice: 8,
 } as const;
 export type FrameKind = (typeof FrameKind)[keyof typeof FrameKind];
 

@@ -197,6 +197,8 @@ export class IncomingConnection {
       this.onMessages(this.peer, body);
     } else if (kind === FrameKind.calls && this.calls !== undefined) {
       this.calls.onFrame(body);
+    } else if (kind === FrameKind.stallNotice && this.purpose === 'raft') {
+      this.options.receiver.onStallNotice?.(this.peer);
     } else if (kind === FrameKind.ping) {
       this.onPing(body);
     } else if (

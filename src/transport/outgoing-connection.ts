@@ -11,7 +11,7 @@ import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { parseAddress, type Address } from '../config/address.js';
 import { decodeClusterLevel, hasFeature } from '../config/level.js';
-import { ByteReader, ByteWriter, MiB } from '../bytes.js';
+import { ByteReader, ByteWriter, MiB, noBytes } from '../bytes.js';
 import { explainTlsFailure } from '../wire/tls-problem.js';
 import { BulkQueue } from './bulk-queue.js';
 import { CallChannel, type CallHandlers } from './call-channel.js';
@@ -210,6 +210,11 @@ export class OutgoingConnection {
     count('bytesOut', frame.length);
     this.options.onFrame?.(frame.length);
     this.socket.write(frame);
+  }
+
+  sendStallNotice(): void {
+    if (this.connected && hasFeature(this.level ?? 0, 'stallNotices'))
+      this.socket?.write(encodeFrame(FrameKind.stallNotice, noBytes));
   }
 
   get queuedBytes(): number {

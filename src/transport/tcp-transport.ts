@@ -198,6 +198,10 @@ export class TcpTransport implements Transport {
     }
   }
 
+  sendStallNotice(): void {
+    for (const connection of this.outgoing.values()) connection.sendStallNotice();
+  }
+
   peers(): readonly PeerState[] {
     return [...this.outgoing].map(([node, connection]) => {
       const { connected, roundTripUs, wallMs, level, redisAddress, ledShards } = connection;

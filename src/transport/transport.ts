@@ -58,6 +58,8 @@ export interface TransportReceiver {
   /** Receives all messages of one frame, in the order in which they were sent. It must not throw. */
   onMessages(from: NodeId, messages: readonly GroupMessage[]): void;
   onSnapshot(incoming: IncomingSnapshot): void;
+  /** Called when a peer reports that its event loop has stalled (R82). */
+  onStallNotice?(from: NodeId): void;
   /** Called when the connection to a node is established or lost. */
   onConnection(node: NodeId, connected: boolean): void;
 }
@@ -102,6 +104,8 @@ export interface Transport {
     header: SnapshotHeader,
     chunks: AsyncIterable<Uint8Array>,
   ): Promise<{ readonly ok: boolean; readonly reason: string }>;
+  /** Tells all connected peers that this node's event loop has stalled (R82). */
+  sendStallNotice?(): void;
   peers(): readonly PeerState[];
   /** Returns counters for metrics: frames, messages and bytes in and out, drops, and queued bytes. */
   statistics(): Readonly<Record<string, number>>;

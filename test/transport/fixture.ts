@@ -64,11 +64,16 @@ export class TestReceiver implements TransportReceiver {
   readonly frames: (readonly GroupMessage[])[] = [];
   readonly connections: { readonly node: number; readonly connected: boolean }[] = [];
   readonly snapshots: IncomingSnapshot[] = [];
+  readonly stallNotices: NodeId[] = [];
   onFrame: () => void = () => undefined;
 
   onMessages(_from: NodeId, messages: readonly GroupMessage[]): void {
     this.frames.push(messages);
     this.onFrame();
+  }
+
+  onStallNotice(from: NodeId): void {
+    this.stallNotices.push(from);
   }
 
   onSnapshot(incoming: IncomingSnapshot): void {

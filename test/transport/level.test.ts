@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { baseClusterLevel, supportedClusterLevel } from '../../src/config/level.js';
+import { FrameKind } from '../../src/transport/frame.js';
 import { Stage, until, type TestNode } from './fixture.js';
 
 /** Returns the node's log lines about a TOO_OLD rejection. */
@@ -37,6 +38,20 @@ describe('D16: the cluster level (the feature version that all nodes must suppor
     const peer = await stage.rawPeer(node.port);
     peer.hello({ level: 4 });
     expect(await peer.reply()).to.include({ accepted: true });
+  });
+
+  it('R82: a stall notice goes only to the peers that know its frame', async () => {
+    const [one, two] = await stage.pair();
+    one.transport.sendStallNotice();
+    await until('it has arrived', () => two.receiver.stallNotices.includes(one.id));
+    const old = await stage.fakePeer();
+    const node = await stage.node(1, { peers: { 2: old.port } });
+    await until('it is connected', () => node.isConnected(2));
+    const frames = old.peers[0]?.frames ?? [];
+    const countBefore = frames.length;
+    node.transport.sendStallNotice();
+    await until('later pings have arrived', () => frames.length >= countBefore + 3);
+    expect(frames.map(({ kind }) => kind)).not.to.include(FrameKind.stallNotice);
   });
 
   it('a rejection is forgotten once the peer that gave it stops answering', async () => {
