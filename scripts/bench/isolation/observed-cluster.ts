@@ -51,7 +51,11 @@ export class ObservedCluster {
       redis: true,
       startMsMax: timeoutMs,
       execArguments: [...process.execArgv, '--import', locateProgram('turn-probe').href],
-      environment: { BENCH_TURNS: directory, BENCH_PROFILE: profile ? '1' : undefined },
+      environment: {
+        QUORATE_REDIS_FLUSH: 'true',
+        BENCH_TURNS: directory,
+        BENCH_PROFILE: profile ? '1' : undefined,
+      },
     });
     const observed = new ObservedCluster(cluster, directory);
     try {

@@ -178,7 +178,7 @@ export async function measureOverload(options: OverloadOptions): Promise<void> {
     for (const load of loads) {
       await runLoad(observed, load, { seconds: warmUpSeconds * scale });
       let peak = 0;
-      const measure = async (label: string, rate: { perSecond?: number }): Promise<number> => {
+      const measure = async (label: string, rate: { perSecond?: number }): Promise<void> => {
         await observed.waitForPreferredLeaders();
         const observation = await observed.observe(order, () =>
           runLoad(observed, load, { seconds, ...rate }),
@@ -196,10 +196,10 @@ export async function measureOverload(options: OverloadOptions): Promise<void> {
           recoveryMs,
         ]);
         printDetails(observation);
-        return usefulPerSecond;
       };
-      const capacity = await measure('capacity', {});
-      for (const factor of [1, 2, 3]) await measure(`${factor}x`, { perSecond: factor * capacity });
+      await measure('capacity', {});
+      // A first measurement that is too low must not make the later rates harmless.
+      for (const factor of [1, 2, 3]) await measure(`${factor}x`, { perSecond: factor * peak });
     }
   });
 }

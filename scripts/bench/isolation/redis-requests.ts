@@ -213,9 +213,9 @@ const streams = define(
   'XREADGROUP GROUP g c STREAMS stream >',
   'XTRIM drop:stream MAXLEN 1',
   'XPENDING pending g - + #triples',
-  'XINFO STREAM pending FULL COUNT 0',
+  'XINFO STREAM pending FULL COUNT #operations',
   'XAUTOCLAIM pending g c2 0 0 COUNT #triples',
-  'XCLAIM pending g c3 0 <ids>',
+  'XCLAIM pending g c3 0 <some-ids>',
   'XACK drop:pending g <ids>',
   // Deleted entries stay pending, which is all that the next request needs.
   'XDEL pending <ids>',
@@ -231,8 +231,7 @@ const server = define(
   'PUBSUB NUMSUB <members>',
   'COMMAND INFO <command-names>',
   'CONFIG GET <patterns>',
-  'CLUSTER KEYSLOT <text>',
-);
+).concat(defineRefused(/cluster support disabled/, 'CLUSTER KEYSLOT <text>'));
 
 const defineFlush = (template: string): HeavyRequest => ({
   ...defineRedisRequest(template),

@@ -40,6 +40,8 @@ const placeholders: Readonly<Record<string, Placeholder>> = {
   scored: repeatWords('pairs', scored),
   places: repeatWords('triples', place),
   ids: repeatWords('triples', (n) => [`${n + 1}`]),
+  // A claim is slow, so it reaches the time limit of a job before the limit on records.
+  'some-ids': repeatWords('triples', (n) => [`${n + 1}`], 3),
   zeros: repeatWords('keys', () => ['0']),
   channels: repeatWords('operations', (n) => [`{c}${n}`]),
   'bit-gets': repeatWords('triples', (n) => ['GET', 'u8', `#${n}`]),
