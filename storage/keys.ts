@@ -175,6 +175,12 @@ export function getSlotOrder(key: Uint8Array): number {
   return ((group & 0x3fff) << 16) | slot;
 }
 
+export function isWithinOneSlot({ start, end }: KeyRange): boolean {
+  for (let at = 0; at < replicaPrefixBytes + 2; at++)
+    if (start[at] === undefined || start[at] !== end[at]) return false;
+  return true;
+}
+
 export interface SlotKeyParts extends SlotInstance {
   readonly kind: number;
   readonly userKey: Uint8Array;

@@ -26,6 +26,7 @@ import {
   type SnapshotPageOptions,
 } from './engine.js';
 import { hashKey } from './key-hash.js';
+import { preserveSnapshots } from './open-snapshots.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 import type { KeyCount } from './reads/disk-monitor.js';
 import { RocksReads, type LookupResult } from './reads/rocks-reads.js';
@@ -238,7 +239,8 @@ export class RocksEngine implements Engine {
     return this.runAsPromise('write', () => {
       if (!(batch instanceof OperationList))
         throw new TypeError('the batch belongs to another engine');
-      this.pinSnapshots();
+      if (this.snapshots.size > 0)
+        preserveSnapshots(this.snapshots, batch.operations, (key) => this.getSync(key));
       this.counts['records-written'] += batch.length;
       for (const operation of batch.operations) {
         const hash = hashKey(operation.key);
@@ -411,7 +413,7 @@ export class RocksEngine implements Engine {
 
   /**
    * Makes all open engine snapshots capture the current state, so that they do not see the coming
-   * write. Called before every write.
+   * write. Called before every write whose keys are unknown.
    */
   private pinSnapshots(): void {
     for (const view of this.snapshots) view.pin();

@@ -11,6 +11,7 @@ import {
   type SnapshotPageOptions,
 } from './engine.js';
 import { countPageKeys, type KeyCount } from './reads/disk-monitor.js';
+import { toKeyText, UndoLog } from './undo-log.js';
 
 const noOptions = {};
 /** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
@@ -49,14 +50,15 @@ export function rowsToPairs(rows: Rows): readonly Pair[] {
 }
 
 /**
- * An engine snapshot that reads the live database until the next write, and only then pins native iterators.
- * This is faster, because opening an iterator over many deleted keys scans all their tombstones.
+ * An engine snapshot that reads the live database for as long as it can, because opening an iterator over
+ * many deleted keys scans all their tombstones. Its undo log hides later writes until it is pinned.
  */
 export class RocksSnapshot implements EngineSnapshot {
   private isClosed = false;
   private pinnedIterators: readonly [forward: RocksIterator, reverse: RocksIterator] | undefined;
   private readonly engine: IteratorOwner;
-  private readonly range: KeyRange;
+  private undoLog: UndoLog | undefined;
+  readonly range: KeyRange;
   private readonly fillsCache: boolean;
 
   constructor(engine: IteratorOwner, range: KeyRange, fillsCache: boolean) {
@@ -74,10 +76,24 @@ export class RocksSnapshot implements EngineSnapshot {
     ];
   }
 
+  get isPinned(): boolean {
+    return this.pinnedIterators !== undefined;
+  }
+
+  covers(key: Uint8Array): boolean {
+    return Buffer.compare(key, this.range.start) >= 0 && Buffer.compare(key, this.range.end) < 0;
+  }
+
+  /** Returns the new size of the undo log in bytes. */
+  saveOldValue(key: string, value: Uint8Array | undefined): number {
+    (this.undoLog ??= new UndoLog()).add(key, value);
+    return this.undoLog.bytes;
+  }
+
   get(key: Uint8Array): Uint8Array | undefined {
-    const { pinnedIterators, range } = this;
-    if (Buffer.compare(key, range.start) < 0 || Buffer.compare(key, range.end) >= 0)
-      return undefined;
+    const { pinnedIterators, undoLog } = this;
+    if (!this.covers(key)) return undefined;
+    if (undoLog?.values.has(toKeyText(key)) === true) return undoLog.values.get(toKeyText(key));
     return this.runRead(1, () => {
       if (pinnedIterators === undefined) return this.engine.getSync(key);
       const [first] = seekAndReadPage(pinnedIterators[0], key, 1);
@@ -86,6 +102,10 @@ export class RocksSnapshot implements EngineSnapshot {
   }
 
   page(options: SnapshotPageOptions): readonly Pair[] {
+    return this.undoLog?.readPage(options, (page) => this.readPage(page)) ?? this.readPage(options);
+  }
+
+  private readPage(options: SnapshotPageOptions): readonly Pair[] {
     const { pinnedIterators } = this;
     const { start, end, reverse = false, lengthMax, mayOmitKeys = false } = options;
     // Flush before the read is timed, so that the flush is not mistaken for a slow disk.
@@ -135,6 +155,7 @@ export class RocksSnapshot implements EngineSnapshot {
   close(): void {
     if (this.isClosed) return;
     this.isClosed = true;
+    this.undoLog = undefined;
     for (const iterator of this.pinnedIterators ?? []) this.engine.closeNativeIterator(iterator);
     this.engine.unregisterSnapshot(this);
   }

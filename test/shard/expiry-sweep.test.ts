@@ -216,7 +216,7 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
     const served = new ServedShard(replica);
     served.group.lead();
     await sweepAtOnce(served);
-    expect(starts.length, 'batches of 500').to.be.within(8, 9);
+    expect(starts.length).to.be.within(3, 5);
     expect(starts).to.deep.equal(starts.toSorted((a, b) => Buffer.compare(a, b)));
     expect(await replica.count('s', KeyKind.element)).to.equal(0);
     expect(await replica.count('s', KeyKind.garbage)).to.equal(0);

@@ -126,11 +126,6 @@ export class KeySnapshot {
     const slotInstance = { slot, instance: state.instance };
     const range = instanceRange(prefix, slotInstance);
     const prefetchPage = engine.prefetchPage?.bind(engine);
-    // At the next write, the engine snapshot opens an iterator at each end of its range.
-    const loading = [false, true].flatMap(
-      (reverse) => prefetchPage?.(() => ({ ...range, reverse, lengthMax: 1 })) ?? [],
-    );
-    if (loading.length > 0) await Promise.all(loading);
     const view = engine.openSnapshot(range);
     try {
       // Read the values again from the engine snapshot, so that they match their elements (D81).

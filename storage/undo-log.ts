@@ -1,0 +1,94 @@
+/**
+ * The old values of the keys that were written since an engine snapshot began. Laid over the live
+ * database, they give the snapshot's state. Keys are latin1 strings, which sort like their bytes.
+ */
+import { asBuffer } from './buffers.js';
+import type { Pair, SnapshotPageOptions } from './engine.js';
+
+const entryOverheadBytes = 64;
+const pageBytesMax = 256 * 1024;
+
+export const toKeyText = (key: Uint8Array): string => asBuffer(key).toString('latin1');
+const toKey = (text: string): Buffer => Buffer.from(text, 'latin1');
+
+export class UndoLog {
+  bytes = 0;
+  /** An undefined value means that the key did not exist. */
+  readonly values = new Map<string, Uint8Array | undefined>();
+  private readonly keys: string[] = [];
+  private isSorted = true;
+
+  add(key: string, oldValue: Uint8Array | undefined): void {
+    if (this.values.has(key)) return;
+    this.values.set(key, oldValue);
+    this.keys.push(key);
+    this.isSorted = false;
+    this.bytes += entryOverheadBytes + key.length + (oldValue?.length ?? 0);
+  }
+
+  /** Returns a page of the old state, given a function that reads pages of the current one. */
+  readPage(
+    page: SnapshotPageOptions,
+    readCurrent: (page: SnapshotPageOptions) => readonly Pair[],
+  ): readonly Pair[] {
+    const from = this.countKeysBelow(toKeyText(page.start));
+    const to = this.countKeysBelow(toKeyText(page.end));
+    if (from >= to) return readCurrent(page);
+    const pairs: Pair[] = [];
+    let bytes = 0;
+    for (const pair of this.merge(iteratePairs(page, readCurrent), [from, to], page.reverse)) {
+      bytes += pair.key.length + pair.value.length;
+      if (pairs.push(pair) >= page.lengthMax || bytes > pageBytesMax) break;
+    }
+    return pairs;
+  }
+
+  /** Merges the unchanged current pairs with the old values at the indexes [from, to) of `keys`. */
+  private *merge(
+    current: Iterator<Pair, undefined>,
+    [from, to]: readonly [number, number],
+    reverse = false,
+  ): Generator<Pair> {
+    let at = reverse ? to - 1 : from;
+    for (;;) {
+      const pair = current.next().value;
+      const next = pair && toKeyText(pair.key);
+      for (; at >= from && at < to; at += reverse ? -1 : 1) {
+        const key = this.keys[at] ?? '';
+        if (next !== undefined && (reverse ? key < next : key > next)) break;
+        const value = this.values.get(key);
+        if (value !== undefined) yield { key: toKey(key), value };
+      }
+      if (pair === undefined || next === undefined) return;
+      if (!this.values.has(next)) yield pair;
+    }
+  }
+
+  private countKeysBelow(bound: string): number {
+    if (!this.isSorted) this.keys.sort();
+    this.isSorted = true;
+    let [low, high] = [0, this.keys.length];
+    while (low < high) {
+      const middle = (low + high) >>> 1;
+      if ((this.keys[middle] ?? '') < bound) low = middle + 1;
+      else high = middle;
+    }
+    return low;
+  }
+}
+
+/** Yields all pairs of a page's range. The pages grow, in case that many keys are new. */
+function* iteratePairs(
+  first: SnapshotPageOptions,
+  read: (page: SnapshotPageOptions) => readonly Pair[],
+): Generator<Pair, undefined> {
+  for (let page = { ...first, mayOmitKeys: false }; Buffer.compare(page.start, page.end) < 0;) {
+    const pairs = read(page);
+    const last = pairs.at(-1)?.key;
+    if (last === undefined) break;
+    yield* pairs;
+    const rest = page.reverse === true ? { end: last } : { start: toKey(`${toKeyText(last)}\0`) };
+    page = { ...page, ...rest, lengthMax: 2 * pairs.length };
+  }
+  return undefined;
+}
