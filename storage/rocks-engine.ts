@@ -226,7 +226,8 @@ export class RocksEngine implements Engine {
 
   async runTask<I, O>(task: EngineTask<I, O>, input: I, options: TaskOptions): Promise<O> {
     this.assertUsable();
-    this.pinSnapshots();
+    // A task may write any key.
+    for (const view of this.snapshots) view.pin();
     this.flushBuffer();
     return this.tasks.run(task, input, options);
   }
@@ -316,7 +317,7 @@ export class RocksEngine implements Engine {
 
   async clear({ start, end }: KeyRange): Promise<void> {
     this.assertUsable();
-    this.pinSnapshots();
+    for (const view of this.snapshots) if (view.overlaps({ start, end })) view.pin();
     this.flushBuffer();
     try {
       // The binding deletes synchronously within this call, so no read can refill the cache in between.
@@ -409,14 +410,6 @@ export class RocksEngine implements Engine {
 
   unregisterSnapshot(view: RocksSnapshot): void {
     this.snapshots.delete(view);
-  }
-
-  /**
-   * Makes all open engine snapshots capture the current state, so that they do not see the coming
-   * write. Called before every write whose keys are unknown.
-   */
-  private pinSnapshots(): void {
-    for (const view of this.snapshots) view.pin();
   }
 
   /** Closes an iterator that `openNativeIterator` returned. */

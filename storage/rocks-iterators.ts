@@ -80,6 +80,10 @@ export class RocksSnapshot implements EngineSnapshot {
     return this.pinnedIterators !== undefined;
   }
 
+  overlaps({ start, end }: KeyRange): boolean {
+    return Buffer.compare(start, this.range.end) < 0 && Buffer.compare(end, this.range.start) > 0;
+  }
+
   covers(key: Uint8Array): boolean {
     return Buffer.compare(key, this.range.start) >= 0 && Buffer.compare(key, this.range.end) < 0;
   }

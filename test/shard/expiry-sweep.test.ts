@@ -56,6 +56,18 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
     expect(served.shard.timeSample?.expiryLagMs).to.equal(0);
   });
 
+  it('removes a collection that was just deleted in small batches', async () => {
+    const replica = Replica.fresh();
+    const elements = Array.from({ length: 1600 }, (_, n) => [`m${1000 + n}`, ''] as const);
+    await create(replica, 's', { type: 'set', of: birth(1), elements });
+    const served = new ServedShard(replica);
+    served.group.lead();
+    await served.written(write(remove('s')));
+    await served.pass(100);
+    await sweepAtOnce(served);
+    expect(lengthsOfEntries(served)).to.deep.equal([500, 500, 500, 101]);
+  });
+
   it('logs nothing about proposals that a leadership transfer rejects', async () => {
     const served = await withKeys(['k']);
     served.group.propose = (_, done) => {
