@@ -120,7 +120,7 @@ const requests: readonly Row[] = [
   ],
   ['positions in a session token', count(tokenPositionsMax), tooLarge],
   [
-    'reply to a batch or transaction',
+    'gRPC reply to a batch or transaction',
     `${size(defaultLimits.replyBytesMax)}; on a Pipeline and in the client library ${size(defaultLimits.largeReplyBytesMax)}`,
     `Values that do not fit, and all later reads of a batch, return ${tooLarge}. Writes are still applied`,
   ],
@@ -191,6 +191,22 @@ const transactions: readonly Row[] = [
   ['transactions that wait at one shard', count(waitingJobsMax), overloadedOrTryAgain],
   ['prepared transactions of one shard', size(preparedBytesMax), overloadedOrTryAgain],
   ['commands in MULTI', count(jobBudget.keys), '`ERR`, and EXEC fails'],
+  [
+    'size of the commands in MULTI',
+    `about ${size(config.requestBytesMax)}`,
+    '`ERR`, and EXEC fails',
+    '--request-bytes-max',
+  ],
+  [
+    'reply to a Redis command or EXEC',
+    size(defaultLimits.largeReplyBytesMax),
+    '`ERR`, and nothing is applied',
+  ],
+  [
+    'slots of a transaction that writes',
+    'all, unless the cluster setting `transactionSlotsMax` is lowered',
+    tooLargeOrErr,
+  ],
   ['keys in WATCH, per connection', count(jobBudget.keys), '`ERR`'],
 ];
 

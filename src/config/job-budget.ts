@@ -29,7 +29,7 @@ export type BudgetUnit = keyof typeof jobBudget;
 export function overBudgetError(unit: BudgetUnit, size: number): KvError {
   const limit = jobBudget[unit];
   return new KvError(
-    `a command, transaction or script may use ${limit} ${unit}, and has changed nothing: do less at once`,
+    `a command, transaction or script may use ${limit} ${unit} at most, so nothing was changed: do less at once`,
     { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
   );
 }

@@ -123,7 +123,7 @@ const settingDefinitions: ReadonlyMap<string, Setting> = new Map([
       first: 65_536,
       since: 6,
       meaning:
-        'most slots that one command or transaction may hold; other writes to them wait for it',
+        'most slots that one writing command or transaction may hold; other writes to them wait for it',
     },
   ],
 ]);

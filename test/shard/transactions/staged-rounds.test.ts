@@ -229,6 +229,8 @@ describe('staged rounds', () => {
     world.slotsMax = 2;
     const job = await world.outcome(world.submit(TextJob.setAll(keys, 'x')));
     expect(job.error.message).to.include('transactionSlotsMax');
+    const read = Object.assign(TextJob.getAll(keys), { isHeavy: true });
+    expect(await world.run(read), 'a read is exempt').to.have.length(keys.length);
     expect(await readAll()).to.deep.equal([undefined]);
   });
 

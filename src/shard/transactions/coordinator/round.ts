@@ -133,7 +133,11 @@ export class Round {
       claim: batch.claim,
       meter: this.meter,
       acceptsSkew: batch.acceptsSkew,
-      slotsMax: this.isHeavy ? options.getSlotsMax() : Infinity,
+      // A read needs a round only beside writers, and they must not decide whether it is refused.
+      slotsMax:
+        this.isHeavy && !batch.jobs.every(({ isReadOnly }) => isReadOnly)
+          ? options.getSlotsMax()
+          : Infinity,
       findBlockage: batch.findBlockage,
       locate: (key) => link.locate(key),
       reach: (shard) => link.leaderOf(shard),
