@@ -10,6 +10,7 @@ import { ServedShard } from '../support/served-shard.js';
 class WaitingEngine extends MemoryEngine {
   beforeRead: (() => Promise<unknown>) | undefined;
   duringPrefetch: (() => Promise<unknown>) | undefined;
+  afterRead: (() => Promise<unknown>) | undefined;
   readonly prefetchedPages: SnapshotPageOptions[] = [];
 
   override async getManyWithinBytes(
@@ -18,7 +19,11 @@ class WaitingEngine extends MemoryEngine {
     const hook = this.beforeRead;
     this.beforeRead = undefined;
     await hook?.();
-    return super.getManyWithinBytes(keys, bytesMax);
+    const values = await super.getManyWithinBytes(keys, bytesMax);
+    const { afterRead } = this;
+    this.afterRead = undefined;
+    await afterRead?.();
+    return values;
   }
 
   async prefetchPage(locatePage: () => SnapshotPageOptions): Promise<void> {
@@ -43,7 +48,7 @@ describe('Redis commands whose reads wait for the disk', () => {
 
   it('D81: see a large collection and its elements in the same state', async () => {
     await run(served, `rpush list ${repeat((n) => `e${n}`)}`);
-    engine.duringPrefetch = () => run(served, 'lpop list');
+    engine.afterRead = () => run(served, 'lpop list');
     expect(await run(served, 'lindex list 0')).to.equal('e1');
   });
 
