@@ -9,6 +9,7 @@ import type { SlotSnapshot } from '../job.js';
 import { collectionIdBytes, decodeElementContent } from '../../values/element-codec.js';
 import { toMapKey } from '../../values/packed.js';
 import {
+  readBytesPerJobMax,
   type CleanupBudget,
   type ElementBudget,
   type ElementId,
@@ -19,6 +20,8 @@ import {
 
 /** Limits the elements that are fetched together, by number and by their average size. */
 const [fetchedElementsMax, fetchedBytesMax] = [2000, MiB];
+/** After this many calls for single elements, each further call also reads a page ahead. */
+const [singleFetchesMax, readAheadLength] = [1024, 128];
 
 export interface RoundElementsOptions {
   readonly slot: SlotSnapshot;
@@ -35,6 +38,9 @@ export class RoundElements implements StoredElements {
   /** The contents of the fetched elements, by id. An element that does not exist has none. */
   private readonly fetched = new Map<string, Buffer | undefined>();
   private expectedIds: Iterator<ElementId> | undefined;
+  private singleFetches = 0;
+  /** The id at which the read-ahead continues, or undefined once `fetched` holds all elements. */
+  private readAheadFrom: ElementId | undefined = noBytes;
   private scorePage: { range: ElementRange; elements: readonly StoredElement[] } | undefined;
 
   constructor(collectionId: Buffer, { slot, budget, elementBytes }: RoundElementsOptions) {
@@ -54,7 +60,8 @@ export class RoundElements implements StoredElements {
 
   prepareGet(getId: () => ElementId): Promise<void> | undefined {
     const id = getId();
-    return this.fetched.has(toMapKey(id)) ? this.budget.yieldIfDue() : this.fetchWithExpected(id);
+    const isKnown = this.fetched.has(toMapKey(id)) || this.readAheadFrom === undefined;
+    return isKnown ? this.budget.yieldIfDue() : this.fetchWithExpected(id);
   }
 
   /** Returns how many elements of average size are within both limits, but at least 1. */
@@ -82,11 +89,27 @@ export class RoundElements implements StoredElements {
       this.fetched.set(name, record && asBuffer(decodeElementContent(record)));
     };
     await Promise.all([...ids].map(fetchOne));
+    if (ids.size === 1 && ++this.singleFetches > singleFetchesMax) await this.readAhead();
+  }
+
+  /**
+   * Loads the collection page by page, because a script with 12,000 HSETs would otherwise wait for
+   * 12,000 calls in sequence. It uses only the additional read budget of a job that writes.
+   */
+  private async readAhead(): Promise<void> {
+    if (!this.budget.hasRoom(readBytesPerJobMax + 2 * fetchedBytesMax)) return;
+    const lengthMax = this.countFitting(readAheadLength, fetchedBytesMax);
+    const elements = await this.fetchPage(KeyKind.element, { from: this.readAheadFrom, lengthMax });
+    this.budget.chargeRead(elements.length, measurePage(elements));
+    for (const { id, content } of elements) this.fetched.set(toMapKey(id), content);
+    const last = elements.at(-1);
+    this.readAheadFrom = last && Buffer.concat([last.id, Buffer.of(0)]);
   }
 
   get(id: ElementId): Buffer | undefined {
     const name = toMapKey(id);
-    if (!this.fetched.has(name)) throw new Error('an element was read before it was fetched');
+    if (!this.fetched.has(name) && this.readAheadFrom !== undefined)
+      throw new Error('an element was read before it was fetched');
     this.budget.countSkipped(1);
     return this.fetched.get(name);
   }
