@@ -19,16 +19,23 @@ import { ended, migrate, ownerOf, prefixOf } from '../support/migrating.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 import { readRestored } from '../support/restored-cluster.js';
 
-const [keyCount, fieldCount] =
-  process.env['FULL_SIZES'] === '1' ? [50_000, 100_000] : [7500, 12_000];
+/** The default size takes over 25 pieces, and stays far below the time limit of a job on busy cores. */
+const [keyCount, fieldCount] = process.env['FULL_SIZES'] === '1' ? [50_000, 100_000] : [1500, 3000];
 /** The first key of a transaction makes shard 1 its coordinator. */
 const first = `${prefixOf(0)}first`;
 const hashSlot = 8000;
 const hash = `${prefixOf(hashSlot)}hash`;
-/** Writes one version to all keys and fields. It has no spaces, at which `RedisClient` splits. */
+/**
+ * Writes one version to all keys and fields. Each HSET costs a call to another shard, so it takes many
+ * fields. The script has no spaces, at which `RedisClient` splits.
+ */
 const script = `
   for n = 1, ${keyCount} do redis.call('set', 'big:' .. n, ARGV[1]) end
-  for n = 1, ${fieldCount} do redis.call('hset', KEYS[2], n, ARGV[1]) end
+  for from = 1, ${fieldCount}, 1000 do
+    local words = {}
+    for n = from, from + 999 do words[#words + 1] = n words[#words + 1] = ARGV[1] end
+    redis.call('hset', KEYS[2], unpack(words))
+  end
   return redis.call('incr', KEYS[1])`.replaceAll(' ', '\t');
 
 function connect(cluster: LocalCluster, node: number): RedisClient {

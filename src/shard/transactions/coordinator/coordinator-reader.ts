@@ -221,8 +221,7 @@ export class CoordinatorReader implements RoundReader {
       const loaded = await this.reserve(step, 'prefetch');
       for (const [n, key] of step.entries()) {
         const each = loaded[n];
-        if (each === undefined) this.prefetchedBytes = prefetchedBytesMax;
-        else this.keys.set(toMapKey(key), each);
+        if (each !== undefined) this.keys.set(toMapKey(key), each);
       }
     }
   }
@@ -319,6 +318,8 @@ export class CoordinatorReader implements RoundReader {
         return purpose === 'prefetch' ? reply.catch(ignoreTooLarge) : reply;
       };
       const reply = await calls.ask({ shard, keys: request.keys, ticksMax: reserveTicksMax, send });
+      // Large values end all prefetching. An occupied slot does not, because it is soon vacant again.
+      if (reply === undefined) this.prefetchedBytes = prefetchedBytesMax;
       if (reply === undefined || (reply.kind === 'occupied' && purpose === 'prefetch')) return;
       const answered = this.acceptReply(shard, request.keys, reply);
       for (const [n, each] of answered.entries()) {
