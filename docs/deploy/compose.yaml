@@ -28,7 +28,6 @@ x-environment: &environment
 
 x-node: &node
   image: quorate:0.4.0
-  platform: linux/amd64
   # The image is built here, and no registry has it.
   pull_policy: never
   restart: unless-stopped

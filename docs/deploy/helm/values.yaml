@@ -86,10 +86,8 @@ minReadySeconds: 30
 podAntiAffinity: required
 # Defaults to an even spread over zones, where the scheduler can achieve it.
 topologySpreadConstraints: []
-# The storage engine runs only on x64.
 nodeSelector:
   kubernetes.io/os: linux
-  kubernetes.io/arch: amd64
 tolerations: []
 priorityClassName: ''
 podAnnotations: {}
