@@ -104,6 +104,10 @@ export const features = {
     level: 6,
     summary: 'FLUSHALL and FLUSHDB keep transactions out, so that no data escapes them',
   },
+  backupMetadata: {
+    level: 6,
+    summary: 'Backups hold settings, roles and users, and the cluster reports a missed backup',
+  },
   stallNotices: { level: 6, summary: 'Followers wait longer for a leader that reports stalls' },
   largeCommits: {
     level: 6,

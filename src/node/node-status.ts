@@ -5,6 +5,7 @@
 import type { LocalShard } from '../cluster/local-shards.js';
 import { groupId, replicaId, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
+import { buildBackupStatus } from '../api/services/backup-metadata.js';
 import type { KnownLeader } from '../api/services/topology-service.js';
 import type { MembershipReport } from '../cluster/decisions.js';
 import type { MigrationStats } from '../cluster/migration/spec.js';
@@ -263,6 +264,7 @@ export class NodeStatus {
         config.redisPlainAddress === undefined ? '' : String(config.redisPlainDatabase),
       redisPlainOrder: config.redisPlainAddress === undefined ? '' : config.redisPlainOrder,
       mayBootstrap: resolveBootstrapOptions(config) !== undefined,
+      ...buildBackupStatus(view.topology, clock.wallMs()),
       ...tls,
       warnings: [
         ...tls.warnings,

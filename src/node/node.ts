@@ -11,6 +11,7 @@ import {
   type AdminHandlers,
   type TopologySource,
 } from '../api/services/admin-service.js';
+import { createBackupMetadataMethods } from '../api/services/backup-metadata.js';
 import { BackupService } from '../api/services/backup-service.js';
 import { ClusterAdmission } from './cluster-admission.js';
 import { LeaderCalls } from '../router/leader-calls.js';
@@ -367,6 +368,10 @@ export class QuorateNode {
         return { nodeId, topology: buildTopologyReply(topology) };
       },
     };
-    return { ...createAdminMethods(handlers, this.leaderCalls), ...this.backupService.methods };
+    return {
+      ...createAdminMethods(handlers, this.leaderCalls),
+      ...this.backupService.methods,
+      ...createBackupMetadataMethods(components, metadataCalls),
+    };
   }
 }

@@ -1,4 +1,5 @@
 /** Derives the problems of a cluster from its overview, for `cluster status`, the dashboard and the metrics. */
+import { listBackupProblems } from './backups.js';
 import {
   metadataGroupId,
   type ClusterOverview,
@@ -22,6 +23,8 @@ const severityByKind = {
   disk_full: 'degraded',
   replicas_missing: 'degraded',
   node_warning: 'warning',
+  backup_failed: 'warning',
+  backup_missed: 'warning',
 } as const satisfies Record<string, Severity>;
 
 export type ProblemKind = keyof typeof severityByKind;
@@ -55,6 +58,11 @@ export function listProblems({ nodes, groups }: ClusterOverview): readonly Probl
     ...groups.flatMap((group) => listGroupProblems(group, silent)),
     ...groups.flatMap(listLockProblems),
     ...nodes.flatMap(listNodeWarnings),
+    ...listBackupProblems({ nodes, groups }).map((problem): Problem => ({
+      ...problem,
+      ...classify(problem.kind),
+      subject: { kind: 'cluster' },
+    })),
   ].sort((a, b) => severityOrder.indexOf(a.severity) - severityOrder.indexOf(b.severity));
 }
 

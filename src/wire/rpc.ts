@@ -110,6 +110,8 @@ export const rpc = {
   readView: defineRpc('Backup/Read', { permission: 'backup' }),
   readChanges: defineRpc('Backup/ReadChanges', { permission: 'backup' }),
   closeView: defineRpc('Backup/Close', { permission: 'backup' }),
+  getConfiguration: defineRpc('Backup/GetConfiguration', { permission: 'backup' }),
+  recordBackup: defineRpc('Backup/RecordBackup', { permission: 'backup', audited: true }),
 } as const;
 
 type Table = typeof rpc;

@@ -398,6 +398,7 @@ const metaCommands: { readonly [K in MetaCommand['kind']]: CommandOf<K> } = {
   },
   setLevel: { kind: 'setLevel', level: 4 },
   replaceNode: { kind: 'replaceNode', node: 1, ...nodeFields, nowMs },
+  recordBackup: { kind: 'recordBackup', name: 'b', takenMs: 1, intervalMs: 2, failure: 'f', nowMs },
   enableRights: { kind: 'enableRights', enabled: true },
   setRole: { kind: 'setRole', name: 'r', read: ['a2V5'], write: [''], backup: true, operate: true },
   removeRole: { kind: 'removeRole', name: 'r' },

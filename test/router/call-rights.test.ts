@@ -49,6 +49,8 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/FlushShard': 'node',
   'Admin/ShardReplication': 'node',
   'Backup/Drain': 'backup',
+  'Backup/GetConfiguration': 'backup',
+  'Backup/RecordBackup': 'backup',
   'Backup/Open': 'backup',
   'Backup/Release': 'backup',
   'Backup/Read': 'backup',

@@ -63,6 +63,7 @@ function describeDifference(before: Topology, after: Topology): string[] {
     ),
     ...keepIf(before.level !== after.level, `The cluster level becomes ${after.level}.`),
     ...keepIf(before.rightsVersion !== after.rightsVersion, 'The permissions change.'),
+    ...keepIf(before.backups !== after.backups, 'The state of scheduled backups changes.'),
   ];
 }
 

@@ -8,6 +8,7 @@
  * one that changes nothing, returns the same topology object.
  */
 import { emptyPermissions, type Permissions } from '../../auth/permissions.js';
+import { applyRecordBackup } from './backup-command.js';
 import { applyInit } from './init-command.js';
 import {
   commandVersion,
@@ -211,6 +212,8 @@ function applyTopologyCommand(
       return applyPinFilled(topology, command);
     case 'pinGone':
       return applyPinGone(topology, command);
+    case 'recordBackup':
+      return applyRecordBackup(topology, command);
     case 'setLevel':
       return applySetLevel(topology, command.level);
   }

@@ -9,6 +9,7 @@
  */
 import { z } from 'zod';
 import { isPermissionCommand, permissionCommandSchemas } from './permission-schema.js';
+import { backupReportFields } from '../topology/backup-schedule.js';
 import { getSettingVersion } from '../topology/settings.js';
 import type { IssuedIds } from '../../../proto/issued-ids.js';
 import { messageOf } from '../../errors.js';
@@ -21,7 +22,7 @@ import { messageOf } from '../../errors.js';
  * Version 2 added migrations, their settings, and the members of a recovered group. Version 3 added
  * pins, and skips pin ids after a recovery of the metadata group. From version 4 on, a version
  * requires the cluster level with the same number. Version 5 added `replaceNode`, and `admin` in `init`.
- * Version 6 added the setting `transactionSlotsMax`.
+ * Version 6 added `recordBackup` and the setting `transactionSlotsMax`.
  */
 export const commandVersion = 6;
 
@@ -320,6 +321,12 @@ const moveNodeCommandSchema = z.strictObject({
  * level.
  */
 const setLevelCommandSchema = z.strictObject({ kind: z.literal('setLevel'), level: numberSchema });
+/** Records a report of `quorate backup run`. An interval of 0 ends the schedule. */
+const recordBackupCommandSchema = z.strictObject({
+  kind: z.literal('recordBackup'),
+  ...backupReportFields,
+  nowMs: timestampSchema,
+});
 
 const commandSchema = z
   .discriminatedUnion('kind', [
@@ -358,6 +365,7 @@ const commandSchema = z
     moveNodeCommandSchema,
     setLevelCommandSchema,
     setLeadersCommandSchema,
+    recordBackupCommandSchema,
     ...permissionCommandSchemas,
   ])
   .readonly();
@@ -513,12 +521,17 @@ export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uin
 
 /** Returns the lowest format version that can express the command. */
 export function requiredCommandVersion(command: MetaCommand): number {
+  if (requiresVersion6(command)) return 6;
   if (requiresVersion5(command)) return 5;
   if (requiresVersion4(command)) return 4;
   if (commandsAddedInVersion3.has(command.kind)) return 3;
   if (command.kind === 'recoverGroup' && command.group === 0) return 3;
   if (commandsAddedInVersion2.has(command.kind)) return 2;
   return command.kind === 'setSetting' ? getSettingVersion(command.name) : 1;
+}
+
+function requiresVersion6(command: MetaCommand): boolean {
+  return command.kind === 'recordBackup';
 }
 
 function requiresVersion5(command: MetaCommand): boolean {
@@ -547,7 +560,8 @@ export function decodeMetaCommand(bytes: Uint8Array): DecodedCommand {
       (received.version < 2 && commandsAddedInVersion2.has(kind)) ||
       (received.version < 3 && commandsAddedInVersion3.has(kind)) ||
       (received.version < 4 && requiresVersion4(received.command)) ||
-      (received.version < 5 && requiresVersion5(received.command));
+      (received.version < 5 && requiresVersion5(received.command)) ||
+      (received.version < 6 && requiresVersion6(received.command));
     if (isKindTooNew) throw new Error(`version ${received.version} has no command ${kind}`);
     return received;
   } catch (error) {

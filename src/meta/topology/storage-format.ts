@@ -19,6 +19,7 @@ import { groupId, nodeId, replicaId } from '../../../raft/index.js';
 import { baseClusterLevel } from '../../config/level.js';
 import { toSlotOrPin, slotCount } from '../../slots/slot.js';
 import type { SlotRange } from '../../slots/slot-map.js';
+import { backupScheduleSchema } from './backup-schedule.js';
 import {
   emptyTopology,
   type MigrationRecord,
@@ -70,6 +71,7 @@ const headerSchema = z.strictObject({
   }),
   removedShards: z.array(groupIdSchema).default([]),
   rightsVersion: uintSchema.default(0),
+  backups: backupScheduleSchema.exactOptional(),
 });
 const nodeSchema = z.strictObject({
   id: nodeIdSchema,
@@ -284,6 +286,8 @@ function encodeHeader(topology: Topology): string {
     },
     ...(removedShards.length === 0 ? {} : { removedShards }),
     ...(rightsVersion === 0 ? {} : { rightsVersion }),
+    // Parsing puts the fields into the order of the schema.
+    ...(topology.backups && { backups: backupScheduleSchema.parse(topology.backups) }),
   });
 }
 

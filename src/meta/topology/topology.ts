@@ -14,6 +14,7 @@ import { baseClusterLevel } from '../../config/level.js';
 import type { SlotMap, SlotRange } from '../../slots/slot-map.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
+import type { BackupSchedule } from './backup-schedule.js';
 
 /**
  * A node is `suspect` after a short time without a connection to the metadata leader, and `down`
@@ -250,6 +251,8 @@ export interface Topology {
    * are stored separately, because every client can read the topology.
    */
   readonly rightsVersion: number;
+  /** The state of scheduled backups. It is absent if the cluster expects none. */
+  readonly backups?: BackupSchedule;
   /** The next id to allocate for each kind of object. Ids are never reused. */
   readonly next: {
     readonly node: number;
