@@ -3,10 +3,10 @@ import { describeSettings } from '../../src/meta/topology/settings.js';
 import { escapeText, formatCode, renderPage, renderTable } from './markdown.js';
 
 export function renderClusterSettingsPage(): string {
-  const rows = describeSettings({}).map(({ name, value, min, max, meaning }) => [
+  const rows = describeSettings({}).map(({ name, value, min, max, meaning, valueNames }) => [
     formatCode(name),
-    String(value),
-    `${min} to ${max}`,
+    valueNames?.[value] ?? String(value),
+    valueNames?.join(', ') ?? `${min} to ${max}`,
     escapeText(meaning),
   ]);
   return renderPage('Cluster settings', [

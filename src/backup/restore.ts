@@ -94,7 +94,7 @@ export async function createCluster(
  */
 async function initCluster(
   client: QuorateClient,
-  request: Required<InitClusterRequest>,
+  request: InitClusterRequest,
 ): Promise<TopologyReply> {
   try {
     return await client.initCluster(request);

@@ -7,6 +7,8 @@ import { UnsupportedPlatform } from '../config/host-platform.js';
 import { KvError, messageOf } from '../errors.js';
 import { paint, escapeControls, escapeExceptColours, escapeJsonControls } from './terminal.js';
 
+export { formatBytes, formatCount, formatDuration } from '../overview/format.js';
+
 /** The exit codes that all commands share. */
 export const ExitCode = { ok: 0, error: 1, usage: 2, unhealthy: 3, unknownOutcome: 4 } as const;
 
@@ -94,32 +96,6 @@ export function formatKeyValueJson(kv: KeyValueMessage, keysOnly = false): Recor
     revision: kv.revision,
     ...(kv.expiresAtMs > 0 ? { expires_at_ms: kv.expiresAtMs } : {}),
   };
-}
-
-export function formatBytes(bytes: number): string {
-  const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
-  let value = bytes;
-  let unit = 0;
-  while (value >= 1024 && unit < units.length - 1) {
-    value /= 1024;
-    unit += 1;
-  }
-  return `${unit === 0 ? value : value.toFixed(1)} ${units[unit] ?? ''}`;
-}
-
-/** Formats a number with thousands separators, such as '123,456'. */
-export function formatCount(count: number): string {
-  return count.toLocaleString('en-US');
-}
-
-/** Formats milliseconds as a rounded duration, such as '45 s', '12 min', '3 h' or '5 d'. */
-export function formatDuration(ms: number): string {
-  const seconds = Math.max(0, Math.round(ms / 1000));
-  if (seconds < 120) return `${seconds} s`;
-  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
-  return seconds < 172_800
-    ? `${Math.round(seconds / 3600)} h`
-    : `${Math.round(seconds / 86_400)} d`;
 }
 
 /** Prints an error without a stack trace, and returns the matching exit code. */

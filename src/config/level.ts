@@ -108,6 +108,10 @@ export const features = {
     level: 6,
     summary: 'Backups hold settings, roles and users, and the cluster reports a missed backup',
   },
+  autopilot: {
+    level: 6,
+    summary: 'The autopilot can act, new shards respect zones, and splits count bytes',
+  },
   stallNotices: { level: 6, summary: 'Followers wait longer for a leader that reports stalls' },
   largeCommits: {
     level: 6,

@@ -157,7 +157,10 @@ export function buildOperatorReply(topology: Topology): TopologyReply {
       sinceMs,
       node: node ?? 0,
     })),
-    settings: describeSettings(settings).map(({ since: _, ...setting }) => setting),
+    settings: describeSettings(settings).map(({ since: _, valueNames = [], ...setting }) => ({
+      ...setting,
+      valueNames: [...valueNames],
+    })),
     migrations: topology.migrations.map((each) => toMigrationInfo(topology, each)),
   };
 }

@@ -2,6 +2,7 @@
  * Defines the cluster-wide settings that operators can change at run time, with their ranges and
  * defaults.
  */
+import { autopilotModes, type AutopilotMode } from '../../config/autopilot.js';
 
 interface Setting {
   readonly min: number;
@@ -12,6 +13,8 @@ interface Setting {
   readonly since?: number;
   /** The description that `quorate cluster settings` prints. */
   readonly meaning: string;
+  /** The names of the values 0, 1 and so on, if the setting is a choice. */
+  readonly valueNames?: readonly string[];
 }
 
 const dayMs = 86_400_000;
@@ -91,7 +94,7 @@ const settingDefinitions: ReadonlyMap<string, Setting> = new Map([
       first: 1,
       since: 4,
       meaning:
-        'most replicas moved at the same time to balance nodes; 0 stops balancing, also of leaders',
+        'most replicas moved at the same time to balance nodes; 0 stops the balancer and the autopilot',
     },
   ],
   [
@@ -101,7 +104,7 @@ const settingDefinitions: ReadonlyMap<string, Setting> = new Map([
       max: 30 * dayMs,
       first: 600_000,
       since: 4,
-      meaning: 'time that all nodes must be up before replicas and leaders are balanced',
+      meaning: 'time that all nodes must be up before the balancer or the autopilot moves anything',
     },
   ],
   [
@@ -124,6 +127,81 @@ const settingDefinitions: ReadonlyMap<string, Setting> = new Map([
       since: 6,
       meaning:
         'most slots that one writing command or transaction may hold; other writes to them wait for it',
+    },
+  ],
+  [
+    'autopilot',
+    {
+      min: 0,
+      max: 2,
+      first: 1,
+      since: 6,
+      valueNames: autopilotModes,
+      meaning:
+        'whether the cluster splits, merges and relocates shards by itself; a new cluster starts with on',
+    },
+  ],
+  [
+    'replicas',
+    {
+      min: 1,
+      max: 7,
+      first: 3,
+      since: 6,
+      meaning:
+        'replicas that the autopilot gives each shard once there are enough hosts; it never removes any',
+    },
+  ],
+  [
+    'shardMibMax',
+    {
+      min: 1,
+      max: 1024 * 1024,
+      first: 8192,
+      since: 6,
+      meaning: 'size above which the autopilot splits a shard, in MiB',
+    },
+  ],
+  [
+    'shardsMin',
+    {
+      min: 1,
+      max: 16_384,
+      first: 8,
+      since: 6,
+      meaning:
+        'fewest shards that automatic merges leave; a new cluster starts with its number of shards',
+    },
+  ],
+  [
+    'diskPercentMax',
+    {
+      min: 20,
+      max: 100,
+      first: 80,
+      since: 6,
+      meaning:
+        'disk usage above which replicas leave a node; balancing stays 10 points below it, and 100 is no limit',
+    },
+  ],
+  [
+    'mergeAfterMs',
+    {
+      min: 1_000,
+      max: 3650 * dayMs,
+      first: dayMs,
+      since: 6,
+      meaning: 'time without a busy node before the autopilot merges shards',
+    },
+  ],
+  [
+    'manualHoldMs',
+    {
+      min: 0,
+      max: 3650 * dayMs,
+      first: dayMs,
+      since: 6,
+      meaning: 'time for which the balancer and the autopilot keep what an operator placed by hand',
     },
   ],
 ]);
@@ -155,6 +233,10 @@ export function getSetting(current: Readonly<Record<string, number>>, name: stri
   const value = current[name] ?? settingDefinitions.get(name)?.first;
   if (value === undefined) throw new RangeError(`there is no setting '${name}'`);
   return value;
+}
+
+export function getAutopilotMode(current: Readonly<Record<string, number>>): AutopilotMode {
+  return autopilotModes[getSetting(current, 'autopilot')] ?? 'off';
 }
 
 /** Returns the command version that introduced a setting. */
