@@ -43,7 +43,7 @@ groups:
         for: 5m
         labels: { severity: info }
         annotations:
-          summary: The nodes of {{ $labels.job }} report {{ $value }} warnings
+          summary: The cluster {{ $labels.job }} needs attention because of {{ $labels.kind }}
           description: Run `quorate cluster status`, which names each problem and its remedy.
 
       - alert: QuorateProblemsNotReported

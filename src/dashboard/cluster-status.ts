@@ -1,9 +1,12 @@
 /** Gathers the status of all nodes and shards, and builds the reply for the overview page. */
-import type { ShardFiguresReply, StatusReply } from '../../proto/messages.js';
+import type { OperationInfo, ShardFiguresReply, StatusReply } from '../../proto/messages.js';
 import { buildOperatorReply } from '../api/services/admin-service.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
+import { describePlan, summarizeAutopilot } from '../overview/autopilot.js';
+import { findLabel } from '../overview/failure-domains.js';
+import { computeFaultTolerance } from '../overview/fault-tolerance.js';
 import {
   gatherOverview,
   metadataGroupId,
@@ -11,10 +14,18 @@ import {
   type GroupOverview,
 } from '../overview/overview.js';
 import { hasQuorum, listProblems, type Problem } from '../overview/problems.js';
+import { findDiskPercent, findShardBytes } from '../overview/sizes.js';
 import { isUnfinished } from '../overview/slot-moves.js';
 import { rpc } from '../wire/rpc.js';
 import type { ClusterSource } from './cluster-source.js';
-import type { GroupSummary, NodeProcess, NodeSummary, Overview, ReplicaRole } from './protocol.js';
+import type {
+  GroupSummary,
+  NodeProcess,
+  NodeSummary,
+  Operation,
+  Overview,
+  ReplicaRole,
+} from './protocol.js';
 import { SharedResult } from './shared-result.js';
 
 export const statusLifetimeMs = 2000;
@@ -84,6 +95,7 @@ export class ClusterStatus {
     const problems = listProblems(overview);
     // The problems of nodes are never omitted, because they are the causes of the shards' problems.
     const omitted = new Set(problems.filter(isAboutShard).slice(shardProblemsMax));
+    const autopilot = summarizeAutopilot(overview);
     const reply: Overview = {
       kind: 'cluster',
       gatheredAtMs,
@@ -98,6 +110,12 @@ export class ClusterStatus {
       groups: summarizeGroups(overview, problems),
       openMigrations: topology.migrations.filter(isUnfinished).length,
       runningOperations: topology.operations.filter(({ state }) => state === 'running').length,
+      faultTolerance: computeFaultTolerance(overview).text,
+      autopilot: autopilot && {
+        mode: autopilot.mode,
+        plan: describePlan(autopilot),
+        recent: autopilot.recent.map(toOperation),
+      },
     };
     return { ...overview, reply };
   }
@@ -114,6 +132,7 @@ export class ClusterStatus {
         clientAddress,
         peerAddress,
         labels,
+        zone: findLabel(node, 'zone') ?? null,
         weight,
         replicas: replicas.get(id) ?? 0,
         leads: leads.get(id) ?? 0,
@@ -122,6 +141,10 @@ export class ClusterStatus {
       };
     });
   }
+}
+
+export function toOperation({ operationId: id, node: _, ...rest }: OperationInfo): Operation {
+  return { id, ...rest };
 }
 
 function isAboutShard({ subject }: Problem): boolean {
@@ -137,7 +160,17 @@ function sumById(amounts: readonly (readonly [number, number])[]): ReadonlyMap<n
 function toProcess(reply: StatusReply, gatheredAtMs: number): NodeProcess {
   const { version, uptimeMs, rssBytes, raftLogBytes, diskFreeBytes, diskFull } = reply;
   const tls = reply.tls || 'off';
-  return { gatheredAtMs, version, uptimeMs, rssBytes, raftLogBytes, diskFreeBytes, diskFull, tls };
+  return {
+    gatheredAtMs,
+    version,
+    uptimeMs,
+    rssBytes,
+    raftLogBytes,
+    diskFreeBytes,
+    diskUsedPercent: findDiskPercent(reply) ?? null,
+    diskFull,
+    tls,
+  };
 }
 
 function summarizeGroups(
@@ -161,16 +194,13 @@ function summarizeGroups(
     return {
       id,
       health:
-        problem === undefined
-          ? 'healthy'
-          : problem.severity === 'critical'
-            ? 'critical'
-            : 'degraded',
+        problem === undefined || problem.severity === 'warning' ? 'healthy' : problem.severity,
       ...(problem && { problem }),
       leader: leader?.node ?? 0,
       replication,
       slots: slots.get(id) ?? 0,
       keys: (leader?.status ?? statuses[0])?.keys ?? null,
+      bytes: findShardBytes(group) ?? null,
       ...(locks &&
         locks.lockedSlots > 0 && {
           locks: {

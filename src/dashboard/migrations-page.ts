@@ -1,10 +1,10 @@
 /** Builds the reply for the page of migrations and long-running operations. */
-import type { ExportFigures, MigrationInfo, OperationInfo } from '../../proto/messages.js';
+import type { ExportFigures, MigrationInfo } from '../../proto/messages.js';
 import type { Clock } from '../observe/clock.js';
 import { formatSlotRanges } from '../overview/slot-list.js';
 import { estimateRemainingMs, isUnfinished } from '../overview/slot-moves.js';
-import { statusLifetimeMs, type ClusterStatus } from './cluster-status.js';
-import type { LiveMigration, Migration, Migrations, Operation } from './protocol.js';
+import { statusLifetimeMs, toOperation, type ClusterStatus } from './cluster-status.js';
+import type { LiveMigration, Migration, Migrations } from './protocol.js';
 import { SharedResult } from './shared-result.js';
 
 const endedShownMax = 20;
@@ -87,8 +87,4 @@ function toMigration(migration: MigrationInfo, live: LiveMigration | null): Migr
     hasOwnLimit: bytesPerSecond > 0,
     live,
   };
-}
-
-function toOperation({ operationId: id, node: _, ...rest }: OperationInfo): Operation {
-  return { id, ...rest };
 }

@@ -101,6 +101,17 @@ export interface Overview extends Gathered {
   readonly groups: readonly GroupSummary[];
   readonly openMigrations: number;
   readonly runningOperations: number;
+  /** One sentence that says which failures the cluster survives now. */
+  readonly faultTolerance: string;
+  readonly autopilot: Autopilot | null;
+}
+
+export interface Autopilot {
+  readonly mode: 'off' | 'advise' | 'on';
+  /** The next action with its reason, and what the autopilot waits for. */
+  readonly plan: readonly (readonly [title: string, text: string])[];
+  /** The running actions and the last ones that ended, newest first. */
+  readonly recent: readonly Operation[];
 }
 
 export interface Problem {
@@ -124,6 +135,8 @@ export interface NodeSummary {
   readonly peerAddress: string;
   /** Each label has the form `name=value`. */
   readonly labels: readonly string[];
+  /** The value of the label `zone`, if the node has it. */
+  readonly zone: string | null;
   readonly weight: number;
   /** The number of groups that have a replica on this node, and the number that it leads. */
   readonly replicas: number;
@@ -140,6 +153,8 @@ export interface NodeProcess extends Gathered {
   readonly rssBytes: number;
   readonly raftLogBytes: number;
   readonly diskFreeBytes: number;
+  /** This is null if the node's release does not report it. */
+  readonly diskUsedPercent: number | null;
   readonly diskFull: boolean;
   /** `off`, `prefer` or `require`. */
   readonly tls: string;
@@ -157,7 +172,7 @@ export type ReplicaRole =
 export interface GroupSummary {
   readonly id: number;
   readonly health: 'healthy' | 'degraded' | 'critical';
-  /** The problem of an unhealthy group. It is present even if `Overview.problems` is truncated. */
+  /** The group's most severe problem. It is present even if `Overview.problems` is truncated. */
   readonly problem?: Problem;
   /** The leader's node, or 0 if none is reachable. */
   readonly leader: number;
@@ -167,6 +182,8 @@ export interface GroupSummary {
   readonly slots: number;
   /** The key count of the leader, or else of any replica that answers, or else null. */
   readonly keys: number | null;
+  /** The size of a shard's data, or null if no leader reports it. */
+  readonly bytes: number | null;
   /** Present while transactions have locked slots. The oldest lock waits for the shard `coordinator`. */
   readonly locks?: {
     readonly slots: number;
@@ -267,6 +284,8 @@ export interface Operation {
   /** `running`, `done`, `failed` or `cancelled`. */
   readonly state: string;
   readonly progress: string;
+  /** Why the autopilot or the balancer started the operation, if one of them did. */
+  readonly reason?: string;
   readonly sinceMs: number;
 }
 

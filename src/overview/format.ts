@@ -25,3 +25,18 @@ export function formatDuration(ms: number): string {
     ? `${Math.round(seconds / 3600)} h`
     : `${Math.round(seconds / 86_400)} d`;
 }
+
+/** Formats a count with its noun, such as '1 zone' or '3 zones'. */
+export function countNoun(count: number, noun: string): string {
+  return `${formatCount(count)} ${noun}${count === 1 ? '' : 's'}`;
+}
+
+const namesShownMax = 8;
+
+/** Names one or more things of a kind, such as 'node 4' or 'nodes 1, 2 and 4'. It shortens a long list. */
+export function formatNames(noun: string, names: readonly (string | number)[]): string {
+  if (names.length === 1) return `${noun} ${names[0]}`;
+  const hidden = names.length - namesShownMax;
+  const shown = hidden > 0 ? [...names.slice(0, namesShownMax), `${hidden} more`] : names;
+  return `${noun}s ${shown.slice(0, -1).join(', ')} and ${shown.at(-1)}`;
+}

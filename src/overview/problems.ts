@@ -1,11 +1,15 @@
 /** Derives the problems of a cluster from its overview, for `cluster status`, the dashboard and the metrics. */
+import type { AutopilotProblem } from '../../proto/messages.js';
+import { findAutopilotStatus } from './autopilot.js';
 import { listBackupProblems } from './backups.js';
+import { listCapacityProblems } from './capacity-problems.js';
 import {
   metadataGroupId,
   type ClusterOverview,
   type GroupOverview,
   type NodeStatus,
 } from './overview.js';
+import { listPlacementProblems } from './placement-problems.js';
 
 /**
  * `critical` means that requests or cluster changes fail, and `degraded` that redundancy is reduced.
@@ -25,6 +29,16 @@ const severityByKind = {
   node_warning: 'warning',
   backup_failed: 'warning',
   backup_missed: 'warning',
+  replication_low: 'warning',
+  zone_labels_missing: 'warning',
+  zones_too_few: 'warning',
+  zone_majority: 'warning',
+  zone_capacity_low: 'warning',
+  disk_filling: 'warning',
+  slot_too_large: 'warning',
+  slot_too_busy: 'warning',
+  node_flapping: 'warning',
+  autopilot_warning: 'warning',
 } as const satisfies Record<string, Severity>;
 
 export type ProblemKind = keyof typeof severityByKind;
@@ -50,7 +64,13 @@ export const unservedSlotsRemedy =
   '`quorate backup restore`, or repeat the same command to resume it. After a forced recovery, see docs/operate/recovery.md.';
 
 /** Lists all problems, the most severe first. */
-export function listProblems({ nodes, groups }: ClusterOverview): readonly Problem[] {
+export function listProblems(overview: ClusterOverview): readonly Problem[] {
+  const { nodes, groups } = overview;
+  const clusterWide = [
+    ...listCapacityProblems(overview),
+    ...listPlacementProblems(overview),
+    ...listBackupProblems(overview),
+  ];
   const silent = new Set(nodes.flatMap(({ node, reply }) => (reply ? [] : [node.nodeId])));
   return [
     ...nodes.flatMap(listIdentityConflicts),
@@ -58,7 +78,8 @@ export function listProblems({ nodes, groups }: ClusterOverview): readonly Probl
     ...groups.flatMap((group) => listGroupProblems(group, silent)),
     ...groups.flatMap(listLockProblems),
     ...nodes.flatMap(listNodeWarnings),
-    ...listBackupProblems({ nodes, groups }).map((problem): Problem => ({
+    ...(findAutopilotStatus(overview)?.problems ?? []).map(convertAutopilotProblem),
+    ...clusterWide.map((problem): Problem => ({
       ...problem,
       ...classify(problem.kind),
       subject: { kind: 'cluster' },
@@ -121,6 +142,15 @@ function listNodeWarnings({ node: { nodeId: id }, reply }: NodeStatus): Problem[
     text: `node ${id}: ${text}`,
     remedy: '',
   }));
+}
+
+function convertAutopilotProblem({ kind, subject: id, text, remedy }: AutopilotProblem): Problem {
+  if (kind === 'node_flapping')
+    return { ...classify(kind), subject: { kind: 'node', id }, text, remedy };
+  if (kind === 'slot_too_large' || kind === 'slot_too_busy')
+    return { ...classify(kind), subject: { kind: 'group', id }, text, remedy };
+  // The leader runs a later release, which knows more kinds.
+  return { ...classify('autopilot_warning'), subject: { kind: 'cluster' }, text, remedy };
 }
 
 function listGroupProblems(group: GroupOverview, silent: ReadonlySet<number>): Problem[] {

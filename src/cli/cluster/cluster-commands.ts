@@ -3,7 +3,7 @@
  * whole.
  */
 import { Command } from 'commander';
-import type { TopologyReply } from '../../../proto/messages.js';
+import type { SettingInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import {
   bootstrapPermissionsIfEmpty,
@@ -48,7 +48,8 @@ Examples:
   quorate cluster check                            compare all replicas
   quorate cluster upgrade --dry-run                check that all nodes run the new version
   quorate cluster rebalance --dry-run              show which slots would move
-  quorate cluster settings replaceAfterMs 60s      rebuild lost replicas after a minute`,
+  quorate cluster settings replaceAfterMs 60s      rebuild lost replicas after a minute
+  quorate cluster settings autopilot advise        show automatic splits and moves instead of starting them`,
   );
   addInitCommand(cluster);
   addStatusAndVersionCommands(cluster);
@@ -95,7 +96,7 @@ function addStatusAndVersionCommands(cluster: Command): void {
     cluster
       .command('status')
       .alias('show')
-      .description('show nodes, shards, running operations and problems'),
+      .description('show nodes, shards, running operations, the autopilot and problems'),
   )
     .addHelpText(
       'after',
@@ -184,17 +185,48 @@ function addSettingsCommand(cluster: Command): void {
     withClient(flags, async (client) => {
       if (value === undefined) await listSettings(client, flags, name);
       else {
-        const command = { kind: 'setSetting', name, value: parseSettingValue(name ?? '', value) };
+        const command = {
+          kind: 'setSetting',
+          name,
+          value: await parseSettingValue(client, name ?? '', value),
+        };
         await applyMetadataChange(client, flags, command);
       }
     }),
   );
 }
 
-/** A setting whose name ends in `Ms` also takes a duration. The cluster checks the range of every setting. */
-function parseSettingValue(name: string, text: string): number {
-  if (!name.endsWith('Ms') || Number.isFinite(Number(text))) return parseNumber('value', text);
-  return parseDurationMs('value', text, { unit: 'ms', min: 0, max: Number.MAX_SAFE_INTEGER });
+/**
+ * Every setting takes a number, whose range the cluster checks. A setting whose name ends in `Ms` also
+ * takes a duration, and a choice takes the name of a value.
+ */
+async function parseSettingValue(
+  client: QuorateClient,
+  name: string,
+  text: string,
+): Promise<number> {
+  if (Number.isFinite(Number(text))) return parseNumber('value', text);
+  if (name.endsWith('Ms'))
+    return parseDurationMs('value', text, { unit: 'ms', min: 0, max: Number.MAX_SAFE_INTEGER });
+  const [setting] = await fetchSettings(client, name);
+  const names = setting?.valueNames ?? [];
+  if (names.length === 0) return parseNumber('value', text);
+  if (names.includes(text)) return names.indexOf(text);
+  throw new UsageError(`${name} must be one of ${names.join(', ')}, got '${text}'`);
+}
+
+/** Fetches the setting with this name, or all settings. */
+async function fetchSettings(
+  client: QuorateClient,
+  name: string | undefined,
+): Promise<readonly SettingInfo[]> {
+  const { settings } = await fetchTopology(client);
+  const shown = settings.filter((setting) => name === undefined || setting.name === name);
+  if (shown.length === 0)
+    throw new UsageError(
+      `unknown setting '${name ?? ''}': use one of ${settings.map((each) => each.name).join(', ')}`,
+    );
+  return shown;
 }
 
 async function listSettings(
@@ -202,26 +234,21 @@ async function listSettings(
   flags: ClientFlags,
   name: string | undefined,
 ): Promise<void> {
-  const { settings } = await fetchTopology(client);
-  const shown = settings.filter((setting) => name === undefined || setting.name === name);
-  if (shown.length === 0)
-    throw new UsageError(
-      `unknown setting '${name ?? ''}': use one of ${settings.map((each) => each.name).join(', ')}`,
-    );
+  const shown = await fetchSettings(client, name);
   if (flags.output === 'json') {
     printJson(shown);
     return;
   }
   printTable(
     ['setting', 'value', 'from', 'to', 'default', 'meaning'],
-    shown.map((setting) => [
-      setting.name,
-      String(setting.value),
-      String(setting.min),
-      String(setting.max),
-      String(setting.first),
-      setting.meaning,
-    ]),
+    shown.map((setting) => {
+      const { value, min, max, first, meaning, valueNames = [] } = setting;
+      return [
+        setting.name,
+        ...[value, min, max, first].map((each) => valueNames[each] ?? String(each)),
+        valueNames.length === 0 ? meaning : `${valueNames.join(', ')}: ${meaning}`,
+      ];
+    }),
   );
 }
 

@@ -5,8 +5,12 @@
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { formatShardSlots, fetchClusterOverview } from './cluster-overview.js';
+import { describePlan, summarizeAutopilot } from '../../overview/autopilot.js';
+import { findLabel, hasZone } from '../../overview/failure-domains.js';
+import { computeFaultTolerance } from '../../overview/fault-tolerance.js';
 import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
 import { listProblems, makesUnhealthy, type Problem } from '../../overview/problems.js';
+import { findDiskPercent, findShardBytes } from '../../overview/sizes.js';
 import { isUnfinished } from '../../overview/slot-moves.js';
 import { formatMovedSlots, sumProgress } from '../resharding/migration-progress.js';
 import type { ClientFlags } from '../options.js';
@@ -18,7 +22,7 @@ import {
   printJson,
   printTable,
 } from '../output.js';
-import { paint } from '../terminal.js';
+import { escapeControls, paint } from '../terminal.js';
 
 /** With more groups than this, the table omits the healthy shards. */
 const shardsShownMax = 32;
@@ -79,6 +83,7 @@ function printStatus(overview: ClusterOverview, problems: readonly Problem[]): v
   printGroups(overview);
   printOperations(overview);
   printMigrations(overview);
+  printAutopilot(overview);
   const answering = nodes.filter(({ reply }) => reply !== undefined).length;
   const healthyShards = overview.groups.slice(1).filter(({ problem }) => problem === '').length;
   console.log('');
@@ -87,6 +92,7 @@ function printStatus(overview: ClusterOverview, problems: readonly Problem[]): v
     console.log(
       `Add --expect-cluster ${topology.identity} to the servers' options, so that they create no new cluster if all seeds lose their disks.`,
     );
+  console.log(computeFaultTolerance(overview).text);
   console.log(
     `cluster '${topology.clusterId}', map version ${topology.version}: ` +
       `${answering} of ${nodes.length} nodes answer, ` +
@@ -99,25 +105,46 @@ function printStatus(overview: ClusterOverview, problems: readonly Problem[]): v
 function printProblems(problems: readonly Problem[]): void {
   for (const [index, problem] of problems.entries()) {
     const { text, remedy } = problem;
-    console.log(`${makesUnhealthy(problem) ? paint.red('!') : paint.yellow('!')} ${text}`);
-    if (remedy !== '' && remedy !== problems[index + 1]?.remedy) console.log(`  ${remedy}`);
+    console.log(
+      `${makesUnhealthy(problem) ? paint.red('!') : paint.yellow('!')} ${escapeControls(text)}`,
+    );
+    if (remedy !== '' && remedy !== problems[index + 1]?.remedy)
+      console.log(`  ${escapeControls(remedy)}`);
   }
 }
 
 function printNodes({ nodes, groups }: ClusterOverview): void {
+  const hasZones = nodes.some(hasZone);
   printTable(
-    ['node', 'state', 'clients', 'program', 'replicas', 'leads', 'memory', 'disk free'],
+    [
+      'node',
+      'state',
+      ...(hasZones ? ['zone'] : []),
+      'clients',
+      'program',
+      'replicas',
+      'leads',
+      'memory',
+      'disk free',
+      'disk used',
+    ],
     nodes.map(({ node, reply }) => [
       String(node.nodeId),
       reply === undefined ? paint.red('no answer') : formatNodeState(node.state),
+      ...(hasZones ? [findLabel(node, 'zone') ?? ''] : []),
       node.clientAddress,
       reply?.version ?? '',
       String(groups.filter((group) => group.nodes.includes(node.nodeId)).length),
       String(groups.filter(({ leader }) => leader?.node === node.nodeId).length),
       reply === undefined ? '' : formatBytes(reply.rssBytes),
       reply === undefined ? '' : formatBytes(reply.diskFreeBytes),
+      formatIfKnown(findDiskPercent(reply), (percent) => `${percent}%`),
     ]),
   );
+}
+
+function formatIfKnown(value: number | undefined, format: (value: number) => string): string {
+  return value === undefined ? '' : format(value);
 }
 
 function printGroups(overview: ClusterOverview): void {
@@ -127,8 +154,11 @@ function printGroups(overview: ClusterOverview): void {
       ? groups
       : groups.filter(({ id, problem }) => id === 0 || problem !== '').slice(0, shardsShownMax);
   printTable(
-    ['group', 'slots', 'leader', 'nodes', 'replicas', 'lag', 'keys'],
-    shown.map((group) => formatGroupRow(group, formatShardSlots(topology, group.id))),
+    ['group', 'slots', 'leader', 'nodes', 'replicas', 'lag', 'keys', 'size'],
+    shown.map((group) => [
+      ...formatGroupRow(group, formatShardSlots(topology, group.id)),
+      formatIfKnown(findShardBytes(group), formatBytes),
+    ]),
   );
   const hidden = groups.length - shown.length;
   if (hidden > 0) console.log(`and ${hidden} more shards (quorate shard list)`);
@@ -181,6 +211,25 @@ function printMigrations({ topology }: ClusterOverview): void {
   console.log(`\nmigrations: ${states.join(', ')}; ${moved} slots moved (quorate migration list)`);
 }
 
+function printAutopilot(overview: ClusterOverview): void {
+  const autopilot = summarizeAutopilot(overview);
+  if (autopilot === null) return;
+  console.log(`\nautopilot: ${autopilot.mode}`);
+  for (const [title, text] of describePlan(autopilot))
+    console.log(`  ${title}: ${escapeControls(text)}`);
+  if (autopilot.recent.length === 0) return;
+  console.log('');
+  printTable(
+    ['recent action', 'state', 'started', 'reason'],
+    autopilot.recent.map(({ what, state, sinceMs, reason = '' }) => [
+      what,
+      state === 'failed' ? paint.red(state) : state,
+      `${formatDuration(Date.now() - sinceMs)} ago`,
+      reason,
+    ]),
+  );
+}
+
 export function formatNodeState(state: string): string {
   return state === 'up' ? paint.green(state) : paint.yellow(state);
 }
@@ -192,10 +241,8 @@ function formatLocksJson({ leader }: GroupOverview): object | null {
   return { lockedSlots, oldestLockMs, oldestLockCoordinator, decisions };
 }
 
-function formatStatusJson(
-  { topology, nodes, groups }: ClusterOverview,
-  problems: readonly Problem[],
-): object {
+function formatStatusJson(overview: ClusterOverview, problems: readonly Problem[]): object {
+  const { topology, nodes, groups } = overview;
   const { clusterId, version, operations } = topology;
   return {
     clusterId,
@@ -204,11 +251,16 @@ function formatStatusJson(
     healthy: !problems.some(makesUnhealthy),
     problems: problems.filter(makesUnhealthy).map(({ text }) => text),
     warnings: problems.filter((each) => !makesUnhealthy(each)).map(({ text }) => text),
+    survives: computeFaultTolerance(overview),
+    autopilot: summarizeAutopilot(overview),
     nodes: nodes.map(({ node, reply, error }) => ({
       node: node.nodeId,
       state: node.state,
       clientAddress: node.clientAddress,
       version: reply?.version ?? null,
+      zone: findLabel(node, 'zone') ?? null,
+      diskFreeBytes: reply?.diskFreeBytes ?? null,
+      diskUsedPercent: findDiskPercent(reply) ?? null,
       error,
     })),
     groups: groups.map((group) => ({
@@ -220,6 +272,7 @@ function formatStatusJson(
       replication: group.replication,
       behind: computeApplyLag(group),
       keys: group.leader?.status.keys ?? null,
+      bytes: findShardBytes(group) ?? null,
       locks: formatLocksJson(group),
       problem: group.problem,
     })),

@@ -8,6 +8,7 @@ import type { NodeInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import { parseAddress } from '../../config/address.js';
 import { metadataGroupId, type ClusterOverview } from '../../overview/overview.js';
+import { getHost } from '../../overview/failure-domains.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { printJson, Unhealthy } from '../output.js';
 import { fetchClusterOverview, requireNode } from './cluster-overview.js';
@@ -116,7 +117,7 @@ export function findDecommissionObstacle(
   const hosts = new Set(
     answering
       .filter(({ nodeId, state }) => state !== 'draining' && !leaving.includes(nodeId))
-      .map(({ nodeId, labels }) => labels.find((label) => label.startsWith('host=')) ?? nodeId),
+      .map(getHost),
   );
   for (const { id, name, nodes: members, replication } of groups) {
     if (!members.some((node) => leaving.includes(node))) continue;

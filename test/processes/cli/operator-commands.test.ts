@@ -79,6 +79,23 @@ describe('the operator commands', function () {
       const status = await quorate.json('cluster status');
       expect(status).to.deep.include({ clusterId: 'local', mapVersion: 1, healthy: true });
       expect(await quorate.json('slot map')).to.have.nested.property('ranges[0].first', 0);
+      expect(status).to.deep.nested.include({
+        warnings: [],
+        'survives.nodes': 1,
+        'survives.zones': null,
+      });
+      await quorate.expect(
+        'cluster settings autopilot yes',
+        2,
+        /one of off, advise, on, got 'yes'/,
+      );
+      await quorate.expect('cluster settings autopilot advise', 0, /map version/);
+      await quorate.expect('cluster settings autopilot', 0, /autopilot +advise +off +on /);
+      await quorate.expect(
+        'cluster status',
+        0,
+        /autopilot: advise\n[^]*loss of any one node; no node has a zone/,
+      );
     }));
 
   it('compare all replicas at one log index under load, and identify a corrupted one', () =>

@@ -26,6 +26,7 @@ import {
   formatCount,
   formatDuration,
   formatIfKnown,
+  formatPercent,
   formatRate,
   unknownFigure,
 } from '../text/format.js';
@@ -133,6 +134,7 @@ function NodeFacts(props: { readonly node: NodeSummary; readonly nowMs: number }
             Memory: formatIfKnown(process?.rssBytes, formatBytes),
             'Raft log': formatIfKnown(process?.raftLogBytes, formatBytes),
             'Disk free': formatIfKnown(process?.diskFreeBytes, formatBytes),
+            'Disk used': formatIfKnown(process?.diskUsedPercent, formatPercent),
             TLS: process?.tls || unknownFigure,
           }}
         />

@@ -38,6 +38,25 @@ function State({ state }: { readonly state: string }): JSX.Element {
   return <Badge tone={stateTones[state] ?? 'neutral'}>{capitalize(state)}</Badge>;
 }
 
+export function listOperationColumns(title: string, nowMs: number): readonly Column<Operation>[] {
+  const describe = ({ what, reason }: Operation): JSX.Element => (
+    <>
+      {capitalize(escapeText(what))}
+      {reason && (
+        <p class="muted reason">
+          <Sentence text={reason} />
+        </p>
+      )}
+    </>
+  );
+  return [
+    [title, describe, 'wrap'],
+    ['State', ({ state }) => <State state={state} />],
+    ['Progress', ({ progress }) => escapeText(progress) || unknownFigure, 'wrap'],
+    ['Started', ({ sinceMs }) => `${formatDuration(nowMs - sinceMs)} ago`, 'number secondary'],
+  ];
+}
+
 export function MigrationsPage(): JSX.Element {
   const { overview } = useDashboard();
   const polled = usePolling('api/migrations', migrationsIntervalMs);
@@ -62,16 +81,9 @@ function MigrationLists({ migrations, operations, gatheredAtMs }: Migrations): J
   const queued = migrations.filter(({ state }) => state === 'queued');
   const begun = migrations.filter(({ state, endedMs }) => state !== 'queued' && endedMs === 0);
   const ended = migrations.filter(({ endedMs }) => endedMs > 0);
-  const formatAge = (ms: number): string => `${formatDuration(gatheredAtMs - ms)} ago`;
-  const operationColumns: readonly Column<Operation>[] = [
-    ['Operation', ({ what }) => capitalize(escapeText(what)), 'wrap'],
-    ['State', ({ state }) => <State state={state} />],
-    ['Progress', ({ progress }) => escapeText(progress) || unknownFigure, 'wrap'],
-    ['Started', ({ sinceMs }) => formatAge(sinceMs), 'number secondary'],
-  ];
   const lastColumn: Column<Migration> = [
     'Ended',
-    ({ endedMs }) => formatAge(endedMs),
+    ({ endedMs }) => `${formatDuration(gatheredAtMs - endedMs)} ago`,
     'number secondary',
   ];
   return (
@@ -92,7 +104,11 @@ function MigrationLists({ migrations, operations, gatheredAtMs }: Migrations): J
         columns={mayOperate ? [...queueColumns, controlsColumn] : queueColumns}
         rows={queued}
       />
-      <List title="Operations" columns={operationColumns} rows={operations} />
+      <List
+        title="Operations"
+        columns={listOperationColumns('Operation', gatheredAtMs)}
+        rows={operations}
+      />
       <List title="History" columns={[...historyColumns, lastColumn]} rows={ended} />
     </>
   );

@@ -1,4 +1,4 @@
-/** The Overview page: problems first, then the main figures, the nodes and the shards. */
+/** The Overview page: problems first, then the main figures, the nodes, the autopilot and the shards. */
 import type { ComponentChildren, JSX } from 'preact';
 import type { NodeProcess, NodeSummary } from '../../protocol.js';
 import { ActionButton } from '../actions/action-dialog.js';
@@ -9,6 +9,7 @@ import { Labels, listShards, NodeLink, NodeStatus } from '../components/cluster.
 import { PageHeader } from '../components/page-header.js';
 import { Notice, type Tone } from '../components/status.js';
 import { Table, type Column } from '../components/table.js';
+import { Sentence } from '../components/text.js';
 import { useDashboard } from '../state/context.js';
 import { usePolling } from '../state/polling.js';
 import { escapeText } from '../text/escape.js';
@@ -20,9 +21,11 @@ import {
   formatDuration,
   formatIfKnown,
   formatLatency,
+  formatPercent,
   sum,
   unknownFigure,
 } from '../text/format.js';
+import { AutopilotCard } from './autopilot.js';
 import { chartsIntervalMs } from './charts.js';
 import { Problems } from './problems.js';
 import { ShardGrid } from './shard-grid.js';
@@ -32,7 +35,8 @@ const sparklineSamples = 60;
 export function OverviewPage(): JSX.Element {
   const { overview, isDisconnected } = useDashboard();
   const { clusterId, level, nodes, problems, problemsOmitted } = overview;
-  const isHealthy = !isDisconnected && problems.length === 0;
+  const hasZones = nodes.some(({ zone }) => zone !== null);
+  const columns = nodeColumns.filter((column) => hasZones || column !== zoneColumn);
   return (
     <>
       <PageHeader title="Overview" summary={`Cluster ${escapeText(clusterId)} · level ${level}`}>
@@ -40,18 +44,29 @@ export function OverviewPage(): JSX.Element {
         <ActionButton form={() => createShard(overview)}>Create shard</ActionButton>
         <AddNodeButton />
       </PageHeader>
-      {isHealthy && (
-        <Notice tone="good" title="The cluster is healthy.">
-          Every node answers, and every shard has a leader and all its replicas.
-        </Notice>
-      )}
+      {!isDisconnected && <Health />}
       <Problems problems={problems} omitted={problemsOmitted} />
       <Tiles />
       <Card title="Nodes" remark={formatCount(nodes.length)}>
-        <Table label="Nodes" columns={nodeColumns} rows={nodes} identify={({ id }) => id} />
+        <Table label="Nodes" columns={columns} rows={nodes} identify={({ id }) => id} />
       </Card>
+      <AutopilotCard />
       <ShardGrid />
     </>
+  );
+}
+
+/** As in `cluster status`, a cluster that has only warnings is healthy. */
+function Health(): JSX.Element {
+  const { problems, faultTolerance } = useDashboard().overview;
+  const isHealthy = problems.every(({ severity }) => severity === 'warning');
+  return (
+    <Notice
+      tone={isHealthy ? 'good' : 'warn'}
+      title={isHealthy ? 'The cluster is healthy.' : 'The cluster is not healthy.'}
+    >
+      <Sentence text={faultTolerance} />
+    </Notice>
   );
 }
 
@@ -74,14 +89,30 @@ function Uptime({ node }: { readonly node: NodeSummary }): JSX.Element {
   return <span class="muted">{hasFailed ? failure : unknownFigure}</span>;
 }
 
+const zoneColumn: Column<NodeSummary> = ['Zone', ({ zone }) => escapeText(zone ?? unknownFigure)];
+
 const nodeColumns: readonly Column<NodeSummary>[] = [
   ['Node', ({ id }) => <NodeLink id={id} />],
   ['Status', (node) => <NodeStatus node={node} />],
+  zoneColumn,
   ['Address', (node) => <span class="mono">{escapeText(node.clientAddress)}</span>, 'secondary'],
-  ['Labels', ({ labels }) => <Labels labels={labels} />, 'secondary'],
+  [
+    'Labels',
+    ({ labels }) => <Labels labels={labels.filter((label) => !label.startsWith('zone='))} />,
+    'secondary',
+  ],
   ['Leads', ({ leads, replicas }) => `${formatCount(leads)} of ${formatCount(replicas)}`, 'number'],
   ['Memory', renderProcess(({ rssBytes }) => formatBytes(rssBytes)), 'number secondary'],
-  ['Disk free', renderProcess(({ diskFreeBytes }) => formatBytes(diskFreeBytes)), 'number'],
+  [
+    'Disk free',
+    renderProcess(({ diskFreeBytes }) => formatBytes(diskFreeBytes)),
+    'number secondary',
+  ],
+  [
+    'Disk used',
+    renderProcess(({ diskUsedPercent }) => formatIfKnown(diskUsedPercent, formatPercent)),
+    'number',
+  ],
   ['Uptime', (node) => <Uptime node={node} />, 'number secondary'],
   ['Version', renderProcess(({ version }) => escapeText(version)), 'number secondary'],
 ];

@@ -14,7 +14,14 @@ import { Icon } from '../components/icon.js';
 import { Badge, Empty } from '../components/status.js';
 import { Table, type Column } from '../components/table.js';
 import { useDashboard } from '../state/context.js';
-import { countNoun, formatCompact, formatCount, formatIfKnown, sum } from '../text/format.js';
+import {
+  countNoun,
+  formatBytes,
+  formatCompact,
+  formatCount,
+  formatIfKnown,
+  sum,
+} from '../text/format.js';
 
 /** With more shards than this, the healthy ones share one row. */
 const ungroupedShardsMax = 64;
@@ -78,6 +85,7 @@ export function ShardGrid(): JSX.Element {
     ],
     ['Slots', (row) => renderTotal(row, ({ slots }) => slots), 'number secondary'],
     ['Keys', (row) => renderTotal(row, ({ keys }) => keys), 'number secondary'],
+    ['Size', (row) => renderTotal(row, ({ bytes }) => bytes, formatBytes), 'number secondary'],
     ...overview.nodes.map(({ id }): Column<Row> => [
       `Node ${id}`,
       (row) => renderCell(row, id),
@@ -112,9 +120,13 @@ export function ShardGrid(): JSX.Element {
   );
 }
 
-function renderTotal(row: Row, read: (group: GroupSummary) => number | null): string {
-  if (row.kind === 'healthy') return formatCount(sum(row.groups.map((group) => read(group) ?? 0)));
-  return formatIfKnown(row.group.id === metadataGroupId ? null : read(row.group), formatCount);
+function renderTotal(
+  row: Row,
+  read: (group: GroupSummary) => number | null,
+  format = formatCount,
+): string {
+  if (row.kind === 'healthy') return format(sum(row.groups.map((group) => read(group) ?? 0)));
+  return formatIfKnown(row.group.id === metadataGroupId ? null : read(row.group), format);
 }
 
 function renderCell(row: Row, node: number): ComponentChildren {

@@ -1,0 +1,87 @@
+/** Describes what the autopilot has done and will do, for `cluster status` and the dashboard. */
+import type { AutopilotStatus, OperationInfo, TopologyReply } from '../../proto/messages.js';
+import { autopilotModes, type AutopilotMode } from '../config/autopilot.js';
+import { decodeClusterLevel, hasFeature } from '../config/level.js';
+import { metadataGroupId, type ClusterOverview } from './overview.js';
+
+export interface AutopilotSummary {
+  readonly mode: AutopilotMode;
+  /** This is null if the metadata group has no leader, or its leader runs an earlier release. */
+  readonly plan: Omit<AutopilotStatus, 'problems'> | null;
+  /** The running actions and the last ones that ended, newest first. */
+  readonly recent: readonly OperationInfo[];
+}
+
+const endedActionsMax = 5;
+
+/** Returns null if the topology comes from a node whose release has no autopilot. */
+export function summarizeAutopilot(overview: ClusterOverview): AutopilotSummary | null {
+  const mode = findMode(overview.topology);
+  if (mode === undefined) return null;
+  const status = findAutopilotStatus(overview);
+  const actions = overview.topology.operations
+    .filter(({ reason = '' }) => reason !== '')
+    .sort((a, b) => b.operationId - a.operationId);
+  const omitted = actions.filter(({ state }) => state !== 'running').slice(endedActionsMax);
+  return {
+    mode,
+    plan: status
+      ? { nextAction: status.nextAction, reason: status.reason, waitingFor: status.waitingFor }
+      : null,
+    recent: actions.filter((action) => !omitted.includes(action)),
+  };
+}
+
+/** Describes the plan as pairs of a title and a text. */
+export function describePlan({ plan }: AutopilotSummary): readonly (readonly [string, string])[] {
+  if (plan === null)
+    return [['next action', 'unknown, because no leader of the metadata group reports it']];
+  const { nextAction, reason, waitingFor } = plan;
+  const lines = [
+    ['next action', nextAction === '' && waitingFor === '' ? 'none' : nextAction],
+    ['reason', reason],
+    ['waits for', waitingFor],
+  ] as const;
+  return lines.filter(([, text]) => text !== '');
+}
+
+/** Only the current leader's report counts, because a deposed leader may still send one. */
+export function findAutopilotStatus({
+  nodes,
+  groups,
+}: ClusterOverview): AutopilotStatus | undefined {
+  const leader = groups.find(({ id }) => id === metadataGroupId)?.leader?.node;
+  return nodes.find(({ node }) => node.nodeId === leader)?.reply?.autopilot ?? undefined;
+}
+
+/**
+ * Returns a setting that a warning compares the cluster with. There is none until the cluster level
+ * allows the operator to change it.
+ */
+export function findTarget(
+  topology: TopologyReply,
+  name: 'replicas' | 'diskPercentMax',
+): number | undefined {
+  return canEnableAutopilot(topology) ? findSetting(topology, name) : undefined;
+}
+
+/** Returns the remedy for a problem that the autopilot can solve by a task, such as 'move replicas'. */
+export function suggestAutopilot(topology: TopologyReply, task: string): string {
+  if (findMode(topology) === 'on')
+    return `Wait for the autopilot to ${task}. Its status says what it does next, or what it waits for.`;
+  const upgrade = canEnableAutopilot(topology) ? '' : '`quorate cluster upgrade` and ';
+  return `Run ${upgrade}\`quorate cluster settings autopilot on\` to let the cluster ${task}.`;
+}
+
+function canEnableAutopilot({ level }: TopologyReply): boolean {
+  return hasFeature(decodeClusterLevel(level), 'autopilot');
+}
+
+function findMode(topology: TopologyReply): AutopilotMode | undefined {
+  const value = findSetting(topology, 'autopilot');
+  return value === undefined ? undefined : autopilotModes[value];
+}
+
+function findSetting({ settings }: TopologyReply, name: string): number | undefined {
+  return settings.find((setting) => setting.name === name)?.value;
+}

@@ -1,0 +1,79 @@
+/**
+ * Computes which failures the cluster survives now, which means that every group keeps a majority of
+ * its voters. A voter that does not answer, or is being rebuilt, counts as failed already.
+ */
+import {
+  FailureDomains,
+  findLabel,
+  getHost,
+  getZone,
+  hasZone,
+  type GetDomain,
+} from './failure-domains.js';
+import type { ClusterOverview, GroupOverview } from './overview.js';
+
+/** The numbers of nodes, of hosts or of zones that may fail at once, whichever ones they are. */
+interface ToleratedFailures {
+  readonly nodes: number;
+  readonly hosts: number;
+  /** This is null if no node has a zone label. */
+  readonly zones: number | null;
+}
+
+export interface FaultTolerance extends ToleratedFailures {
+  /** One sentence, with commands in backticks. */
+  readonly text: string;
+}
+
+const noZonesHint = '; no node has a zone label (`quorate node label ID zone=NAME`)';
+
+export function computeFaultTolerance(overview: ClusterOverview): FaultTolerance {
+  const { nodes, groups } = overview;
+  const countTolerated = (getDomain: GetDomain): number => {
+    const domains = new FailureDomains(nodes, getDomain);
+    return Math.min(...groups.map((group) => countToleratedByGroup(group, domains)));
+  };
+  const tolerated = {
+    nodes: countTolerated(({ nodeId }) => `node ${nodeId}`),
+    hosts: countTolerated(getHost),
+    zones: nodes.some(hasZone) ? countTolerated(getZone) : null,
+  };
+  const hint = tolerated.zones === null ? noZonesHint : '';
+  return { ...tolerated, text: `${describeTolerance(overview, tolerated)}${hint}.` };
+}
+
+/** Counts the available voters beyond a majority. The result is negative without a majority or a leader. */
+function countSpareVoters({ leader, availableNodes }: GroupOverview): number {
+  const majority = Math.floor((leader?.status.voters.length ?? 0) / 2) + 1;
+  return availableNodes.length - majority;
+}
+
+/** In the worst case, the domains with the most voters fail first. */
+function countToleratedByGroup(group: GroupOverview, domains: FailureDomains): number {
+  let spare = countSpareVoters(group);
+  let tolerated = 0;
+  for (const voters of domains.countMembers(group.availableNodes)) {
+    spare -= voters;
+    if (spare >= 0) tolerated++;
+  }
+  return tolerated;
+}
+
+function describeTolerance(
+  { nodes, groups }: ClusterOverview,
+  tolerated: ToleratedFailures,
+): string {
+  if (groups.some((group) => countSpareVoters(group) < 0))
+    return 'Some groups are unavailable already';
+  if (tolerated.nodes === 0) return 'The loss of one node can now make a group unavailable';
+  const counts = new Map([['node', tolerated.nodes]]);
+  if (nodes.some(({ node }) => findLabel(node, 'host') !== undefined))
+    counts.set('host', tolerated.hosts);
+  if (tolerated.zones !== null) counts.set('zone', tolerated.zones);
+  const survived = [...counts]
+    .filter(([, count]) => count > 0)
+    .map(([noun, count]) => (count === 1 ? `any one ${noun}` : `any ${count} ${noun}s`));
+  const fatal = [...counts.keys()].filter((noun) => counts.get(noun) === 0);
+  const exception = fatal.length === 0 ? '' : `, but not of a whole ${fatal.join(' or ')}`;
+  return `The cluster now survives the loss of ${survived.join(' or ')}${exception}`;
+}

@@ -1,0 +1,23 @@
+/** Reads the sizes of disks and shards from status replies. Nodes of earlier releases report neither. */
+import type { StatusReply } from '../../proto/messages.js';
+import type { GroupOverview } from './overview.js';
+
+/** Returns the used share of a node's disk, from 0 to 1, after it has received `addedBytes`. */
+export function findDiskUsage(reply: StatusReply | undefined, addedBytes = 0): number | undefined {
+  if (!reply?.diskSizeBytes) return undefined;
+  return (reply.diskSizeBytes - reply.diskFreeBytes + addedBytes) / reply.diskSizeBytes;
+}
+
+/** Rounds up like `df`, so that a disk above a limit never appears to be at the limit. */
+export function findDiskPercent(reply: StatusReply | undefined): number | undefined {
+  if (!reply?.diskSizeBytes) return undefined;
+  return Math.ceil((100 * (reply.diskSizeBytes - reply.diskFreeBytes)) / reply.diskSizeBytes);
+}
+
+/** Returns the size of a shard's data according to its leader. */
+export function findShardBytes({ leader }: GroupOverview): number | undefined {
+  if (leader?.status.kind !== 'shard') return undefined;
+  const { bytes = 0, keys } = leader.status;
+  // Protobuf decodes a missing size as 0, which cannot be the size of a shard with keys.
+  return bytes === 0 && keys > 0 ? undefined : bytes;
+}
