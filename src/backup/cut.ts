@@ -66,6 +66,8 @@ const openTimeoutMs = 2000;
 const drainMsMax = 60_000;
 const drainTimeoutMs = 4000;
 const releaseTimeoutMs = 10_000;
+/** A successful cut ends within this time after its `takenMs`. */
+export const cutMsMax = openTimeoutMs + releaseTimeoutMs;
 const readTimeoutMs = 30_000;
 const readAttemptsMax = 5;
 /**
@@ -137,6 +139,7 @@ export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = fal
           clusterId,
           ...(identity !== '' && { identity }),
           takenMs,
+          cutEndMs: cluster.wallMs(),
           isConsistent: !perShard,
           heldMs: Math.max(...snapshots.map((snapshot) => snapshot.heldMs)),
           ...createSlotSources(cluster, snapshots, slots),

@@ -12,6 +12,7 @@ import { gunzipSync, gzipSync } from 'node:zlib';
 import { z } from 'zod';
 import { slotOf } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
+import { configurationSchema } from './configuration.js';
 
 /** Format 3 has the layout of format 2. It keeps earlier versions from reading values that name their lease. */
 const [plainFormat, incrementalFormat, leasedValueFormat] = [1, 2, 3];
@@ -56,6 +57,12 @@ const backupSchema = z.object({
   /** The cluster's identity. Versions before 0.4.0 do not write this field, and ignore it. */
   identity: z.string().exactOptional(),
   takenMs: nonNegativeInt,
+  /** When the cut had ended. Like `identity`, this and the next two fields are new in 0.4.0. */
+  cutEndMs: nonNegativeInt.exactOptional(),
+  /** How far the rolling verification had got, if `backup run` took this backup (scrub.ts). */
+  scrubbedUntilMs: nonNegativeInt.exactOptional(),
+  /** The settings and permissions. They are absent below cluster level 6. */
+  configuration: configurationSchema.exactOptional(),
   isConsistent: z.boolean(),
   /** The backup that this one was compared with. It may have been pruned since. */
   base: z.string().exactOptional(),

@@ -28,8 +28,9 @@ import { isSameCluster } from './origin.js';
 import { hasPackHeader, isPackName, packDirectory, requirePacks } from './packs.js';
 import { stripTemporarySuffix } from './stores/store.js';
 
+const dayMs = 86_400_000;
 /** A backup that has not finished after this time is assumed to have been killed. */
-const backupDurationMsMax = 24 * 60 * 60_000;
+const backupDurationMsMax = dayMs;
 
 export interface PruneResult {
   /** The names of the deleted backups. */
@@ -45,6 +46,7 @@ export interface PruneResult {
 
 interface ListedBackup {
   readonly name: string;
+  readonly takenMs: number;
   /** True for a manifest that an operator has copied to another name. It is never pruned. */
   readonly isCopy: boolean;
   readonly hasIdentity: boolean;
@@ -54,12 +56,13 @@ interface ListedBackup {
 }
 
 /**
- * Deletes all but the last `keep` backups of the cluster that wrote the latest one, and the packs
- * that no remaining backup references.
+ * Deletes old backups of the cluster that wrote the latest one, and the packs that no remaining
+ * backup references. It keeps the last `keep` backups, and the last one of `keepDaily` days.
  */
 export async function pruneBackups(
   repository: BackupRepository,
   keep: number,
+  keepDaily = 0,
 ): Promise<PruneResult> {
   const { store } = repository;
   const first = await repository.list();
@@ -67,7 +70,7 @@ export async function pruneBackups(
   const originals = all.filter(({ isCopy }) => !isCopy);
   const latest = originals.at(-1);
   if (latest === undefined) return { backups: [], packs: 0, running: undefined };
-  const old = chooseOldBackups(repository, originals, keep);
+  const old = chooseOldBackups(repository, originals, keep, keepDaily);
   const kept = all.filter((backup) => !old.includes(backup));
   const files = await store.list(packDirectory);
   // Older backups must not be deleted if the latest one cannot be restored.
@@ -102,9 +105,13 @@ function chooseOldBackups(
   repository: BackupRepository,
   originals: readonly ListedBackup[],
   keep: number,
+  keepDaily: number,
 ): readonly ListedBackup[] {
   const own = originals.filter(({ isForeign }) => !isForeign);
-  const old = own.slice(0, -keep);
+  // Only days (in UTC) that have a backup count, so an outage expires nothing (D361).
+  const lastByDay = new Map(own.map((backup) => [Math.floor(backup.takenMs / dayMs), backup]));
+  const daily = new Set([...lastByDay.values()].reverse().slice(0, keepDaily));
+  const old = own.slice(0, -keep).filter((backup) => !daily.has(backup));
   // Change numbers cannot prove that two clusters are the same, so one such backup always stays.
   const unproven = own.findLast(({ hasIdentity }) => !hasIdentity);
   const warn = ({ name }: ListedBackup, reason: string): void => {
@@ -128,11 +135,11 @@ async function readBackups(
   // The latest manifest is read first, so that the slots of the others need not stay in memory.
   for (const name of names.toReversed()) {
     const manifest = await repository.readListedManifest(name);
-    const { id, identity, packs } = manifest;
+    const { id, identity, takenMs, packs } = manifest;
     const isCopy = id !== name;
     if (!isCopy) latest ??= manifest;
     const isForeign = latest !== undefined && !isSameCluster(manifest, latest);
-    backups.push({ name, isCopy, hasIdentity: identity !== undefined, isForeign, packs });
+    backups.push({ name, takenMs, isCopy, hasIdentity: identity !== undefined, isForeign, packs });
   }
   return backups.reverse();
 }

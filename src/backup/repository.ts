@@ -88,6 +88,17 @@ export class BackupRepository {
     );
   }
 
+  /** Yields every manifest with its name, including the copies. Warns about damaged ones, and skips them. */
+  async *readIntact(): AsyncGenerator<readonly [name: string, manifest: Manifest]> {
+    for (const name of (await this.list()).manifests)
+      try {
+        yield [name, await this.readListedManifest(name)];
+      } catch (error) {
+        if (!(error instanceof Unhealthy)) throw error;
+        this.warn(`warning: ${error.message}`);
+      }
+  }
+
   /**
    * Chooses the name of a new backup, writes its in-progress marker file, and returns the name. The
    * name is the current time, unless that would sort before an existing backup (D61).

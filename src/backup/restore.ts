@@ -24,6 +24,8 @@ export interface RestoreOptions {
   readonly endpoints: readonly string[];
   readonly shards: number;
   readonly replicas: number;
+  /** Called once the cluster exists, before this attempt imports its first slot. */
+  readonly beforeImport?: (topology: TopologyReply) => Promise<void>;
   readonly onProgress?: (progress: { readonly slots: number; readonly bytes: number }) => void;
 }
 
@@ -50,6 +52,7 @@ export async function restoreBackup(
       `backup ${manifest.id} has streams or leases, which need cluster level ${needs}, and the new cluster has level ${level}: ` +
         'start nodes of this version with empty data directories',
     );
+  await options.beforeImport?.(topology);
   const homes = groupByHashSlot(manifest);
   let [slots, bytes] = [0, 0];
   const onDone = (done: readonly HashSlotData[]): void => {

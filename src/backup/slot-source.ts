@@ -40,8 +40,10 @@ export interface Cut {
   readonly clusterId: string;
   /** Tells the cluster from others with the same id. It is absent if the nodes report none. */
   readonly identity?: string;
-  /** When the snapshots were opened, in Unix milliseconds. */
+  /** When the snapshots were requested, in Unix milliseconds. */
   readonly takenMs: number;
+  /** When all snapshots were open. The cut holds no write that was sent later. */
+  readonly cutEndMs: number;
   /**
    * False with `--per-shard`, where the snapshots of different shards may be from different points
    * in time.

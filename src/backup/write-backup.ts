@@ -9,6 +9,7 @@ import { crc32 } from 'node:zlib';
 import { messageOf } from '../errors.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import { decodeChangeList } from '../shard/export/backup-records.js';
+import type { Configuration } from './configuration.js';
 import { BaseMismatch, canExtendChain, IncrementBuilder } from './increment.js';
 import type { BackupRepository } from './repository.js';
 import {
@@ -43,6 +44,10 @@ export interface WriteOptions {
   readonly since?: string | undefined;
   /** An optional rate limit for reading from the cluster. */
   readonly bytesPerSecond?: number | undefined;
+  /** The settings and permissions to store in the manifest. */
+  readonly configuration?: Configuration | undefined;
+  /** The progress of the rolling verification, to store in the manifest. */
+  readonly scrubbedUntilMs?: number;
   /** Overrides the default sizes of pack files and of their blocks. */
   readonly sizes?: PackSizes;
   /**
@@ -77,13 +82,14 @@ export async function writeBackup(
   options: WriteOptions = {},
 ): Promise<WrittenBackup> {
   let id: string | undefined;
+  const ended = new AbortController();
   try {
     id = await repository.beginBackup();
     const backupId = id;
     const work = readBaseManifest(repository, cut, options.since).then((base) =>
       new BackupWriter(repository, { id: backupId, base }, cut, options).run(),
     );
-    const written = await Promise.race([work, rejectOnAbort(options.signal)]);
+    const written = await Promise.race([work, rejectOnAbort(ended.signal, options.signal)]);
     await repository.commit(written.manifest);
     return written;
   } catch (error) {
@@ -95,11 +101,17 @@ export async function writeBackup(
         `quorate backup prune ${shellQuote(name)} --keep 3, then repeat it (${messageOf(error)})`,
       { cause: error },
     );
+  } finally {
+    ended.abort();
   }
 }
 
-async function rejectOnAbort(signal = new AbortController().signal): Promise<never> {
-  if (!signal.aborted) await once(signal, 'abort');
+/** Listens only until `ended`, because a listener would keep each backup of `backup run` in memory. */
+async function rejectOnAbort(
+  ended: AbortSignal,
+  signal = new AbortController().signal,
+): Promise<never> {
+  if (!signal.aborted) await once(signal, 'abort', { signal: ended });
   throw signal.reason;
 }
 
@@ -165,7 +177,9 @@ class BackupWriter {
 
   async run(): Promise<WrittenBackup> {
     const { base } = this;
-    const { clusterId, identity, takenMs, isConsistent, requestChanges } = this.clusterSnapshot;
+    const { configuration, scrubbedUntilMs } = this.options;
+    const { clusterId, identity, takenMs, cutEndMs, isConsistent, requestChanges } =
+      this.clusterSnapshot;
     const baseSlots = await this.listAvailableBaseSlots();
     // Slots are copied in ascending order, because the snapshot reader prefetches in that order.
     const changed = this.reuseUnchangedSlots(baseSlots).toSorted(
@@ -184,6 +198,9 @@ class BackupWriter {
       clusterId,
       ...(identity !== undefined && { identity }),
       takenMs,
+      cutEndMs,
+      ...(scrubbedUntilMs !== undefined && { scrubbedUntilMs }),
+      ...(configuration !== undefined && { configuration }),
       isConsistent,
       // Below cluster level 5 the manifest names no base, which keeps it in format 1.
       ...(base !== undefined && requestChanges !== undefined && { base: base.id }),

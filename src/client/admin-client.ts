@@ -3,9 +3,11 @@ import type {
   AdvanceRevisionsReply,
   AdvanceRevisionsRequest,
   ChangeClusterReply,
+  GetConfigurationReply,
   InitClusterRequest,
   PlanRebalanceReply,
   PlanRebalanceRequest,
+  RecordBackupRequest,
   ReplicaHashReply,
   ReplicaHashRequest,
   ShardFiguresReply,
@@ -169,6 +171,17 @@ export abstract class AdminClient {
     options: OperationOptions = {},
   ): Promise<StepMigrationReply> {
     return this.calls.call(rpc.stepMigration, request, this.createContext(options));
+  }
+
+  /** Returns the settings and permissions that a backup stores. Requires the permission to take backups. */
+  async backupConfiguration(options: OperationOptions = {}): Promise<GetConfigurationReply> {
+    const context = { ...this.createContext(options), isRead: true };
+    return this.calls.call(rpc.getConfiguration, {}, context);
+  }
+
+  /** Reports the state of scheduled backups, so that the cluster notices a missed one. */
+  async recordBackup(request: RecordBackupRequest, options: OperationOptions = {}): Promise<void> {
+    await this.calls.call(rpc.recordBackup, request, this.createContext(options));
   }
 
   /** Returns the state hash of the replica on the node at `endpoint`. */

@@ -33,11 +33,14 @@ export interface RetryEnvironment {
   warn(line: string): void;
 }
 
-const systemEnvironment: RetryEnvironment = {
-  monotonicMs: () => performance.now(),
-  pause: (ms) => sleep(ms),
-  warn: console.error,
-};
+/** Returns the real clock and timer. After `signal`, a failed request is not retried. */
+export function createRetryEnvironment(signal?: AbortSignal): RetryEnvironment {
+  return {
+    monotonicMs: () => performance.now(),
+    pause: (ms) => sleep(ms, undefined, { signal }),
+    warn: console.error,
+  };
+}
 
 interface S3Request {
   readonly method: 'GET' | 'PUT' | 'DELETE';
@@ -62,7 +65,7 @@ export class S3Store implements BackupStore {
    * `name` is s3://BUCKET/PATH. Throws UsageError if it is malformed, or if the environment has no
    * credentials.
    */
-  constructor(name: string, environment: Environment, host = systemEnvironment) {
+  constructor(name: string, environment: Environment, host = createRetryEnvironment()) {
     const [, bucket, path = ''] = /^s3:\/\/([a-z0-9][a-z0-9.-]+)(?:\/(.*))?$/.exec(name) ?? [];
     // Paths with '.' or '..' are rejected, because URLs resolve these segments and listings do not.
     if (bucket === undefined || /(^|\/)\.\.?(\/|$)|^\//.test(path))

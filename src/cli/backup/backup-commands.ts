@@ -1,15 +1,21 @@
 /** Defines `quorate backup` and its subcommands. */
-import { Command } from 'commander';
+import { Command, Option } from 'commander';
 import type * as reports from './repository-commands.js';
 import type { CreateFlags } from './create-command.js';
 import type { RestoreFlags } from './restore-command.js';
-import { parseOutputFormat, withClientFlags } from '../options.js';
+import type { RunFlags } from './run-command.js';
+import { parseOutputFormat, withClientFlags, type ClientFlags } from '../options.js';
 
 type RepositoryCommands = typeof reports;
 
 /** Imported lazily, because the backup code loads server modules that `--help` does not need. */
 const importRepositoryCommands = (): Promise<RepositoryCommands> =>
   import('./repository-commands.js');
+
+const atHelp = 'use the newest consistent backup from before this time, e.g. 2026-05-04T13:30Z';
+const keepHelp = 'number of backups to keep, 1 to 100000';
+const keepDailyHelp = 'also keep the last backup of this many days (UTC) that have one';
+const rateHelp = 'maximum bytes read per second, e.g. 20MiB (default: none)';
 
 export function backupCommand(): Command {
   const backup = new Command('backup').addHelpText(
@@ -18,6 +24,7 @@ export function backupCommand(): Command {
 Without a backup name, a command uses the latest backup. Every command accepts s3://BUCKET/PATH as the directory.
 
 Examples:
+  quorate backup run /backup --every 1h             keep taking, verifying and pruning backups
   quorate backup create /backup                     back up the running cluster
   quorate backup list /backup                       show all backups, the latest one last
   quorate backup verify /backup                     read and verify the latest backup
@@ -26,10 +33,32 @@ Examples:
   quorate backup restore /backup -e a:7400,b:7400   create a new cluster from the latest one
   quorate backup prune /backup --keep 14            remove all but the last 14`,
   );
+  addScheduleCommands(backup);
   addCreateCommand(backup);
   addRestoreCommand(backup);
   addRepositoryCommands(backup);
   return backup;
+}
+
+function addScheduleCommands(backup: Command): void {
+  withClientFlags(backup.command('run <directory>'))
+    .description('take, verify and prune backups on a schedule, until stopped')
+    .option('--every <duration>', 'time between two backups, 1s to 7d', '1h')
+    .option('--keep <n>', keepHelp, '24')
+    .option('--keep-daily <days>', keepDailyHelp, '14')
+    .option('--rate <bytes>', rateHelp)
+    .addHelpText(
+      'after',
+      `
+The directory must exist. A failure is retried, and quorate cluster status shows it, as it shows a missed backup.
+Old backups are deleted only after a new one is complete.`,
+    )
+    .action(async (location: string, flags: RunFlags) =>
+      (await import('./run-command.js')).runSchedule(location, flags),
+    );
+  withClientFlags(backup.command('unschedule'))
+    .description('tell the cluster that backup run was stopped on purpose')
+    .action(async (flags: ClientFlags) => (await import('./run-command.js')).runUnschedule(flags));
 }
 
 function addCreateCommand(backup: Command): void {
@@ -39,7 +68,7 @@ function addCreateCommand(backup: Command): void {
       '--since <backup>',
       'incremental backup: copy only what has changed since this backup (a name, or latest)',
     )
-    .option('--rate <bytes>', 'maximum bytes read per second, e.g. 20MiB (default: none)')
+    .option('--rate <bytes>', rateHelp)
     .option('--per-shard', 'snapshot each shard independently instead of taking a consistent cut')
     .option('--retry-for <duration>', 'how long to repeat a failed cut, with backoff', '2m')
     .option(
@@ -63,6 +92,13 @@ function addRestoreCommand(backup: Command): void {
     .description('create a new cluster from a backup')
     .option('--shards <n>', 'number of shards, 1 to 1024', '8')
     .option('--replicas <n>', 'replicas of each shard, 1 to 7, each on a different host', '3')
+    .option('--at <time>', atHelp)
+    .option('--with-tokens', 'also restore the tokens, including those revoked since the backup')
+    .addOption(
+      new Option('--data-only', 'do not restore the settings, roles and users').conflicts(
+        'withTokens',
+      ),
+    )
     .addHelpText(
       'after',
       `
@@ -97,13 +133,15 @@ function addRepositoryCommands(backup: Command): void {
     .command('cat <directory> [backup]')
     .description('print keys and values as JSON lines for quorate kv load, except leased keys')
     .option('--prefix <prefix>', 'only keys with this prefix', '')
+    .option('--at <time>', atHelp)
     .action(async (...args: Parameters<RepositoryCommands['runCat']>) =>
       (await importRepositoryCommands()).runCat(...args),
     );
   backup
     .command('prune <directory>')
     .description('remove old backups, and files that no backup needs')
-    .requiredOption('--keep <n>', 'number of backups to keep, 1 to 100000')
+    .requiredOption('--keep <n>', keepHelp)
+    .option('--keep-daily <days>', keepDailyHelp, '0')
     .action(async (...args: Parameters<RepositoryCommands['runPrune']>) =>
       (await importRepositoryCommands()).runPrune(...args),
     );

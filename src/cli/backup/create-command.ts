@@ -6,10 +6,13 @@ import { parseBytes, withClient, type ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, reportError, UsageError } from '../output.js';
 import { startProgressBar } from '../terminal.js';
 import { createClusterAccess } from './cluster-calls.js';
+import { configurationSchema, type Configuration } from '../../backup/configuration.js';
+import type { BackupRepository } from '../../backup/repository.js';
+import { decodeClusterLevel, hasFeature } from '../../config/level.js';
 import { retryClusterSnapshot } from '../../backup/cut.js';
 import { writeMetricsFile } from '../../backup/metrics-file.js';
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
-import { writeBackup, type WrittenBackup } from '../../backup/write-backup.js';
+import { writeBackup, type WriteOptions, type WrittenBackup } from '../../backup/write-backup.js';
 
 export interface CreateFlags extends ClientFlags {
   /** The name of the base backup for an incremental backup, or 'latest'. */
@@ -23,43 +26,77 @@ export interface CreateFlags extends ClientFlags {
   readonly metricsFile?: string;
 }
 
+export interface TakeOptions extends WriteOptions, Pick<ClientFlags, 'output'> {
+  readonly perShard?: boolean;
+  readonly retryForMs: number;
+  readonly metricsFile?: string;
+}
+
 export async function runCreate(path: string, flags: CreateFlags): Promise<void> {
-  const { since, rate, perShard = false, metricsFile } = flags;
-  const bytesPerSecond = rate === undefined ? undefined : parseBytes('--rate', rate);
-  if (bytesPerSecond === 0) throw new UsageError('--rate must be at least 1 byte per second');
+  const bytesPerSecond = parseRate(flags.rate);
   const retryForMs = parseDurationMs('--retry-for', flags.retryFor, {
     unit: 's',
     min: 0,
     max: 86_400,
   });
   const repository = await openRepository(path);
-  let heldMs = 0;
-  const write = async (client: QuorateClient, signal: AbortSignal): Promise<WrittenBackup> => {
-    const cut = await retryClusterSnapshot(createClusterAccess(client), {
-      perShard,
-      retryForMs,
-      pause: (ms, { message }) => {
-        console.error(`warning: ${message}; retrying in ${Math.ceil(ms / 1000)} s`);
-        return sleep(ms, undefined, { signal });
-      },
-    });
-    heldMs = cut.heldMs;
-    const bar = process.stderr.isTTY
-      ? startProgressBar(cut.sources.length, progressBarOptions)
-      : undefined;
-    try {
-      const onProgress = ({ slots }: { readonly slots: number }): void => {
-        bar?.update(slots);
-      };
-      return await writeBackup(repository, cut, { since, bytesPerSecond, onProgress, signal });
-    } finally {
-      bar?.stop();
-      await cut.close();
-    }
-  };
-  const { manifest, copied, writtenBytes, unreadablePacks } = await withAbortOnSignal((signal) =>
-    withClient(flags, (client) => write(client, signal)),
+  await withAbortOnSignal((signal) =>
+    withClient(flags, (client) =>
+      takeBackup(client, repository, { ...flags, bytesPerSecond, retryForMs, signal }),
+    ),
   );
+}
+
+export function parseRate(rate: string | undefined): number | undefined {
+  const bytesPerSecond = rate === undefined ? undefined : parseBytes('--rate', rate);
+  if (bytesPerSecond === 0) throw new UsageError('--rate must be at least 1 byte per second');
+  return bytesPerSecond;
+}
+
+/** Takes one backup, and prints the result. */
+export async function takeBackup(
+  client: QuorateClient,
+  repository: BackupRepository,
+  options: TakeOptions,
+): Promise<WrittenBackup> {
+  const { perShard = false, retryForMs, signal } = options;
+  const cut = await retryClusterSnapshot(createClusterAccess(client), {
+    perShard,
+    retryForMs,
+    pause: (ms, { message }) => {
+      console.error(`warning: ${message}; retrying in ${Math.ceil(ms / 1000)} s`);
+      return sleep(ms, undefined, { signal });
+    },
+  });
+  const bar = process.stderr.isTTY
+    ? startProgressBar(cut.sources.length, progressBarOptions)
+    : undefined;
+  let written: WrittenBackup;
+  try {
+    written = await writeBackup(repository, cut, {
+      ...options,
+      configuration: await fetchConfiguration(client),
+      onProgress: ({ slots }) => bar?.update(slots),
+    });
+  } finally {
+    bar?.stop();
+    await cut.close();
+  }
+  await printBackup(written, cut.heldMs, options);
+  return written;
+}
+
+async function fetchConfiguration(client: QuorateClient): Promise<Configuration | undefined> {
+  const { level } = await client.topology();
+  if (!hasFeature(decodeClusterLevel(level), 'backupMetadata')) return undefined;
+  return configurationSchema.parse(JSON.parse((await client.backupConfiguration()).document));
+}
+
+async function printBackup(
+  { manifest, copied, writtenBytes, unreadablePacks }: WrittenBackup,
+  heldMs: number,
+  { output, metricsFile }: TakeOptions,
+): Promise<void> {
   for (const pack of unreadablePacks)
     console.error(
       `warning: pack ${pack} of the base backup is missing or damaged, so its slots were copied whole. ` +
@@ -68,7 +105,7 @@ export async function runCreate(path: string, flags: CreateFlags): Promise<void>
   const summary = summarizeBackup(manifest);
   if (metricsFile !== undefined) await writeMetricsFile(metricsFile, summary);
   const increments = copied.filter((slot) => slot.increments !== undefined).length;
-  if (flags.output === 'json') {
+  if (output === 'json') {
     const slots = { slots: manifest.slots.length, slotsCopied: copied.length };
     printJson({ ...summary, ...slots, slotsIncremental: increments, writtenBytes, heldMs });
     return;
@@ -84,10 +121,10 @@ export async function runCreate(path: string, flags: CreateFlags): Promise<void>
 
 /**
  * Turns SIGINT and SIGTERM into an abort, so that the backup deletes its in-progress marker file
- * and closes its snapshots. The process then terminates with that signal, as its parent expects. A
- * second signal terminates it immediately.
+ * and closes its snapshots. If `work` then fails, the process terminates with that signal, as its
+ * parent expects. A second signal terminates it immediately.
  */
-async function withAbortOnSignal<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+export async function withAbortOnSignal<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
   const controller = new AbortController();
   let received: NodeJS.Signals | undefined;
   const stopListening = (): void => {

@@ -14,9 +14,10 @@ import {
 } from '../output.js';
 import { formatDumpLine } from '../kv/load-dump.js';
 import { startProgressBar } from '../terminal.js';
+import { chooseBackup } from './choose-backup.js';
 import { BackupRepository } from '../../backup/repository.js';
 import type { Manifest, ManifestSlot } from '../../backup/manifest.js';
-import { pruneBackups } from '../../backup/prune.js';
+import { pruneBackups, type PruneResult } from '../../backup/prune.js';
 import { DirectoryStore } from '../../backup/stores/store.js';
 import { readDumpItems } from '../../backup/read-items.js';
 import { verifyBackup } from '../../backup/verify.js';
@@ -26,12 +27,15 @@ import { shellQuote } from '../../config/shell-quote.js';
 /**
  * Opens the repository at a directory or at s3://BUCKET/PATH. Throws UsageError for any other URL.
  */
-export async function openRepository(path: string): Promise<BackupRepository> {
+export async function openRepository(
+  path: string,
+  signal?: AbortSignal,
+): Promise<BackupRepository> {
   // With V8's defaults, garbage collection would cost a backup more than compression.
   tuneRuntime();
   if (path.startsWith('s3://')) {
-    const { S3Store } = await import('../../backup/stores/s3-store.js');
-    return new BackupRepository(new S3Store(path, process.env));
+    const { S3Store, createRetryEnvironment } = await import('../../backup/stores/s3-store.js');
+    return new BackupRepository(new S3Store(path, process.env, createRetryEnvironment(signal)));
   }
   // Reject two likely mistakes: an empty path from an unset shell variable, and a URL, including
   // s3:// that a tool has normalized to s3:/.
@@ -151,6 +155,12 @@ export async function runShow(
       ? 'all shards form a consistent cut'
       : 'the shards were read independently: related values may be from different points in time',
   );
+  if (manifest.configuration !== undefined) {
+    const { roles, users, tokens } = manifest.configuration;
+    console.log(
+      `it holds the settings, ${roles.length} roles, ${users.length} users and the hashes of ${tokens.length} tokens`,
+    );
+  }
   if (pins.length === 0) return;
   console.log('\nA restore puts pinned keys into their hash slots. To pin them again:');
   for (const { key, key_base64: coded, isPrefix } of pins)
@@ -193,10 +203,10 @@ export const progressBarOptions = {
 export async function runCat(
   path: string,
   name: string | undefined,
-  { prefix }: { readonly prefix: string },
+  { prefix, at }: { readonly prefix: string; readonly at?: string },
 ): Promise<void> {
   const repository = await openRepository(path);
-  const manifest = await repository.read(name);
+  const { manifest } = await chooseBackup(repository, name, at);
   let leasedCount = 0;
   const items = readDumpItems(repository, manifest, Buffer.from(prefix), () => leasedCount++);
   for await (const item of items)
@@ -205,13 +215,34 @@ export async function runCat(
     console.error(`keys omitted because they are attached to leases: ${leasedCount}`);
 }
 
-export async function runPrune(path: string, flags: { readonly keep: string }): Promise<void> {
-  const keep = parseInteger('--keep', flags.keep, 1, 100_000);
+export interface RetentionFlags {
+  readonly keep: string;
+  readonly keepDaily?: string;
+}
+
+export function parseRetention({
+  keep,
+  keepDaily = '0',
+}: RetentionFlags): Record<keyof RetentionFlags, number> {
+  return {
+    keep: parseInteger('--keep', keep, 1, 100_000),
+    keepDaily: parseInteger('--keep-daily', keepDaily, 0, 100_000),
+  };
+}
+
+export async function runPrune(path: string, flags: RetentionFlags): Promise<void> {
+  const { keep, keepDaily } = parseRetention(flags);
   const repository = await openRepository(path);
   // Reading the latest manifest fails with a helpful error if the repository has no backup.
   await repository.read();
-  const { backups, packs, running } = await pruneBackups(repository, keep);
-  console.log(`${backups.length} backups and ${packs} files removed`);
+  printPruneResult(await pruneBackups(repository, keep, keepDaily), console.log);
+}
+
+export function printPruneResult(
+  { backups, packs, running }: PruneResult,
+  log: (line: string) => void,
+): void {
+  log(`${backups.length} backups and ${packs} files removed`);
   if (running === undefined) return;
   console.error(
     `no data files were removed, because backup ${running} is being written, or was killed less than a day ago: repeat ` +

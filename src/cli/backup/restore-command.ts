@@ -1,8 +1,10 @@
 /**
- * Implements `quorate backup restore`. A backup contains no users, so on nodes with TLS the command
- * sets up permissions as `cluster init` does, before the first slot serves requests.
+ * Implements `quorate backup restore`. Before the first slot serves requests, the command enables
+ * permissions on nodes with TLS, as `cluster init` does, and applies the backup's settings and users.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import { restoreSettings, restoreTokens, restoreUsers } from '../../backup/configuration.js';
+import type { Manifest } from '../../backup/manifest.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { slotCount } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
@@ -20,6 +22,7 @@ import {
 } from '../options.js';
 import { formatBytes, formatCount, printJson, Unhealthy } from '../output.js';
 import { startProgressBar } from '../terminal.js';
+import { chooseBackup } from './choose-backup.js';
 import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import { createCluster, restoreBackup } from '../../backup/restore.js';
 
@@ -34,6 +37,9 @@ const requestTimeoutMs = 3000;
 export interface RestoreFlags extends ClientFlags {
   readonly shards: string;
   readonly replicas: string;
+  readonly at?: string;
+  readonly withTokens?: boolean;
+  readonly dataOnly?: boolean;
 }
 
 export async function runRestore(
@@ -42,7 +48,7 @@ export async function runRestore(
   flags: RestoreFlags,
 ): Promise<void> {
   const repository = await openRepository(path);
-  const manifest = await repository.read(name);
+  const { manifest, ...gap } = await chooseBackup(repository, name, flags.at);
   const options = {
     endpoints: parseEndpoints(flags.endpoints),
     shards: parseInteger('--shards', flags.shards, 1, 1024),
@@ -68,19 +74,48 @@ export async function runRestore(
       if (first !== undefined || (await client.rights()).enabled)
         await waitUntilPermissionsEnforced(client);
       else console.error(permissionsOffWarning);
-    }
-    const bar = process.stderr.isTTY ? startProgressBar(slotCount, progressBarOptions) : undefined;
+    } else if ((manifest.configuration?.users.length ?? 0) > 0)
+      console.error(permissionsOffWarning);
+    let bar: ReturnType<typeof startProgressBar> | undefined;
     return restoreBackup(client, repository, manifest, {
       ...options,
+      beforeImport: async ({ shards }) => {
+        if (flags.dataOnly !== true) await restoreConfiguration(client, shards, manifest, flags);
+        if (process.stderr.isTTY) bar = startProgressBar(slotCount, progressBarOptions);
+      },
       onProgress: ({ slots }) => bar?.update(slots),
     }).finally(() => bar?.stop());
   });
   const { backup, keys, bytes } = summarizeBackup(manifest);
   if (flags.output === 'json')
-    printJson({ backup, clusterId, keys, bytes, ...(first && { first }) });
+    printJson({ backup, clusterId, keys, bytes, ...gap, ...(first && { first }) });
   else
     console.log(
       `cluster '${clusterId}' has backup ${backup}: ${formatCount(keys)} keys, ${formatBytes(bytes)}`,
+    );
+}
+
+async function restoreConfiguration(
+  client: QuorateClient,
+  shards: readonly { readonly shardId: number }[],
+  { id, configuration }: Manifest,
+  { withTokens = false }: RestoreFlags,
+): Promise<void> {
+  if (configuration === undefined) {
+    console.error(`backup ${id} holds no settings, roles, users or tokens: recreate them`);
+    return;
+  }
+  // Once a key is served, an earlier attempt has got past this step. Repeating it would undo what
+  // an operator has changed since, such as the removal of a user.
+  const figures = await Promise.all(shards.map(({ shardId }) => client.shardFigures({ shardId })));
+  if (figures.every(({ keys }) => keys === 0)) {
+    await restoreSettings(client, configuration, console.error);
+    await restoreUsers(client, configuration, console.error);
+  }
+  if (withTokens) await restoreTokens(client, configuration, console.error);
+  else if (configuration.tokens.length > 0)
+    console.error(
+      'tokens are not restored: create new ones, or repeat this command with --with-tokens',
     );
 }
 

@@ -22,6 +22,7 @@ export function createFakeCut(slots: readonly FakeSlot[], clusterId = 'made'): C
     clusterId,
     identity: `${clusterId}/1`,
     takenMs: 1_700_000_000_000,
+    cutEndMs: 1_700_000_000_020,
     heldMs: 9,
     isConsistent: true,
     sources: slots.map(({ chunks, epoch = 1, change = 9, ...rest }) => ({

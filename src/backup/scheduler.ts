@@ -1,0 +1,156 @@
+/**
+ * Decides what `quorate backup run` does next. When the newest backup is older than the interval,
+ * a round scrubs the repository, takes a backup, prunes, and reports to the cluster. The repository
+ * is the only durable state, so the process can be killed at any point.
+ */
+import type { RecordBackupRequest } from '../../proto/messages.js';
+import { UsageError } from '../command-errors.js';
+import { messageOf } from '../errors.js';
+import type { Manifest } from './manifest.js';
+import { pruneBackups, type PruneResult } from './prune.js';
+import type { BackupRepository } from './repository.js';
+import { scrubRepository, type ScrubResult } from './scrub.js';
+import type { WriteOptions, WrittenBackup } from './write-backup.js';
+
+const retryMsMin = 5000;
+/** No pause is longer, so that a repaired location or a changed clock is noticed. */
+const pauseMsMax = 15 * 60_000;
+const failureLengthMax = 1000;
+
+/** The cluster, as one round sees it. */
+export interface ScheduledCluster {
+  readonly identity: string | undefined;
+  takeBackup(repository: BackupRepository, options: WriteOptions): Promise<WrittenBackup>;
+  report(request: RecordBackupRequest): Promise<void>;
+}
+
+export interface SchedulerOptions {
+  readonly intervalMs: number;
+  readonly keep: number;
+  readonly keepDaily: number;
+  readonly signal: AbortSignal;
+  /** Connects for one round. Each round connects anew, which picks up renewed certificates. */
+  readonly withCluster: (run: (cluster: ScheduledCluster) => Promise<void>) => Promise<void>;
+  readonly openRepository: () => Promise<BackupRepository>;
+  readonly wallMs: () => number;
+  readonly onScrubbed: (result: ScrubResult) => void;
+  readonly onPruned: (result: PruneResult) => void;
+  readonly warn: (line: string) => void;
+}
+
+export class BackupScheduler {
+  private readonly options: SchedulerOptions;
+  /** The newest backup that is known to be from this cluster. */
+  private latest: Pick<Manifest, 'id' | 'takenMs' | 'identity'> | undefined;
+  /** A scrub that no manifest records yet. Keeping it spares the retries from reading the packs again. */
+  private scrub: ScrubResult | undefined;
+  /** Describes the damage that the last backup has found, or is empty. */
+  private damage = '';
+  private mayPrune = false;
+  private hasAnnounced = false;
+  private retryMs = retryMsMin;
+
+  constructor(options: SchedulerOptions) {
+    this.options = options;
+  }
+
+  /**
+   * Does what is due, and returns the pause before the next round. Rejects only with UsageError,
+   * for a failure that no retry can fix, such as a repository of another cluster.
+   */
+  async runRound(): Promise<number> {
+    const { withCluster, intervalMs, signal, warn } = this.options;
+    try {
+      await withCluster((cluster) => this.workAndReport(cluster));
+      this.retryMs = retryMsMin;
+      return Math.min(this.computeWaitMs(), pauseMsMax);
+    } catch (error) {
+      if (signal.aborted) return 0;
+      if (error instanceof UsageError) throw error;
+      const pauseMs = Math.min(this.retryMs, intervalMs, pauseMsMax);
+      this.retryMs = 2 * pauseMs;
+      warn(`warning: ${messageOf(error)}; retrying in ${Math.ceil(pauseMs / 1000)} s`);
+      return pauseMs;
+    }
+  }
+
+  private async workAndReport(cluster: ScheduledCluster): Promise<void> {
+    // Backups go on while the metadata group, which receives the reports, has no quorum.
+    const tryReport = (failure: string): Promise<void> =>
+      this.report(cluster, failure).catch((error: unknown) => {
+        this.options.warn(`warning: the cluster did not get the report: ${messageOf(error)}`);
+      });
+    // The cluster must expect backups even if the first access to the repository never returns.
+    if (!this.hasAnnounced) await tryReport('');
+    try {
+      await this.doDueWork(cluster);
+    } catch (error) {
+      if (!this.options.signal.aborted) await tryReport(messageOf(error));
+      throw error;
+    }
+    await this.report(cluster, this.damage);
+  }
+
+  private async doDueWork(cluster: ScheduledCluster): Promise<void> {
+    const { openRepository, keep, keepDaily, onPruned } = this.options;
+    const repository = await openRepository();
+    const isEmpty = (await repository.listCompleteBackups()).length === 0;
+    const newest = isEmpty ? undefined : await repository.read();
+    // After another cluster's backup, a new one is due at once, and `writeBackup` refuses it (D220).
+    this.latest = newest?.identity === cluster.identity ? newest : undefined;
+    if (this.computeWaitMs() === 0) await this.backUp(cluster, repository, newest?.id ?? '');
+    // Only a new, verified backup permits deleting older ones (D361).
+    if (!this.mayPrune) return;
+    try {
+      onPruned(await pruneBackups(repository, keep, keepDaily));
+    } catch (error) {
+      throw new Error(`old backups cannot be pruned: ${messageOf(error)}`, { cause: error });
+    }
+    this.mayPrune = false;
+  }
+
+  private async backUp(
+    cluster: ScheduledCluster,
+    repository: BackupRepository,
+    base: string,
+  ): Promise<void> {
+    const { wallMs, signal, onScrubbed } = this.options;
+    if (this.scrub === undefined) {
+      this.scrub = await scrubRepository(repository, wallMs(), signal);
+      onScrubbed(this.scrub);
+    }
+    const { damagedBackups, untilMs } = this.scrub;
+    const { manifest, unreadablePacks } = await cluster.takeBackup(repository, {
+      since: damagedBackups.size > 0 ? undefined : 'latest',
+      scrubbedUntilMs: untilMs,
+      signal,
+    });
+    const damaged = new Set([...damagedBackups, ...(unreadablePacks.length > 0 ? [base] : [])]);
+    this.damage =
+      damaged.size === 0
+        ? ''
+        : `${repository.store.name} has damaged files, so check its storage. The last backup does not use ` +
+          `them, unlike ${[...damaged].join(', ')}`;
+    this.latest = manifest;
+    this.scrub = undefined;
+    this.mayPrune = true;
+  }
+
+  /** Returns the time until a backup is due. One with a time in the future postpones nothing. */
+  private computeWaitMs(): number {
+    if (this.latest === undefined) return 0;
+    const ageMs = this.options.wallMs() - this.latest.takenMs;
+    return ageMs < 0 ? 0 : Math.max(0, this.options.intervalMs - ageMs);
+  }
+
+  private async report(cluster: ScheduledCluster, failure: string): Promise<void> {
+    const own = this.latest?.identity === cluster.identity ? this.latest : undefined;
+    await cluster.report({
+      name: own?.id ?? '',
+      takenMs: own?.takenMs ?? 0,
+      intervalMs: this.options.intervalMs,
+      failure: failure.replaceAll(/\p{Cc}+/gu, ' ').slice(0, failureLengthMax),
+    });
+    this.hasAnnounced = true;
+  }
+}
