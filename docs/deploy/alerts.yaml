@@ -21,7 +21,7 @@ groups:
           summary: Prometheus finds no Quorate node to scrape
           description: Check that the nodes exist, and that the name of their scrape job contains "quorate".
 
-      # These three rules cover every problem of `cluster status`, also a shard with no replica left.
+      # These four rules cover every problem of `cluster status`, also a shard with no replica left.
       - alert: QuorateClusterCritical
         expr: max by (job, kind) (quorate_problems{severity="critical"}) > 0
         for: 1m
@@ -39,12 +39,20 @@ groups:
           description: Run `quorate cluster status`, which names each problem and its remedy.
 
       - alert: QuorateClusterNeedsAttention
-        expr: max by (job, kind) (quorate_problems{severity="warning"}) > 0
+        expr: max by (job, kind) (quorate_problems{severity="warning",kind!~"backup_.*"}) > 0
         for: 5m
         labels: { severity: info }
         annotations:
           summary: The cluster {{ $labels.job }} needs attention because of {{ $labels.kind }}
           description: Run `quorate cluster status`, which names each problem and its remedy.
+
+      - alert: QuorateBackupsFailing
+        expr: max by (job) (quorate_problems{kind=~"backup_.*"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The backups of {{ $labels.job }} are failing or overdue
+          description: Run `quorate cluster status` for the cause. If you stopped them on purpose, run `quorate backup unschedule`.
 
       - alert: QuorateProblemsNotReported
         expr: count by (job) (quorate_cluster_info) unless on (job) quorate_problems

@@ -65,8 +65,24 @@ services:
       QUORATE_ADVERTISE_HOST: q2
     volumes: ['q2:/data']
     ports: ['127.0.0.1:6381:6379', '127.0.0.1:7420:7400', '127.0.0.1:7422:7402']
+  # Hourly backups go into a volume, which `docker compose down --volumes` deletes too. To keep them
+  # elsewhere, put BACKUP_TO=s3://BUCKET/PATH and the AWS variables into the file `.env`.
+  backup:
+    <<: *node
+    command: [backup, run, '${BACKUP_TO:-/data}', --every=1h, --keep=24, --keep-daily=14]
+    environment:
+      QUORATE_ENDPOINTS: q0,q1,q2
+      AWS_ACCESS_KEY_ID: ${AWS_ACCESS_KEY_ID:-}
+      AWS_SECRET_ACCESS_KEY: ${AWS_SECRET_ACCESS_KEY:-}
+      AWS_REGION: ${AWS_REGION:-}
+      AWS_ENDPOINT_URL: ${AWS_ENDPOINT_URL:-}
+    volumes: ['backup:/data']
+    # The image's health check is for nodes. `quorate cluster status` reports failing backups.
+    healthcheck:
+      test: [CMD, 'true']
 
 volumes:
   q0:
   q1:
   q2:
+  backup:

@@ -30,6 +30,7 @@ import {
   patternOption,
   redisAddressOption,
 } from './option-parsers.js';
+import { addZoneLabel, isLabel } from './labels.js';
 import { validateSeedOptions } from './seed-options.js';
 
 export type { ClusterMember } from './option-parsers.js';
@@ -167,6 +168,11 @@ const configSchema = z
       .describe(
         'node labels as NAME=VALUE,...; a shard has at most one replica per host label (default: none)',
       ),
+    zone: z.coerce
+      .string()
+      .refine((zone) => isLabel(`zone=${zone}`), 'must have 1 to 64 characters, and no = or comma')
+      .optional()
+      .describe('value of the label zone, unless --labels has one (default: none)'),
     weight: integerOption(1, 1000)
       .default(100)
       .describe('share of replicas and leaders that this node gets, relative to the other nodes'),
@@ -427,7 +433,11 @@ export function loadConfig(sources: ConfigSources, machine: Resources = detectRe
   for (const [name, value] of Object.entries(sources.flags)) setOption(name, value, `flag ${name}`);
   const checked = configSchema.safeParse({ ...listAdvertisedAddresses(merged), ...merged });
   if (checked.success && problems.length === 0)
-    return Object.freeze({ ...checked.data, ...resolveSizingOptions(checked.data, machine) });
+    return Object.freeze({
+      ...checked.data,
+      labels: addZoneLabel(checked.data.labels, checked.data.zone),
+      ...resolveSizingOptions(checked.data, machine),
+    });
   // If the file could not be read, do not report missing options, because the file may define them.
   const wasFileRead = problems.length === 0;
   for (const issue of checked.error?.issues ?? []) {

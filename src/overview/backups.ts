@@ -14,7 +14,7 @@ interface BackupProblem {
 const intervalsMax = 2;
 
 /** Returns the state of scheduled backups, if any. The metadata leader has the most recent one. */
-export function findBackupStatus({ nodes, groups }: Replies): BackupStatus | undefined {
+function findBackupStatus({ nodes, groups }: Replies): BackupStatus | undefined {
   const leader = groups.find(({ id }) => id === metadataGroupId)?.leader?.node;
   const source =
     nodes.find(({ node }) => node.nodeId === leader) ?? nodes.find(({ reply }) => reply);

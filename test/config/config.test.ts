@@ -252,6 +252,16 @@ describe('the server configuration', () => {
     );
   });
 
+  it('adds --zone to the labels, unless it is empty or they have a zone', () => {
+    const load = (labels: string, zone: string): readonly string[] =>
+      loadConfig(sources({ flags: { ...required, labels }, environment: { QUORATE_ZONE: zone } }))
+        .labels;
+    expect(load('host=a', 'b')).to.deep.equal(['host=a', 'zone=b']);
+    expect(load('host=a', '')).to.deep.equal(['host=a']);
+    expect(load('zone=a', 'b')).to.deep.equal(['zone=a']);
+    expect(() => load('host=a', 'b,c')).to.throw('QUORATE_ZONE');
+  });
+
   it('maps option names to environment variables', () => {
     expect(toEnvironmentVariableName('dataDirectory')).to.equal('QUORATE_DATA_DIRECTORY');
   });

@@ -17,6 +17,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     tlsMode: 'prefer',
     tlsName: 'node.prod',
     labels: 'host=b,zone=1',
+    zone: '1',
     weight: 50,
     engine: 'memory',
     tickMs: 30,

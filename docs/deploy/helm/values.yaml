@@ -34,6 +34,29 @@ tls:
   #   kubectl create secret generic quorate-tls --from-file=pod
   secretName: ''
 
+# Scheduled backups, which a pod of its own takes with `quorate backup run`.
+backup:
+  # Either s3://BUCKET/PATH, or the path at which to mount claimName. Empty means no backups.
+  to: ''
+  every: 1h
+  # The last `keep` backups are kept, and the last one of `keepDaily` days.
+  keep: 24
+  keepDaily: 14
+  # The most bytes to read from the nodes per second, such as 20MiB.
+  rate: ''
+  # A Secret with environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  envSecretName: ''
+  # A PersistentVolumeClaim that you have created, so that it outlives the release.
+  claimName: ''
+  # A Secret with the certificate of a user who may take backups. Defaults to the nodes' certificate.
+  tlsSecretName: ''
+  resources:
+    requests:
+      cpu: 250m
+      memory: 1Gi
+    limits:
+      memory: 2Gi
+
 # Host names under which browsers reach the dashboard, such as that of an Ingress. The names of the
 # client Service and `localhost` are always allowed.
 httpAllowedHosts: []

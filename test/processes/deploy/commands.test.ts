@@ -7,6 +7,8 @@ import { bytes, text } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 import {
   isInstalled,
+  readBackupUnitWorkload,
+  readChartBackup,
   readChartWorkloads,
   readComposeWorkloads,
   readManualWorkload,
@@ -70,17 +72,30 @@ describe('as processes', function () {
     expect(platform.readLog(node)).not.to.contain('match no option');
   }
 
+  async function expectBackup(service: Workload): Promise<void> {
+    platform.start(service);
+    await platform.waitFor('a backup is complete', async () =>
+      platform.readLog(service).includes('is complete'),
+    );
+    await platform.stop(service);
+  }
+
   describe('compose.yaml', () => {
     usePlatform('docker-compose');
     let q0: Workload;
+    let backup: Workload;
 
     it('forms a cluster whose health checks pass', async () => {
-      const nodes = await readComposeWorkloads();
+      const services = await readComposeWorkloads();
+      const nodes = services.filter(({ host }) => host !== 'backup');
+      [backup] = services.filter((service) => !nodes.includes(service)) as [Workload];
       [q0] = nodes as [Workload];
       await platform.startAll(nodes);
       await waitUntilHealthy(q0);
       expectNoIgnoredVariable(q0);
     });
+
+    it('takes a backup', () => expectBackup(backup));
 
     const keys = Array.from({ length: 24 }, (_, index) => `key-${index}`);
 
@@ -128,6 +143,8 @@ describe('as processes', function () {
       await new QuorateCommand().expect(['auth', 'list', ...flags, ...tls], 0, /admin/);
       expectNoIgnoredVariable(q0);
     });
+
+    it('is backed up by quorate-backup.service', () => expectBackup(readBackupUnitWorkload()));
 
     it('takes a node back under a new host name', async () => {
       await platform.stop(q2);
@@ -205,6 +222,12 @@ describe('as processes', function () {
         timeoutMs: 30_000,
       });
       load = new Load(client);
+    });
+
+    it('labels each node with its zone, and takes a backup', async () => {
+      const labels = (await client?.topology())?.nodes.flatMap((node) => node.labels);
+      expect(labels).to.have.members(['zone=zone-0', 'zone=zone-1', 'zone=zone-2']);
+      await expectBackup(await readChartBackup('tls.secretName=tls'));
     });
 
     it('restarts each pod at a new address as soon as the previous one is ready', async () => {

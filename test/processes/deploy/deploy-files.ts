@@ -38,7 +38,7 @@ export interface Workload {
   readonly volume: string;
   /** The path at which the platform provides the node's certificate. */
   readonly certificate?: string | undefined;
-  readonly readiness: Probe;
+  readonly readiness?: Probe;
   readonly liveness?: Probe;
 }
 
@@ -85,7 +85,7 @@ export interface ComposeService {
   readonly command?: readonly string[] | null;
   readonly environment: Variables;
   readonly volumes: readonly { readonly source: string; readonly target: string }[];
-  readonly ports: readonly { readonly host_ip?: string; readonly published: string }[];
+  readonly ports?: readonly { readonly host_ip?: string; readonly published: string }[];
 }
 
 /** Validates compose.yaml and returns its services. `config` needs no container engine. */
@@ -129,6 +129,19 @@ export function readUnitWorkload(host: string): Workload {
   };
 }
 
+/** Returns what quorate-backup.service starts. */
+export function readBackupUnitWorkload(): Workload {
+  const unit = readDeployFile('quorate-backup.service').replaceAll('%d', '/credentials');
+  const env = parseAssignments([
+    ...(unit.match(/(?<=^Environment=).*/gm) ?? []),
+    ...(readDeployFile('quorate-backup.env').match(/^\w+=.*/gm) ?? []),
+  ]);
+  const argv = required(/^ExecStart=(.*)/m.exec(unit)?.[1], 'ExecStart')
+    .replace(/\$\{?(\w+)\}?/g, (_, name: string) => required(env[name], name))
+    .split(' ');
+  return { host: 'backup', argv, env, volume: '/backup/prod', certificate: '/credentials' };
+}
+
 /** Returns what the server command of docs/operate/deployment.md starts on the machine with this name. */
 export function readManualWorkload(host: string): Workload {
   const page = readFileSync(join(projectRoot, 'docs/operate/deployment.md'), 'utf8').replaceAll(
@@ -154,7 +167,11 @@ interface HttpProbe {
 
 interface Container {
   readonly args: readonly string[];
-  readonly env: readonly { readonly name: string; readonly value?: string }[];
+  readonly env: readonly {
+    readonly name: string;
+    readonly value?: string;
+    readonly valueFrom?: { readonly fieldRef: { readonly fieldPath: string } };
+  }[];
   readonly ports: readonly { readonly name: string; readonly containerPort: number }[];
   readonly volumeMounts: readonly { readonly name: string; readonly mountPath: string }[];
   readonly livenessProbe: HttpProbe;
@@ -207,6 +224,25 @@ export async function readUpgradeCheck(
   };
 }
 
+/** Returns the pod that takes backups into a volume. */
+export async function readChartBackup(...values: string[]): Promise<Workload> {
+  const manifests = await renderChart('backup.to=/backup', 'backup.claimName=backups', ...values);
+  const { spec } = required(
+    manifests.find(({ kind }) => kind === 'Deployment'),
+    'the Deployment',
+  );
+  const { template } = spec as Pick<StatefulSet['spec'], 'template'>;
+  const { args, env, volumeMounts } = required(template.spec.containers[0], 'the container');
+  const mounts = new Map(volumeMounts.map(({ name, mountPath }) => [name, mountPath]));
+  return {
+    host: 'backup',
+    argv: [...readImage().entrypoint, ...args],
+    env: Object.fromEntries(env.map(({ name, value = '' }) => [name, value])),
+    volume: required(mounts.get('backups'), 'the volume'),
+    certificate: mounts.get('tls'),
+  };
+}
+
 export const findStatefulSet = (manifests: readonly Manifest[]): StatefulSet =>
   required(
     manifests.find(({ kind }) => kind === 'StatefulSet'),
@@ -227,8 +263,16 @@ export async function readChartWorkloads(...values: string[]): Promise<readonly 
   return Array.from({ length: spec.replicas }, (_, ordinal): Workload => {
     const pod = `${metadata.name}-${ordinal}`;
     const env: Record<string, string> = { ...image.env };
-    // The one variable without a value is the pod's name. `$(NAME)` refers to an earlier variable.
-    for (const { name, value = pod } of container.env)
+    const fields: Variables = {
+      'metadata.name': pod,
+      "metadata.labels['topology.kubernetes.io/zone']": `zone-${ordinal % 3}`,
+    };
+    // `$(NAME)` refers to an earlier variable.
+    for (const {
+      name,
+      valueFrom,
+      value = fields[valueFrom?.fieldRef.fieldPath ?? ''] ?? '',
+    } of container.env)
       env[name] = value.replace(/\$\((\w+)\)/g, (text, earlier: string) => env[earlier] ?? text);
     return {
       host: `${pod}.${spec.serviceName}.${metadata.namespace}.svc.cluster.local`,

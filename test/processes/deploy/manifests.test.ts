@@ -10,6 +10,7 @@ import {
   execute,
   findStatefulSet,
   isInstalled,
+  readChartBackup,
   readChartWorkloads,
   readComposeServices,
   readDeployFile,
@@ -38,14 +39,14 @@ describe('compose.yaml', () => {
     if (!isInstalled('docker-compose')) this.skip();
     const services = Object.values(await readComposeServices());
     const volumes = services.flatMap(({ volumes }) => volumes.map(({ source }) => source));
-    expect(volumes).to.deep.equal(['q0', 'q1', 'q2']);
-    const ports = services.flatMap(({ ports }) => ports);
+    expect(volumes).to.have.members(['q0', 'q1', 'q2', 'backup']);
+    const ports = services.flatMap(({ ports = [] }) => ports);
     expect(ports.filter((port) => port.host_ip !== '127.0.0.1')).to.deep.equal([]);
     expect(new Set(ports.map(({ published }) => published)).size).to.equal(9);
   });
 });
 
-describe('quorate.service', () => {
+describe('the systemd units', () => {
   let directory = '';
 
   before(function () {
@@ -67,9 +68,10 @@ describe('quorate.service', () => {
     return (stderr.match(/.*quorate\.service.*/g) ?? []).join('\n');
   }
 
-  it('passes systemd-analyze verify, which notices a misspelt key', async () => {
+  it('pass systemd-analyze verify, which notices a misspelt key', async () => {
     const unit = readDeployFile('quorate.service');
     expect(await verify(unit)).to.equal('');
+    expect(await verify(readDeployFile('quorate-backup.service'))).to.equal('');
     expect(await verify(unit.replace('KillMode', 'KilMode'))).to.contain('KilMode');
   });
 });
@@ -144,6 +146,14 @@ describe('the Helm chart', function () {
       .and.not.to.have.property('QUORATE_BOOTSTRAP');
   });
 
+  it('passes the schedule to backup run, and rejects a directory without a volume', async () => {
+    const { argv } = await readChartBackup('backup.keepDaily=0', 'backup.rate=20MiB');
+    expect(argv.join(' ')).to.equal(
+      'quorate backup run /backup --every=1h --keep=24 --keep-daily=0 --rate=20MiB',
+    );
+    expect(await readFailure(renderChart('backup.to=/backup'))).to.contain('backup.claimName');
+  });
+
   it('lets a ServiceMonitor scrape the headless Service, with TLS and a token', async () => {
     const values = ['serviceMonitor.enabled=true', 'serviceMonitor.tokenSecretName=prometheus'];
     const manifests = await renderChart(...values, 'tls.secretName=tls');
@@ -186,6 +196,24 @@ describe('the Helm chart', function () {
         const kinds = ['PodDisruptionBudget', 'Service', 'Service', 'StatefulSet'];
         expect(manifests.map(({ kind }) => kind)).to.have.members(kinds);
         for (const manifest of [...manifests, createPod(manifests)]) await api.dryRun(manifest);
+      }
+    });
+
+    it('accepts the backup Deployment for a bucket and for a volume', async () => {
+      for (const values of [
+        ['backup.to=s3://bucket/prod', 'backup.envSecretName=aws'],
+        [
+          ...allValues,
+          'backup.to=/backup',
+          'backup.claimName=backups',
+          'backup.tlsSecretName=user',
+        ],
+      ]) {
+        const deployments = (await renderChart(...values)).filter(
+          ({ kind }) => kind === 'Deployment',
+        );
+        expect(deployments).to.have.length(1);
+        for (const deployment of deployments) await api.dryRun(deployment);
       }
     });
 

@@ -40,6 +40,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
   "expect-cluster" .Values.expectCluster
   "seeds" (include "quorate.seeds" .)
   "advertise-host" (printf "$(POD_NAME).%s" (include "quorate.nodesDomain" .))
+  "zone" "$(POD_ZONE)"
   "listen-host" "0.0.0.0"
   "redis-plain-address" "0.0.0.0:6379"
   "http-allowed-hosts" (concat $hosts .Values.httpAllowedHosts | join ",")
@@ -65,6 +66,11 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
   valueFrom:
     fieldRef:
       fieldPath: metadata.name
+# From version 1.35, Kubernetes copies this label from the machine. Without it, the variable is empty.
+- name: POD_ZONE
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.labels['topology.kubernetes.io/zone']
 {{- range $flag, $value := $options }}
 {{- /* toJson keeps a large number out of scientific notation. */}}
 {{- with ternary $value (toJson $value) (kindIs "string" $value) }}
@@ -74,7 +80,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 {{- end -}}
 
-{{/* What the pods of the nodes and of the upgrade check have in common. */}}
+{{/* What all pods of the chart have in common. */}}
 {{- define "quorate.podSettings" -}}
 automountServiceAccountToken: false
 # Service links would add QUORATE_* variables, which could be taken for options.
@@ -96,14 +102,15 @@ nodeSelector:
 tolerations:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with .Values.tls.secretName }}
-volumes:
-  - name: tls
-    secret:
-      secretName: {{ quote . }}
-      # This is 0440: the files belong to root and to the pod's fsGroup.
-      defaultMode: 288
-{{- end }}
+{{- end -}}
+
+{{/* The volume with the certificate. The argument is the name of its Secret. */}}
+{{- define "quorate.tlsVolume" -}}
+- name: tls
+  secret:
+    secretName: {{ quote . }}
+    # This is 0440: the files belong to root and to the pod's fsGroup.
+    defaultMode: 288
 {{- end -}}
 
 {{- define "quorate.containerSettings" -}}

@@ -36,6 +36,10 @@ spec:
       {{- end }}
     spec:
       {{- include "quorate.podSettings" . | nindent 6 }}
+      {{- with .Values.tls.secretName }}
+      volumes:
+        {{- include "quorate.tlsVolume" . | nindent 8 }}
+      {{- end }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       affinity:
         podAntiAffinity:

@@ -27,6 +27,10 @@ spec:
         app.kubernetes.io/instance: {{ .Release.Name | quote }}
     spec:
       {{- include "quorate.podSettings" . | nindent 6 }}
+      {{- with .Values.tls.secretName }}
+      volumes:
+        {{- include "quorate.tlsVolume" . | nindent 8 }}
+      {{- end }}
       restartPolicy: Never
       containers:
         - name: status
