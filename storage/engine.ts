@@ -62,15 +62,31 @@ export interface SnapshotPageOptions extends KeyRange {
   readonly mayOmitKeys?: boolean | undefined;
 }
 
+/** A snapshot's page that is larger than this may end before it has `lengthMax` pairs. */
+export const fullPageBytesMin = 256 * 1024;
+
 /**
- * A point-in-time snapshot of a key range, which later writes do not affect. Calls are synchronous and cost
+ * A point-in-time snapshot of a key range, which later writes do not affect. Reads are synchronous and cost
  * about 10 us plus 1 us per pair. The caller must close it.
  */
 export interface EngineSnapshot {
   get(key: Uint8Array): Uint8Array | undefined;
   /** Returns the first pairs of a range, or the last ones with `reverse`. Only a page of more than 256 KiB may end early. */
   page(options: SnapshotPageOptions): readonly Pair[];
+  /**
+   * Works like `page`, but yields to the event loop while it skips many tombstones (R83). It returns a
+   * promise only if it yields. An engine without tombstones omits this method.
+   */
+  pageInSteps?(options: SnapshotPageOptions): readonly Pair[] | Promise<readonly Pair[]>;
   close(): void;
+}
+
+/** Reads a page with `pageInSteps` if the engine has that method, and otherwise with `page`. */
+export function readPageInSteps(
+  view: EngineSnapshot,
+  page: SnapshotPageOptions,
+): readonly Pair[] | Promise<readonly Pair[]> {
+  return view.pageInSteps?.(page) ?? view.page(page);
 }
 
 /** Tells a worker thread where to find a value: the URL of a module and the name of its export. */
@@ -102,6 +118,11 @@ export interface EngineTask<I, O> extends ExportAddress {
 export interface TaskOptions {
   /** The task sees only keys in this range. */
   readonly range: KeyRange;
+  /**
+   * The ranges in which the task may write, by default `range`. Open snapshots that overlap them must
+   * open iterators first, which can be slow (open-snapshots.ts).
+   */
+  readonly writtenRanges?: readonly KeyRange[];
   /** An estimate of the bytes that the task reads or writes. It decides whether a thread is used. */
   readonly bytes: number;
 }

@@ -8,10 +8,10 @@
 import { getSlotOrder, isWithinOneSlot } from './keys.js';
 import type { EngineOperation } from './operation-list.js';
 import type { RocksSnapshot } from './rocks-iterators.js';
-import { toKeyText } from './undo-log.js';
+import { toKeyText } from './key-text.js';
 
 /** A snapshot whose undo log has reached this size is pinned. */
-export const undoBytesMax = 32 * 1024 * 1024;
+export const undoLogBytesMax = 32 * 1024 * 1024;
 
 /** Call this before any of the operations takes effect. */
 export function preserveSnapshots(
@@ -21,8 +21,8 @@ export function preserveSnapshots(
 ): void {
   const bySlot = new Map<number, RocksSnapshot[]>();
   for (const snapshot of snapshots) {
-    if (!isWithinOneSlot(snapshot.range)) snapshot.pin();
-    if (snapshot.isPinned) continue;
+    if (!isWithinOneSlot(snapshot.range)) snapshot.holdIterators();
+    if (snapshot.holdsIterators) continue;
     const slot = getSlotOrder(snapshot.range.start);
     if (bySlot.get(slot)?.push(snapshot) === undefined) bySlot.set(slot, [snapshot]);
   }
@@ -30,10 +30,10 @@ export function preserveSnapshots(
   for (const { key } of operations) {
     const affected = bySlot
       .get(getSlotOrder(key))
-      ?.filter((each) => !each.isPinned && each.covers(key));
+      ?.filter((each) => !each.holdsIterators && each.covers(key));
     if (affected === undefined || affected.length === 0) continue;
     const [text, oldValue] = [toKeyText(key), read(key)];
     for (const snapshot of affected)
-      if (snapshot.saveOldValue(text, oldValue) >= undoBytesMax) snapshot.pin();
+      if (snapshot.saveOldValue(text, oldValue) >= undoLogBytesMax) snapshot.holdIterators();
   }
 }

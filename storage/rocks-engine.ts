@@ -29,7 +29,9 @@ import { hashKey } from './key-hash.js';
 import { preserveSnapshots } from './open-snapshots.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 import type { KeyCount } from './reads/disk-monitor.js';
+import { PagePacer } from './reads/page-pacer.js';
 import { RocksReads, type LookupResult } from './reads/rocks-reads.js';
+import { TombstoneSamples } from './reads/tombstone-samples.js';
 import { RecordCache } from './record-cache.js';
 import { createOpenError, createOperationError } from './rocks-errors.js';
 import { RocksEngineIterator, RocksSnapshot, type PairParts } from './rocks-iterators.js';
@@ -61,6 +63,8 @@ const writeStallLimits = [
 const reusableBatchBytesMax = 1024 * 1024;
 
 export class RocksEngine implements Engine {
+  readonly tombstones = new TombstoneSamples();
+  readonly pagePacer = new PagePacer();
   private readonly db: RocksLevel;
   private readonly directory: string;
   private readonly reads: RocksReads;
@@ -226,10 +230,15 @@ export class RocksEngine implements Engine {
 
   async runTask<I, O>(task: EngineTask<I, O>, input: I, options: TaskOptions): Promise<O> {
     this.assertUsable();
-    // A task may write any key.
-    for (const view of this.snapshots) view.pin();
+    this.preserveOverlappingSnapshots(options.writtenRanges ?? [options.range]);
     this.flushBuffer();
     return this.tasks.run(task, input, options);
+  }
+
+  /** Called before a change whose keys are unknown, and whose old values no undo log can save. */
+  private preserveOverlappingSnapshots(ranges: readonly KeyRange[]): void {
+    for (const view of this.snapshots)
+      if (ranges.some((range) => view.overlaps(range))) view.holdIterators();
   }
 
   batch(): EngineBatch {
@@ -248,6 +257,7 @@ export class RocksEngine implements Engine {
         // Updating the cache first is safe, because the engine serves nothing after a failed write.
         this.cache?.update(operation.key, operation.value, hash);
         this.buffer.add(operation, hash);
+        if (operation.value === undefined) this.tombstones.recordDelete(operation.key, hash);
         this.hasUnreclaimedDeletes ||= operation.value === undefined;
       }
       if (options.sync || this.buffer.isFull)
@@ -317,7 +327,7 @@ export class RocksEngine implements Engine {
 
   async clear({ start, end }: KeyRange): Promise<void> {
     this.assertUsable();
-    for (const view of this.snapshots) if (view.overlaps({ start, end })) view.pin();
+    this.preserveOverlappingSnapshots([{ start, end }]);
     this.flushBuffer();
     try {
       // The binding deletes synchronously within this call, so no read can refill the cache in between.

@@ -3,6 +3,7 @@ import type { RocksIterator } from 'rocksdb';
 import { noBytes } from './buffers.js';
 import {
   EngineClosed,
+  fullPageBytesMin,
   type EngineIterator,
   type EngineSnapshot,
   type IterateOptions,
@@ -10,8 +11,11 @@ import {
   type Pair,
   type SnapshotPageOptions,
 } from './engine.js';
+import { toKeyText } from './key-text.js';
 import { countPageKeys, type KeyCount } from './reads/disk-monitor.js';
-import { toKeyText, UndoLog } from './undo-log.js';
+import type { PagePacer } from './reads/page-pacer.js';
+import type { TombstoneSamples } from './reads/tombstone-samples.js';
+import { UndoLog } from './undo-log.js';
 
 const noOptions = {};
 /** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
@@ -22,6 +26,8 @@ export type PairParts = 'both' | 'keys' | 'values';
 
 /** The calls of the engine that its iterators and snapshots use. */
 interface IteratorOwner {
+  readonly tombstones: TombstoneSamples;
+  readonly pagePacer: PagePacer;
   openNativeIterator(
     range: KeyRange,
     reverse: boolean,
@@ -51,11 +57,11 @@ export function rowsToPairs(rows: Rows): readonly Pair[] {
 
 /**
  * An engine snapshot that reads the live database for as long as it can, because opening an iterator over
- * many deleted keys scans all their tombstones. Its undo log hides later writes until it is pinned.
+ * many deleted keys scans all their tombstones. Its undo log hides later writes until it holds iterators.
  */
 export class RocksSnapshot implements EngineSnapshot {
   private isClosed = false;
-  private pinnedIterators: readonly [forward: RocksIterator, reverse: RocksIterator] | undefined;
+  private heldIterators: readonly [forward: RocksIterator, reverse: RocksIterator] | undefined;
   private readonly engine: IteratorOwner;
   private undoLog: UndoLog | undefined;
   readonly range: KeyRange;
@@ -67,17 +73,17 @@ export class RocksSnapshot implements EngineSnapshot {
     this.fillsCache = fillsCache;
   }
 
-  /** Pins the current state with two native iterators, because the database is about to change. */
-  pin(): void {
+  /** Opens two native iterators, which keep showing the current state after the database has changed. */
+  holdIterators(): void {
     const { engine, range, fillsCache } = this;
-    this.pinnedIterators ??= [
+    this.heldIterators ??= [
       engine.openNativeIterator(range, false, fillsCache),
       engine.openNativeIterator(range, true, fillsCache),
     ];
   }
 
-  get isPinned(): boolean {
-    return this.pinnedIterators !== undefined;
+  get holdsIterators(): boolean {
+    return this.heldIterators !== undefined;
   }
 
   overlaps({ start, end }: KeyRange): boolean {
@@ -95,33 +101,87 @@ export class RocksSnapshot implements EngineSnapshot {
   }
 
   get(key: Uint8Array): Uint8Array | undefined {
-    const { pinnedIterators, undoLog } = this;
+    const { heldIterators, undoLog } = this;
     if (!this.covers(key)) return undefined;
     if (undoLog?.values.has(toKeyText(key)) === true) return undoLog.values.get(toKeyText(key));
     return this.runRead(1, () => {
-      if (pinnedIterators === undefined) return this.engine.getSync(key);
-      const [first] = seekAndReadPage(pinnedIterators[0], key, 1);
+      if (heldIterators === undefined) return this.engine.getSync(key);
+      const [first] = seekAndReadPage(heldIterators[0], key, 1);
       return first !== undefined && Buffer.compare(first.key, key) === 0 ? first.value : undefined;
     });
   }
 
   page(options: SnapshotPageOptions): readonly Pair[] {
+    const steps = this.readSegments(options);
+    for (let step = steps.next(); ; step = steps.next()) if (step.done === true) return step.value;
+  }
+
+  pageInSteps(options: SnapshotPageOptions): readonly Pair[] | Promise<readonly Pair[]> {
+    const { pagePacer } = this.engine;
+    const steps = this.readSegments(options);
+    const resume = (): readonly Pair[] | Promise<readonly Pair[]> => {
+      for (;;) {
+        const waiting = pagePacer.yieldIfDue(options);
+        if (waiting !== undefined) return waiting.then(resume);
+        const step = pagePacer.measureRead(options, () => steps.next());
+        if (step.done === true) return step.value;
+      }
+    };
+    return resume();
+  }
+
+  /** Reads a page, one segment in each step; see tombstone-samples.ts. */
+  private *readSegments(page: SnapshotPageOptions): Generator<void, readonly Pair[]> {
+    const { tombstones } = this.engine;
+    const [near, far] =
+      page.reverse === true ? (['end', 'start'] as const) : (['start', 'end'] as const);
+    // Held iterators have fixed bounds, so they would not stop at the end of a segment.
+    const findSplitKey = (rest: SnapshotPageOptions): Uint8Array | undefined =>
+      this.holdsIterators ? undefined : tombstones.findSplitKey(rest);
+    // They also run past the page's own range, where another slot may have many tombstones.
+    if (this.holdsIterators && tombstones.findSplitKey(this.range) !== undefined)
+      return this.readSparseRange(page);
+    let splitKey = findSplitKey(page);
+    if (splitKey === undefined) return this.readRange(page);
+    let pairs = this.readRange({ ...page, [far]: splitKey });
+    while (splitKey !== undefined && !isFullPage(pairs, page)) {
+      yield;
+      const lengthMax = page.lengthMax - pairs.length;
+      const rest: SnapshotPageOptions = { ...page, [near]: splitKey, lengthMax };
+      splitKey = findSplitKey(rest);
+      pairs = pairs.concat(this.readSparseRange({ ...rest, [far]: splitKey ?? page[far] }));
+    }
+    return pairs;
+  }
+
+  /**
+   * Reads a range that may consist mostly of tombstones. A reverse read first tries to get all of it
+   * going forward, which skips them 16 times faster.
+   */
+  private readSparseRange(page: SnapshotPageOptions): readonly Pair[] {
+    if (page.reverse !== true) return this.readRange(page);
+    const forward = { ...page, reverse: false, mayOmitKeys: false, lengthMax: page.lengthMax + 1 };
+    const pairs = this.readRange(forward);
+    return isFullPage(pairs, forward) ? this.readRange(page) : pairs.toReversed();
+  }
+
+  private readRange(options: SnapshotPageOptions): readonly Pair[] {
     return this.undoLog?.readPage(options, (page) => this.readPage(page)) ?? this.readPage(options);
   }
 
   private readPage(options: SnapshotPageOptions): readonly Pair[] {
-    const { pinnedIterators } = this;
+    const { heldIterators } = this;
     const { start, end, reverse = false, lengthMax, mayOmitKeys = false } = options;
     // Flush before the read is timed, so that the flush is not mistaken for a slow disk.
-    if (pinnedIterators === undefined) this.engine.flushBuffer();
-    if (pinnedIterators === undefined && mayOmitKeys && !reverse)
+    if (heldIterators === undefined) this.engine.flushBuffer();
+    if (heldIterators === undefined && mayOmitKeys && !reverse)
       return this.runRead(countPageKeys, () => this.readValuesFirst(options));
     // A reverse read may include the exclusive end key, so read one extra pair.
     const length = lengthMax + (reverse ? 1 : 0);
     const found = this.runRead(countPageKeys, () =>
-      pinnedIterators === undefined
+      heldIterators === undefined
         ? rowsToPairs(this.readLiveRows(options, length, 'both'))
-        : seekAndReadPage(pinnedIterators[reverse ? 1 : 0], reverse ? end : start, length),
+        : seekAndReadPage(heldIterators[reverse ? 1 : 0], reverse ? end : start, length),
     );
     // The pairs are sorted, so those outside the range are at the ends of the page.
     const isInRange = ({ key }: Pair): boolean =>
@@ -160,7 +220,7 @@ export class RocksSnapshot implements EngineSnapshot {
     if (this.isClosed) return;
     this.isClosed = true;
     this.undoLog = undefined;
-    for (const iterator of this.pinnedIterators ?? []) this.engine.closeNativeIterator(iterator);
+    for (const iterator of this.heldIterators ?? []) this.engine.closeNativeIterator(iterator);
     this.engine.unregisterSnapshot(this);
   }
 
@@ -170,6 +230,14 @@ export class RocksSnapshot implements EngineSnapshot {
     if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
     return this.engine.runSnapshotRead(keys, read);
   }
+}
+
+/** Returns true if a page has reached one of its limits, so that its range may have further pairs. */
+function isFullPage(pairs: readonly Pair[], { lengthMax }: SnapshotPageOptions): boolean {
+  if (pairs.length >= lengthMax) return true;
+  return (
+    pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0) > fullPageBytesMin
+  );
 }
 
 function seekAndReadPage(

@@ -2,14 +2,10 @@
  * The old values of the keys that were written since an engine snapshot began. Laid over the live
  * database, they give the snapshot's state. Keys are latin1 strings, which sort like their bytes.
  */
-import { asBuffer } from './buffers.js';
-import type { Pair, SnapshotPageOptions } from './engine.js';
+import { fullPageBytesMin, type Pair, type SnapshotPageOptions } from './engine.js';
+import { countKeysBelow, fromKeyText, toKeyText } from './key-text.js';
 
 const entryOverheadBytes = 64;
-const pageBytesMax = 256 * 1024;
-
-export const toKeyText = (key: Uint8Array): string => asBuffer(key).toString('latin1');
-const toKey = (text: string): Buffer => Buffer.from(text, 'latin1');
 
 export class UndoLog {
   bytes = 0;
@@ -31,14 +27,16 @@ export class UndoLog {
     page: SnapshotPageOptions,
     readCurrent: (page: SnapshotPageOptions) => readonly Pair[],
   ): readonly Pair[] {
-    const from = this.countKeysBelow(toKeyText(page.start));
-    const to = this.countKeysBelow(toKeyText(page.end));
+    if (!this.isSorted) this.keys.sort();
+    this.isSorted = true;
+    const from = countKeysBelow(this.keys, toKeyText(page.start));
+    const to = countKeysBelow(this.keys, toKeyText(page.end));
     if (from >= to) return readCurrent(page);
     const pairs: Pair[] = [];
     let bytes = 0;
     for (const pair of this.merge(iteratePairs(page, readCurrent), [from, to], page.reverse)) {
       bytes += pair.key.length + pair.value.length;
-      if (pairs.push(pair) >= page.lengthMax || bytes > pageBytesMax) break;
+      if (pairs.push(pair) >= page.lengthMax || bytes > fullPageBytesMin) break;
     }
     return pairs;
   }
@@ -57,23 +55,11 @@ export class UndoLog {
         const key = this.keys[at] ?? '';
         if (next !== undefined && (reverse ? key < next : key > next)) break;
         const value = this.values.get(key);
-        if (value !== undefined) yield { key: toKey(key), value };
+        if (value !== undefined) yield { key: fromKeyText(key), value };
       }
       if (pair === undefined || next === undefined) return;
       if (!this.values.has(next)) yield pair;
     }
-  }
-
-  private countKeysBelow(bound: string): number {
-    if (!this.isSorted) this.keys.sort();
-    this.isSorted = true;
-    let [low, high] = [0, this.keys.length];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if ((this.keys[middle] ?? '') < bound) low = middle + 1;
-      else high = middle;
-    }
-    return low;
   }
 }
 
@@ -87,7 +73,8 @@ function* iteratePairs(
     const last = pairs.at(-1)?.key;
     if (last === undefined) break;
     yield* pairs;
-    const rest = page.reverse === true ? { end: last } : { start: toKey(`${toKeyText(last)}\0`) };
+    const rest =
+      page.reverse === true ? { end: last } : { start: fromKeyText(`${toKeyText(last)}\0`) };
     page = { ...page, ...rest, lengthMax: 2 * pairs.length };
   }
   return undefined;

@@ -5,7 +5,13 @@
  * was opened (rule D110). For example, a read-only script that reads `a` and then `b` never sees a
  * transfer between them half applied, although nothing validates its reads.
  */
-import { decodeSlotKey, KeyKind, kindRange, slotKey } from '../../../storage/index.js';
+import {
+  decodeSlotKey,
+  KeyKind,
+  kindRange,
+  readPageInSteps,
+  slotKey,
+} from '../../../storage/index.js';
 import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { keySuccessor } from '../../slots/pins.js';
@@ -103,7 +109,7 @@ export class SnapshotLoader implements KeySource, ReadBudget {
     if (Buffer.compare(start, all.end) >= 0) return { keys: [], last: undefined };
     const range = { start, end: all.end, lengthMax };
     await reader.preparePage(() => range);
-    const found = view.page(range).map(({ key, value }) => {
+    const found = (await readPageInSteps(view, range)).map(({ key, value }) => {
       reader.countSkipped(1 + value.length / bytesPerEntry);
       return { key: decodeSlotKey(key).userKey, stored: decodeValue(value) };
     });

@@ -73,7 +73,7 @@ export async function readPackedChunk(
   };
   const bytes = Math.min(limits.bytesMax, sumBytes(described));
   const request = { prefix, positions: described, limits };
-  const chunk = await engine.runTask(packScan, request, { range, bytes });
+  const chunk = await engine.runTask(packScan, request, { range, writtenRanges: [], bytes });
   await pause?.();
   return chunk;
 }

@@ -52,7 +52,8 @@ export async function clearOrphanedData(
   const clearGaps = async (gaps: readonly KeyRange[]): Promise<void> => {
     // A few gaps do not justify the start of a worker thread.
     const bytes = known.length < gapsPerTask ? 0 : gaps.length * gapReadBytes;
-    for (const gap of await engine.runTask(selectOccupiedRanges, gaps, { range, bytes })) {
+    const options = { range, writtenRanges: [], bytes };
+    for (const gap of await engine.runTask(selectOccupiedRanges, gaps, options)) {
       await engine.clear(gap);
       await pause();
     }

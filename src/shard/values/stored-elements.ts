@@ -8,15 +8,18 @@ import {
   KeyKind,
   kindRange,
   extractKeySuffix,
+  readPageInSteps,
   slotKey,
   type Engine,
   type EngineSnapshot,
+  type Pair,
   type SlotInstance,
   type SnapshotPageOptions,
 } from '../../../storage/index.js';
 import { asBuffer, MiB, noBytes } from '../../bytes.js';
 import { jobBudget } from '../../config/job-budget.js';
 import { KvError } from '../../errors.js';
+import { mapAwaitable, type Awaitable } from './awaitable.js';
 import { collectionIdBytes, decodeElementContent } from './element-codec.js';
 import { WorkMeter, bytesPerUnit } from './work-meter.js';
 
@@ -187,6 +190,8 @@ export interface StoredElements {
 class EngineElements implements StoredElements {
   readonly collectionId: Buffer;
   private readonly reader: ElementReader;
+  /** The page that `prepareScorePage` has read, because `readScorePage` cannot yield. */
+  private prepared: { range: ElementRange; elements: readonly StoredElement[] } | undefined;
 
   constructor(reader: ElementReader, collectionId: Buffer) {
     this.reader = reader;
@@ -223,11 +228,23 @@ class EngineElements implements StoredElements {
   }
 
   readScorePage(range: ElementRange): readonly StoredElement[] {
-    return this.read(this.locatePage(KeyKind.score, range), false);
+    const { prepared } = this;
+    this.prepared = undefined;
+    if (prepared?.range === range) return prepared.elements;
+    const page = this.locatePage(KeyKind.score, range);
+    return isEmptyRange(page)
+      ? []
+      : this.decodePage(page, this.reader.source.view.page(page), false);
   }
 
   prepareScorePage(range: ElementRange): Promise<void> | undefined {
-    return this.reader.preparePage(() => this.locatePage(KeyKind.score, range));
+    const page = this.locatePage(KeyKind.score, range);
+    const read = (): Awaitable<undefined> =>
+      mapAwaitable(this.read(page, false), (elements) => {
+        this.prepared = { range, elements };
+        return undefined;
+      });
+    return this.reader.preparePage(() => page)?.then(read) ?? read();
   }
 
   countSkipped(records: number): void {
@@ -260,10 +277,18 @@ class EngineElements implements StoredElements {
     return { kind, keyPrefix: all.start, start, end, reverse, lengthMax, mayOmitKeys: mayOmitIds };
   }
 
-  private read(page: ElementPage, isRetained: boolean): readonly StoredElement[] {
-    if (Buffer.compare(page.start, page.end) >= 0) return [];
+  private read(page: ElementPage, isRetained: boolean): Awaitable<readonly StoredElement[]> {
+    if (isEmptyRange(page)) return [];
+    const reading = readPageInSteps(this.reader.source.view, page);
+    return mapAwaitable(reading, (found) => this.decodePage(page, found, isRetained));
+  }
+
+  private decodePage(
+    page: ElementPage,
+    found: readonly Pair[],
+    isRetained: boolean,
+  ): readonly StoredElement[] {
     const { kind, keyPrefix } = page;
-    const found = this.reader.source.view.page(page);
     let bytes = 0;
     const elements = found.map(({ key, value }) => {
       // An omitted key is charged too, so that the limit does not depend on how the page was read.
@@ -279,6 +304,8 @@ class EngineElements implements StoredElements {
 }
 
 const zeroByte = Buffer.of(0);
+
+const isEmptyRange = ({ start, end }: ElementPage): boolean => Buffer.compare(start, end) >= 0;
 
 function extractElementId(key: Uint8Array, keyPrefix: Uint8Array): Uint8Array {
   return extractKeySuffix(key, keyPrefix) ?? decodeSlotKey(key).userKey.subarray(collectionIdBytes);

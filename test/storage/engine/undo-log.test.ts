@@ -4,8 +4,15 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { MiB } from '../../../src/bytes.js';
-import { instanceRange, KeyKind, RocksEngine, slotKey, type Pair } from '../../../storage/index.js';
-import { undoBytesMax } from '../../../storage/open-snapshots.js';
+import {
+  instanceRange,
+  KeyKind,
+  RocksEngine,
+  slotKey,
+  type EngineTask,
+  type Pair,
+} from '../../../storage/index.js';
+import { undoLogBytesMax } from '../../../storage/open-snapshots.js';
 
 const prefix = Buffer.alloc(8, 1);
 const slot = { slot: 7, instance: 0 };
@@ -22,7 +29,7 @@ const anyKey = fc.nat(keyCount - 1);
 const anyValue = fc.option(fc.uint8Array({ maxLength: 2 }), { nil: undefined, freq: 2 });
 const anyStep = fc.record({
   changes: fc.array(fc.tuple(anyKey, anyValue)),
-  pins: fc.nat(9).map((n) => n === 0),
+  clearsRange: fc.nat(9).map((n) => n === 0),
   from: anyKey,
   width: fc.integer({ min: 1, max: keyCount }),
   lengthMax: fc.integer({ min: 1, max: 8 }),
@@ -56,15 +63,15 @@ describe('D81: a RocksDB snapshot within one slot', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('keeps its keys and pages through any writes, also if it is pinned between them', async () => {
+  it('keeps its keys and pages through any writes, also if a range is cleared between them', async () => {
     const anyState = fc.array(anyValue, { minLength: keyCount, maxLength: keyCount });
     await fc.assert(
       fc.asyncProperty(anyState, fc.array(anyStep), async (state, steps) => {
         await write([...state.entries()]);
         const view = engine.openSnapshot(range);
-        for (const { changes, pins, from, width, lengthMax, reverse } of steps) {
+        for (const { changes, clearsRange, from, width, lengthMax, reverse } of steps) {
           await write(changes);
-          if (pins) await engine.clear({ start: toKey(from), end: toKey(from + 1) });
+          if (clearsRange) await engine.clear({ start: toKey(from), end: toKey(from + 1) });
           const to = Math.min(from + width, keyCount);
           const expected = state.flatMap((value, n) =>
             value && n >= from && n < to ? formatPair({ key: toKey(n), value }) : [],
@@ -81,8 +88,28 @@ describe('D81: a RocksDB snapshot within one slot', () => {
     );
   });
 
+  it('opens iterators only for a task that may write in its range', async () => {
+    await write([[0, Buffer.of(1)]]);
+    const view = engine.openSnapshot(range);
+    const deleteKeys: EngineTask<readonly Uint8Array[], void> = {
+      module: import.meta.url,
+      name: 'deleteKeys',
+      run: (store, keys) => keys.forEach((key) => store.delete(key)),
+    };
+    const otherSlot = instanceRange(prefix, { slot: 8, instance: 0 });
+    await engine.runTask(deleteKeys, [], { range, writtenRanges: [], bytes: 0 });
+    await engine.runTask(deleteKeys, [otherSlot.start], { range: otherSlot, bytes: 0 });
+    expect(countIterators()).to.equal(0);
+    await engine.runTask(deleteKeys, [toKey(0)], {
+      range,
+      writtenRanges: [otherSlot, range],
+      bytes: 0,
+    });
+    expect(toHex(view.get(toKey(0)))).to.equal('01');
+  });
+
   it('opens no iterator over its whole range until its undo log is full', async () => {
-    const large = Buffer.alloc(undoBytesMax / 2);
+    const large = Buffer.alloc(undoLogBytesMax / 2);
     await write([0, 1, 2].map((n) => [n, large]));
     const view = engine.openSnapshot(range);
     await write([[0, undefined]]);

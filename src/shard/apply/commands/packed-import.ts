@@ -9,6 +9,7 @@
  *   between, the replay accepts the same parts, overwrites the same records, and counts them once.
  */
 import {
+  instanceRange,
   KeyKind,
   slotKey,
   stateMachineRange,
@@ -74,7 +75,8 @@ export async function importPackedChunk(
   }
   if (accepted.length === 0) return;
   const { prefix } = state;
-  const work = { range: stateMachineRange(prefix), bytes: records.length };
+  const writtenRanges = accepted.map((part) => instanceRange(prefix, part));
+  const work = { range: stateMachineRange(prefix), writtenRanges, bytes: records.length };
   for (const totals of await engine.runTask(storeParts, { prefix, parts: accepted, records }, work))
     addPartTotals(state, totals);
 }

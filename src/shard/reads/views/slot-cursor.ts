@@ -5,6 +5,7 @@
  */
 import {
   decodeSlotKey,
+  fullPageBytesMin,
   KeyKind,
   kindRange,
   slotKey,
@@ -12,14 +13,11 @@ import {
   type SlotInstance,
   type SnapshotPageOptions,
 } from '../../../../storage/index.js';
-import { KiB } from '../../../bytes.js';
 import { resumeInterval, type KeyInterval } from '../../../slots/key-interval.js';
 import type { Slot } from '../../../slots/slot.js';
 
 /** The memory that a buffered record takes besides its key and value. */
 const recordOverheadBytes = 100;
-/** The engine shortens only pages that are larger than this, so a smaller short page is the last. */
-const fullPageBytesMin = 256 * KiB;
 const pageLengthMax = 512;
 
 /** The state that the cursors of one view share. */

@@ -5,7 +5,7 @@
  * number that the reply reports or the request names. For example, if a put is applied between two
  * queries of a script, the second one is answered with `changed`.
  */
-import { decodeSlotKey, kindRange, slotKey } from '../../../../storage/index.js';
+import { decodeSlotKey, kindRange, readPageInSteps, slotKey } from '../../../../storage/index.js';
 import { MiB } from '../../../bytes.js';
 import { hasFeature } from '../../../config/level.js';
 import { KvError } from '../../../errors.js';
@@ -205,9 +205,10 @@ export class ParticipantReader {
     await engine.prefetchPage?.(() => page);
     const view = engine.openSnapshot({ start, end });
     try {
-      const pairs = view
-        .page(page)
-        .map(({ key, value }) => ({ key: decodeSlotKey(key).userKey, value }));
+      const pairs = (await readPageInSteps(view, page)).map(({ key, value }) => ({
+        key: decodeSlotKey(key).userKey,
+        value,
+      }));
       return { kind: 'page', pairs };
     } finally {
       view.close();

@@ -1,0 +1,49 @@
+/**
+ * A random sample of the recently deleted keys, which shows where RocksDB has many tombstones.
+ *
+ * An iterator skips all tombstones up to the next live key in one synchronous call. Each takes 0.4 µs,
+ * or 7 µs in reverse while it is in a memtable. Only the iterator's bounds can end that call sooner,
+ * so a read divides its range at sampled keys, into *segments* of about 4,000 tombstones (R83).
+ *
+ * The sample affects only speed, because any key is a correct place to divide a range.
+ */
+import type { SnapshotPageOptions } from '../engine.js';
+import { countKeysBelow, fromKeyText, toKeyText } from '../key-text.js';
+
+const deletesPerSample = 512;
+const samplesPerSegment = 8;
+/** The sample covers the last four million deletes. */
+const samplesMax = 8192;
+/** Longer keys are truncated, which limits the sample to 8 MiB. */
+const sampleBytesMax = 1024;
+
+export class TombstoneSamples {
+  private readonly sorted: string[] = [];
+  private readonly oldestFirst = new Set<string>();
+
+  /** Called for every deleted key. `hash` is the key's `hashKey`. */
+  recordDelete(key: Uint8Array, hash: number): void {
+    if (hash % deletesPerSample !== 0) return;
+    const { sorted, oldestFirst } = this;
+    const text = toKeyText(key.subarray(0, sampleBytesMax));
+    if (!oldestFirst.delete(text)) sorted.splice(countKeysBelow(sorted, text), 0, text);
+    const [oldest = text] = oldestFirst.add(text);
+    if (oldestFirst.size <= samplesMax) return;
+    oldestFirst.delete(oldest);
+    sorted.splice(countKeysBelow(sorted, oldest), 1);
+  }
+
+  /**
+   * Returns the key that separates a range's first segment, in reading order, from the rest. Returns
+   * undefined if the range is a single segment.
+   */
+  findSplitKey(range: Omit<SnapshotPageOptions, 'lengthMax'>): Uint8Array | undefined {
+    const { sorted } = this;
+    if (sorted.length <= samplesPerSegment) return undefined;
+    const from = countKeysBelow(sorted, toKeyText(range.start));
+    const to = countKeysBelow(sorted, toKeyText(range.end));
+    if (to - from <= samplesPerSegment) return undefined;
+    const at = range.reverse === true ? to - samplesPerSegment : from + samplesPerSegment;
+    return fromKeyText(sorted[at] ?? '');
+  }
+}

@@ -1,0 +1,128 @@
+import { expect } from 'chai';
+import fc from 'fast-check';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { KiB, MiB } from '../../../src/bytes.js';
+import { collectionIdBytes } from '../../../src/shard/values/element-codec.js';
+import { ElementReader } from '../../../src/shard/values/stored-elements.js';
+import {
+  instanceRange,
+  KeyKind,
+  readPageInSteps,
+  RocksEngine,
+  slotKey,
+  type Pair,
+} from '../../../storage/index.js';
+import { TombstoneSamples } from '../../../storage/reads/tombstone-samples.js';
+
+const prefix = Buffer.alloc(8, 1);
+const slotInstance = { slot: 7, instance: 0 };
+const range = instanceRange(prefix, slotInstance);
+const collectionId = Buffer.alloc(collectionIdBytes, 1);
+const toId = (n: number): Buffer => Buffer.from(String(n).padStart(6, '0'));
+const toKey = (n: number): Uint8Array =>
+  slotKey(prefix, slotInstance, KeyKind.score, Buffer.concat([collectionId, toId(n)]));
+const toNumber = ({ value }: Pair): number => Number(Buffer.from(value.subarray(0, 6)).toString());
+
+describe('R83: a page read across many tombstones', () => {
+  const all = Array.from({ length: 20_000 }, (_, n) => n);
+  const live = all.filter((n) => n % 6000 < 3);
+  let directory: string;
+  let engine: RocksEngine;
+
+  async function write(keys: readonly number[], valueBytes: number | 'delete'): Promise<void> {
+    const batch = engine.batch();
+    for (const n of keys)
+      if (valueBytes === 'delete') batch.delete(toKey(n));
+      else batch.put(toKey(n), Buffer.alloc(valueBytes, toId(n)));
+    await engine.write(batch, { sync: false });
+  }
+
+  beforeEach(async () => {
+    directory = mkdtempSync(join(tmpdir(), 'quorate-tombstones-'));
+    engine = await RocksEngine.open({ directory, memoryBytesMax: 256 * MiB });
+    await write(all, 'delete');
+    await write(live, 6);
+  });
+
+  afterEach(async () => {
+    await engine.close();
+    rmSync(directory, { recursive: true });
+  });
+
+  it('returns the pairs of its snapshot, also after writes and a range delete', async () => {
+    const view = engine.openSnapshot(range);
+    const anyPage = fc.record({
+      from: fc.nat(7000),
+      to: fc.integer({ min: 11_000, max: all.length }),
+      lengthMax: fc.integer({ min: 1, max: live.length + 1 }),
+      reverse: fc.boolean(),
+      mayOmitKeys: fc.boolean(),
+    });
+    const isCorrect = fc.asyncProperty(anyPage, async ({ from, to, ...options }) => {
+      const expected = live.filter((n) => n >= from && n < to);
+      if (options.reverse) expected.reverse();
+      const pairs = await readPageInSteps(view, { start: toKey(from), end: toKey(to), ...options });
+      expect(pairs.map(toNumber)).to.deep.equal(expected.slice(0, options.lengthMax));
+      if (pairs.length < options.lengthMax || !options.mayOmitKeys)
+        expect(pairs.map(({ key }) => key)).to.deep.equal(pairs.map(toNumber).map(toKey));
+    });
+    await fc.assert(isCorrect, { numRuns: 20 });
+    await write([6001, 12_000], 'delete');
+    await write([5000, 9000], 6);
+    await fc.assert(isCorrect, { numRuns: 20 });
+    await engine.clear(range);
+    await fc.assert(isCorrect, { numRuns: 20 });
+  });
+
+  it('leaves out no pair if large values end it early', async () => {
+    await write([6000, 6001], 600 * KiB);
+    for (const reverse of [false, true]) {
+      const pairs = engine.openSnapshot(range).page({ ...range, reverse, lengthMax: 100 });
+      const expected = reverse ? live.toReversed() : live;
+      expect(pairs.map(toNumber)).to.deep.equal(expected.slice(0, pairs.length)).and.include(6001);
+    }
+  });
+
+  it('divides its range, and goes backward only through the first segment', () => {
+    const directions: boolean[] = [];
+    const open = engine.openNativeIterator.bind(engine);
+    engine.openNativeIterator = (bounds, reverse, ...rest) => {
+      directions.push(reverse);
+      return open(bounds, reverse, ...rest);
+    };
+    const pairs = engine.openSnapshot(range).page({ ...range, reverse: true, lengthMax: 100 });
+    expect(pairs.map(toNumber)).to.deep.equal(live.toReversed());
+    expect(directions.slice(1)).to.include(false).and.not.include(true);
+  });
+
+  it('yields to the event loop, although each of many jobs reads only a few elements', async () => {
+    const view = engine.openSnapshot(range);
+    const source = { view, prefix, slotInstance, yieldToLoop: () => Promise.resolve() };
+    let hasYielded = false;
+    setImmediate(() => (hasYielded = true));
+    const reads = Array.from({ length: 50 }, async () => {
+      const elements = new ElementReader(source).openElements(collectionId);
+      const page = { reverse: true, lengthMax: 100 };
+      await elements.prepareScorePage(page);
+      expect(elements.readScorePage(page).map(({ id }) => id)).to.deep.equal(
+        live.toReversed().map(toId),
+      );
+    });
+    const other = instanceRange(prefix, { slot: 8, instance: 0 });
+    const bystander = readPageInSteps(engine.openSnapshot(other), { ...other, lengthMax: 1 });
+    await Promise.all(reads);
+    expect(hasYielded).to.equal(true);
+    expect(bystander, 'a read of another slot returns at once').to.deep.equal([]);
+  });
+});
+
+describe('the sample of deleted keys', () => {
+  it('forgets the oldest keys when it is full', () => {
+    const samples = new TombstoneSamples();
+    for (let n = 0; n < 9000; n++) samples.recordDelete(toId(n), 0);
+    expect(samples.findSplitKey({ start: toId(0), end: toId(500) })).to.equal(undefined);
+    expect(samples.findSplitKey({ start: toId(1000), end: toId(1500) })).to.deep.equal(toId(1008));
+  });
+});
