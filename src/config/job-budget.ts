@@ -24,6 +24,12 @@ export const jobBudget = {
   milliseconds: 30_000,
 } as const;
 
+/**
+ * The longest wait for the running heavy rounds. It covers a job's time until its decision, and as
+ * much again to apply its writes. A round takes longer only if one of its shards is down.
+ */
+export const heavyRoundWaitMsMax = 2 * jobBudget.milliseconds;
+
 export type BudgetUnit = keyof typeof jobBudget;
 
 export function overBudgetError(unit: BudgetUnit, size: number): KvError {

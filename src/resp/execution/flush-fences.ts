@@ -5,6 +5,7 @@
  * Invariant (D291): a flush succeeds only if all fences were closed before its first deletion, and
  * have held until after its last. Otherwise it runs again. test/models/flush.pml is the model.
  */
+import { heavyRoundWaitMsMax } from '../../config/job-budget.js';
 import { FenceStep, type FenceShardRequest } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
@@ -14,8 +15,6 @@ import { partlyAppliedError } from './partial-failure.js';
 
 const attemptsMax = 3;
 const renewalIntervalMs = 1000;
-/** A heavy round ends within this time unless one of its shards is down. */
-const drainMsMax = 60_000;
 
 export interface FlushFencesOptions {
   readonly clock: Clock;
@@ -78,7 +77,7 @@ export class FlushFences {
   /** No fence closes until all shards are reachable and free of heavy rounds (D293). */
   private async closeFences(send: SendStep): Promise<boolean> {
     const { clock } = this.options;
-    const deadlineMs = clock.monotonicMs() + drainMsMax;
+    const deadlineMs = clock.monotonicMs() + heavyRoundWaitMsMax;
     try {
       while (clock.monotonicMs() < deadlineMs)
         if (await send(FenceStep.FENCE_DRAIN)) return await send(FenceStep.FENCE_CLOSE);
@@ -88,7 +87,7 @@ export class FlushFences {
       if (error.outcome === 'unknown') return false;
       throw error;
     }
-    throw notFencedError(`a large one did not end within ${drainMsMax / 1000} s`);
+    throw notFencedError(`a large one did not end within ${heavyRoundWaitMsMax / 1000} s`);
   }
 }
 

@@ -3,6 +3,7 @@
  * at one moment, but the cluster is not. The routing table is only a hint: each shard's own log says
  * which slots it owns, and the views are reopened until each slot has exactly one owner (D155).
  */
+import { heavyRoundWaitMsMax } from '../../config/job-budget.js';
 import { KiB } from '../../bytes.js';
 import { KvError, noClusterMessage } from '../../errors.js';
 import type { ClusterView } from '../../cluster/cluster-view.js';
@@ -36,8 +37,6 @@ import {
 const smallRangeBytesMax = 64 * KiB;
 const retryDelayMs = 15;
 const retryTimeoutMs = 5000;
-/** A view waits this long for large transactions that make progress. */
-const inUseTimeoutMs = 60_000;
 /** A local replica that has no read index after this time may be cut off, so another is asked. */
 const localOpenMsMax = 2000;
 
@@ -135,7 +134,7 @@ export class RangeViews {
   private async openConsistent(query: RangeQuery, call: ViewCall): Promise<RangeView> {
     const { clock } = this.options;
     let untilMs = clock.monotonicMs() + retryTimeoutMs;
-    const latestMs = clock.monotonicMs() + inUseTimeoutMs;
+    const latestMs = clock.monotonicMs() + heavyRoundWaitMsMax;
     const hints: Hints = {
       isRetry: false,
       spansSlots: findIntervalSlot(query.range) === undefined,

@@ -34,11 +34,13 @@ class WriteSetSize {
   keyBytes = 0;
   private largestBytes = 0;
 
-  add(mutation: Mutation, bytes = measureMutation(mutation)): void {
+  add(mutation: Mutation, keptBytes = 0): void {
+    const keyBytes = mutation.kind === 'put' ? 0 : mutation.key.length;
+    const bytes = measureMutation(mutation, keptBytes) - keyBytes;
     this.records++;
     if (mutation.kind === 'put' || mutation.kind === 'take') this.elements++;
     this.bytes += bytes;
-    if (mutation.kind !== 'put') this.keyBytes += mutation.key.length;
+    this.keyBytes += keyBytes;
     this.largestBytes = Math.max(this.largestBytes, bytes);
   }
 
@@ -157,9 +159,9 @@ export class WriteSetBuilder {
     });
   }
 
-  private add(writeSet: Mutation[], mutation: Mutation, bytes?: number): void {
+  private add(writeSet: Mutation[], mutation: Mutation, keptBytes?: number): void {
     writeSet.push(mutation);
-    this.size.add(mutation, bytes);
+    this.size.add(mutation, keptBytes);
     this.checkSize(this.size);
   }
 }
@@ -211,7 +213,21 @@ function overOneEntryError(unit: 'bytes' | 'elements', size: number): KvError {
   );
 }
 
-function measureMutation(mutation: Mutation): number {
-  if (mutation.kind === 'store') return mutation.value.length;
-  return mutation.kind === 'put' ? mutation.key.length + mutation.content.length : 0;
+/**
+ * Returns the size of a mutation's key and data. A new expiry rewrites the whole value, which a
+ * migration must then send, so the caller passes the size of that value as `keptBytes`.
+ */
+export function measureMutation(mutation: Mutation, keptBytes: number): number {
+  const { key } = mutation;
+  switch (mutation.kind) {
+    case 'store':
+      return key.length + mutation.value.length;
+    case 'put':
+      return key.length + mutation.content.length;
+    case 'expiry':
+      return key.length + keptBytes;
+    case 'remove':
+    case 'take':
+      return key.length;
+  }
 }

@@ -5,6 +5,7 @@ import { isElementMutation, type Mutation } from '../../apply/commands/optimisti
 import { isTransient, listCollectionIds } from '../../apply/state/stored-values.js';
 import type { Part, PartChange } from '../../apply/transactions/part.js';
 import type { Piece } from '../../apply/transactions/stage.js';
+import { measureMutation } from '../../executor/write-set.js';
 import { toMapKey } from '../../values/packed.js';
 import type { RoundReader } from '../job.js';
 
@@ -24,26 +25,19 @@ export function arePartsWithin(parts: readonly Part[], size: Size, keys: KeyFind
     for (const { writeSet } of changes) {
       writes += writeSet.length;
       if (writes > size.records) return false;
-      for (const mutation of writeSet) bytes += measureMutation(mutation, keys);
+      bytes += measureWriteSet(writeSet, keys);
     }
   }
   return bytes <= size.bytes;
 }
 
-function measureMutation(mutation: Mutation, keys: KeyFinder): number {
-  const { key } = mutation;
-  switch (mutation.kind) {
-    case 'store':
-      return key.length + mutation.value.length;
-    case 'put':
-      return key.length + mutation.content.length;
-    // A new expiry rewrites the whole value, which a migration must then send.
-    case 'expiry':
-      return key.length + (keys.find(key)?.record?.length ?? 0);
-    case 'remove':
-    case 'take':
-      return key.length;
+function measureWriteSet(writeSet: readonly Mutation[], keys: KeyFinder): number {
+  let bytes = 0;
+  for (const mutation of writeSet) {
+    const kept = mutation.kind === 'expiry' ? keys.find(mutation.key)?.record : undefined;
+    bytes += measureMutation(mutation, kept?.length ?? 0);
   }
+  return bytes;
 }
 
 export interface CutOptions {
@@ -64,7 +58,7 @@ export function* cutIntoPieces(
     for (const change of part.changes) {
       const live = listCollectionIds(change.writeSet);
       for (const unit of needsWholeChanges ? [change] : listUnits(change)) {
-        const bytes = unit.writeSet.reduce((sum, each) => sum + measureMutation(each, keys), 0);
+        const bytes = measureWriteSet(unit.writeSet, keys);
         if (!builder.hasRoom({ records: unit.writeSet.length, bytes }, size)) {
           yield { piece: builder.build(), isLast: false };
           builder = new PieceBuilder();

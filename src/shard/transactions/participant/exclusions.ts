@@ -2,6 +2,7 @@
  * Keeps rounds away from slots that a migration step, a flush or a backup needs, and tells it when
  * the rounds that already hold one have ended.
  */
+import { heavyRoundWaitMsMax } from '../../../config/job-budget.js';
 import type { KvError } from '../../../errors.js';
 import type { Cancel, Clock } from '../../../observe/clock.js';
 import type { Slot } from '../../../slots/slot.js';
@@ -41,9 +42,6 @@ export interface ExclusionsOptions {
   readonly onEnd: () => void;
 }
 
-/** The longest wait for heavy rounds: the time that a job has until its decision, and its finish. */
-const heavyWaitMsMax = 60_000;
-
 export class Exclusions {
   private readonly options: ExclusionsOptions;
   private readonly active = new Set<ActiveExclusion>();
@@ -66,7 +64,7 @@ export class Exclusions {
       };
     });
     this.active.add(exclusion);
-    this.limitWait(exclusion, scope === 'heavy' ? heavyWaitMsMax : slotWaitMsMax);
+    this.limitWait(exclusion, scope === 'heavy' ? heavyRoundWaitMsMax : slotWaitMsMax);
     // A follower proposes nothing, so its caller fails without waiting.
     if (!this.options.isLeading()) exclusion.settle?.();
     const end = (): void => {
