@@ -1,16 +1,17 @@
 /**
  * Keeps the open snapshots of the RocksDB engine from seeing a write.
  *
- * A snapshot within one slot saves the old values of what is written there. Pinning iterators would be
- * simpler, but their bounds are those of the whole snapshot. They would walk the tombstones of a deleted
- * neighbouring collection, which takes seconds in reverse. Wider snapshots are pinned.
+ * A snapshot within one slot saves the old values of the written keys in its undo log. A wider snapshot
+ * opens RocksDB iterators before the write, and holds them until it is closed. That is simpler, but
+ * such iterators span the whole snapshot. A read may then have to skip the tombstones of a neighbouring
+ * deleted collection, which takes seconds in reverse.
  */
 import { getSlotOrder, isWithinOneSlot } from './keys.js';
 import type { EngineOperation } from './operation-list.js';
 import type { RocksSnapshot } from './rocks-iterators.js';
 import { toKeyText } from './key-text.js';
 
-/** A snapshot whose undo log has reached this size is pinned. */
+/** Once its undo log has reached this size, a snapshot stops adding to it, and holds iterators instead. */
 export const undoLogBytesMax = 32 * 1024 * 1024;
 
 /** Call this before any of the operations takes effect. */

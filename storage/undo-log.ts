@@ -1,6 +1,6 @@
 /**
- * The old values of the keys that were written since an engine snapshot began. Laid over the live
- * database, they give the snapshot's state. Keys are latin1 strings, which sort like their bytes.
+ * The old values of the keys that were written since an engine snapshot began. A read gets the
+ * snapshot's state by using them in place of the current values.
  */
 import { fullPageBytesMin, type Pair, type SnapshotPageOptions } from './engine.js';
 import { countKeysBelow, fromKeyText, toKeyText } from './key-text.js';
@@ -63,7 +63,10 @@ export class UndoLog {
   }
 }
 
-/** Yields all pairs of a page's range. The pages grow, in case that many keys are new. */
+/**
+ * Yields all pairs of a page's range. The page length doubles with each read, because the caller may
+ * have to skip many keys that are newer than the snapshot.
+ */
 function* iteratePairs(
   first: SnapshotPageOptions,
   read: (page: SnapshotPageOptions) => readonly Pair[],

@@ -81,7 +81,7 @@ export const lockGateMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'view-between-pieces',
     breaks: 'A range shows half of a large transaction (D294)',
     file: 'src/shard/reads/views/shard-view.ts',
-    find: 'gate.requireWholeCommits(isInRange);',
+    find: 'gate.requireNoPartialCommit(isInRange);',
     replace: '',
     checks: [tests('shard/transactions/staged-reads')],
   },

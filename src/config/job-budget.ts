@@ -10,8 +10,8 @@ export const jobBudget = {
   /** The keys that a job declares or finds, and the commands of a MULTI block. */
   keys: 65_536,
   /**
-   * The undeclared keys that a job asks for, whether or not they exist. Job queues name about six
-   * keys for each job that they remove, and most of those are absent.
+   * The undeclared keys that a job asks for, whether or not they exist. Task queue libraries look up
+   * about six keys for each task that they remove, and most of those keys are absent.
    */
   lookups: 400_000,
   /** The commands that a script calls. */

@@ -15,7 +15,7 @@ import {
 } from '../../raft/index.js';
 import { putAppliedMarker } from '../../storage/index.js';
 import { splitIntoBatches } from './apply-batches.js';
-import { smallBatchBytesMax, stepBytes } from './apply-turns.js';
+import { smallBatchBytesMax, resumeCostBytes } from './apply-turns.js';
 import type { GroupContext } from './group-context.js';
 import type { ProposeOutcome } from './group.js';
 import type { StateHashes } from './state-hashes.js';
@@ -197,7 +197,7 @@ export class Applier<R> {
 
   private readonly yieldToEventLoop = async (): Promise<void> => {
     await this.awaitNextTick();
-    await this.driver.dependencies.applyTurns.wait(stepBytes, this.awaitNextTick);
+    await this.driver.dependencies.applyTurns.wait(resumeCostBytes, this.awaitNextTick);
   };
 
   private readonly awaitNextTick = async (): Promise<void> => {

@@ -8,8 +8,11 @@ import type { Clock } from '../observe/clock.js';
 
 export const smallBatchBytesMax = 4 * KiB;
 const tickBytesMax = 64 * KiB;
-/** The charge for one step of a state machine. No batch costs more, because it yields by itself. */
-export const stepBytes = tickBytesMax / 2;
+/**
+ * The bytes that are charged to the tick's budget when a state machine resumes after a yield. A new
+ * batch is charged its size, but at most this, because a larger one yields and is then charged again.
+ */
+export const resumeCostBytes = tickBytesMax / 2;
 
 export class ApplyTurns {
   private tickBytes = 0;
@@ -31,6 +34,6 @@ export class ApplyTurns {
       this.waiting.delete(ticket);
     }
     if (this.tickBytes === 0) this.clock.atEndOfTick(() => (this.tickBytes = 0));
-    this.tickBytes += Math.min(bytes, stepBytes);
+    this.tickBytes += Math.min(bytes, resumeCostBytes);
   }
 }

@@ -42,7 +42,10 @@ export class GroupTicker {
     this.ticksCountedUntilMs = dependencies.clock.monotonicMs();
   }
 
-  /** While the leader reports stalls, a follower misses every second tick (R82). */
+  /**
+   * While the leader reports stalls, a follower skips every second Raft tick, which doubles its
+   * election timeout (R82).
+   */
   tick(isLeaderStalling: boolean): void {
     const isMissed = isLeaderStalling && this.ticks % 2 === 1;
     this.accountElapsedTime(isMissed ? 0 : 1);

@@ -14,7 +14,7 @@ import type { QueueSample } from '../observe/metrics.js';
 const unneededBytesMax = 64 * KiB;
 /** After a restart, every group may have to read its log, on this node and on the leaders. */
 const concurrentReadsMax = 16;
-/** The part of a group's room for proposals that the writes of clients may fill. */
+/** Client writes may fill this fraction of a group's limits on pending proposals. */
 export const backloggedShare = 7 / 8;
 
 export type LogMemoryLimits = Pick<
@@ -117,7 +117,10 @@ export class ReplicaMemory {
     return this.node.entryCache.pinnedBytes + this.countDeferredBytes();
   }
 
-  /** Returns the used part of the room for proposals, of which the group may have `groupBytesMax`. */
+  /**
+   * Returns the size of the pending proposals as a fraction of their limit, which is at most
+   * `groupBytesMax`.
+   */
   measurePendingShare(groupBytesMax: number): number {
     return this.pendingBytes / Math.min(this.pending.bytesMax, groupBytesMax);
   }

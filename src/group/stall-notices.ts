@@ -4,7 +4,8 @@
  * Shorter stalls precede it, so a node reports those to its peers, whose followers then wait twice
  * as long before they campaign.
  *
- * Invariant: a notice delays no failover after a crash, because it ends with the connection.
+ * Invariant: a notice never delays the failover after a crash, because it is discarded when the
+ * sender's connection closes.
  */
 import type { NodeId } from '../../raft/index.js';
 import type { Clock } from '../observe/clock.js';
@@ -36,7 +37,7 @@ export class StallNotices {
     return isDue;
   }
 
-  /** Called when all groups are idle, so that the gap until the next tick is no stall. */
+  /** Called when all groups are idle, so that the gap until the next tick does not count as a stall. */
   onTicksStopped(): void {
     this.nextTickAtMs = Infinity;
   }

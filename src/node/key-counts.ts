@@ -63,7 +63,10 @@ export class KeyCounts {
     return this.retryWhileInUse(withExpiring, () => this.leaderCalls.call('shardFigures', request));
   }
 
-  /** Repeats a count that has waited for a large transaction. INFO uses its last counts instead. */
+  /**
+   * Retries a count while a large transaction holds slots of the shard. A count for INFO is not
+   * retried, because INFO can show its previous counts.
+   */
   private async retryWhileInUse(
     isForInfo: boolean,
     count: () => Promise<ShardKeys>,

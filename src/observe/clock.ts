@@ -71,7 +71,10 @@ export function createStopwatch(clock: Clock): Pick<Clock, 'monotonicMs'> {
   return clock === systemClock ? { monotonicMs: () => performance.now() } : clock;
 }
 
-/** Returns the total time for which the event loop has waited for work. Simulated time passes only then. */
+/**
+ * Returns the event loop's total idle time. With a simulated clock, all time is idle, because computing
+ * takes none.
+ */
 export function measureIdleMs(clock: Clock): number {
   return clock === systemClock ? performance.nodeTiming.idleTime : clock.monotonicMs();
 }

@@ -1,5 +1,5 @@
 /**
- * The deadline of a Redis command, whose client sends none.
+ * Gives each Redis command a deadline, because the Redis protocol has none.
  *
  * Invariant (D301): a command is reported as a failure of the cluster only if its shard has no leader.
  * For example, a SET that waits 20 s behind a large commit succeeds, whereas a GET on a node that is cut
@@ -13,19 +13,28 @@ import type { Deadlines, DeadlineWaiter } from './deadlines.js';
 import { retryDelayMs } from './retry-window.js';
 import type { CallContext } from './unary.js';
 
-/** Covers the longest job and its finish, and leaves time to ask for the job's receipt (D140). */
+/**
+ * The timeout is long enough to execute and apply the longest job, and short enough to look up the
+ * job's receipt afterwards (D140).
+ */
 export const commandTimeoutMs = jobBudget.milliseconds + 15_000;
-/** A command fails when two consecutive checks find no leader. One might merely meet an election. */
+/**
+ * A command fails when two consecutive checks find no leader. A single check might coincide with an
+ * ordinary election.
+ */
 const leaderCheckMs = 5000;
 const clientCheckMs = 250;
 
 export interface CommandWait {
   /** Returns false if this node knows that the command's shard has no leader. */
   readonly hasLeader: () => boolean;
-  /** Returns true if the command should stop, because nobody waits for it. It must have no effect. */
+  /**
+   * Returns true if the client has disconnected, which cancels the command. Set this only for read-only
+   * commands, because the cancellation reports that nothing was applied.
+   */
   readonly isAbandoned?: (() => boolean) | undefined;
   readonly timeoutMs?: number | undefined;
-  /** The time for which a blocking command waits anyway, with or without a leader. */
+  /** The timeout of a blocking command. The checks for a leader begin only after it. */
   readonly blockingMs?: number | undefined;
 }
 
@@ -74,7 +83,10 @@ export class CommandDeadline implements DeadlineWaiter {
     this.timers.deadlines.remove(this);
   }
 
-  /** Ends the command. If it has waited for its slot all the time, its error must not invite a retry. */
+  /**
+   * Rejects the command. If it has used up its time waiting for its slot, the error becomes a timeout,
+   * which clients do not retry.
+   */
   fail(error: KvError): void {
     this.end();
     const giveUpMs = findGiveUpMs(this.startMs, this.startMs + commandTimeoutMs);

@@ -118,7 +118,10 @@ export interface RequestContext {
   readonly wantPositions: boolean;
   /** The time for which the request is retried; see retry-window.ts. */
   readonly retryTimeoutMs?: number;
-  /** True if a full queue is retried too, because the client would not do that. */
+  /**
+   * True if this node also retries the request after a full queue has refused it, because the client
+   * would not.
+   */
   readonly waitsForRoom?: boolean;
 }
 

@@ -495,8 +495,8 @@ function shouldRetry(
   error: KvError,
   { call, redirect, spansSlots = false, waitsForRoom = false }: RoutedRequest,
 ): boolean {
-  const mayPass = isTransientError(error) || (waitsForRoom && isQueueFull(error));
-  if (!mayPass || call.ended || isLeftToCaller(error, call)) return false;
+  const isRetryable = isTransientError(error) || (waitsForRoom && isQueueFull(error));
+  if (!isRetryable || call.ended || isLeftToCaller(error, call)) return false;
   // A migrating slot must not delay the rest of its batch; the client retries its keys separately.
   if (spansSlots && isRoutingError(error)) return false;
   // Only the first node retries a forwarded request (rule D41). A client that asked for redirects

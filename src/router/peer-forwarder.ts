@@ -67,7 +67,10 @@ export const unsentBytesMax = 256 * KiB;
  * delays heartbeats no more than the log entry that it becomes.
  */
 export const unsentPeerCallBytesMax = 16 * MiB;
-/** `finish`, `status` and the renewal of a reservation are small, and have room beyond that (D304). */
+/**
+ * Small calls may exceed that limit by a reserve, so that `finish`, `status` and reservation renewals
+ * pass a congested connection (D304).
+ */
 const [smallCallBytesMax, smallCallReserveBytes] = [KiB, 16 * MiB];
 
 /**

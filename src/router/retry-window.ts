@@ -12,15 +12,21 @@ import { findGiveUpMs } from '../wire/give-up-time.js';
 
 /** The delay between two attempts of a request. */
 export const retryDelayMs = 15;
-/** The longer delay after a full queue, to which each attempt adds load. */
+/** The delay after a full queue has refused the request. It is longer, because each attempt adds load. */
 export const fullQueueDelayMs = 100;
 const windowMsDefault = 5000;
-/** A request that meets an election or a slot's handover late is still retried for this long. */
+/**
+ * If an election or a slot's handover begins near the end of the window, the request is still retried
+ * for this long.
+ */
 const graceMsMax = 1500;
 /** A leader refuses a stuck request sooner than this, so a longer attempt has made progress. */
 const stuckAttemptMsMax = slotWaitMsMax + 2000;
 
-/** A slot is `inUse` by work that is alive, whereas a `locked` one may wait for a dead coordinator. */
+/**
+ * The reason for a failed attempt. `inUse` means that the slot's holder is making progress, whereas a
+ * `locked` slot may be waiting for a dead coordinator.
+ */
 type Cause = 'noLeader' | 'moving' | 'inUse' | 'locked';
 
 export class RetryWindow {
@@ -52,7 +58,10 @@ export class RetryWindow {
   }
 }
 
-/** Only the message tells held slots apart, because released clients retry them by the code KV_MOVING. */
+/**
+ * Classifies an error. Moving, locked and in-use slots differ only in the message, because released
+ * clients need the code KV_MOVING to retry them.
+ */
 function findCause(error: KvError): Cause {
   const { code, message } = error;
   if (code === 'KV_UNAVAILABLE' || code === 'KV_NOT_LEADER') return 'noLeader';

@@ -74,7 +74,8 @@ export class ShardCommands {
     const fence = `pin ${step.pin}`;
     return this.proposeWhenUnlocked(fence, slots, (ms) => encodePinCommand(step, ms)).finally(
       () => {
-        // The pin's keys are not served until its last step, so no heavy round may get in between.
+        // The fence stays until the pin's last step. The pin's keys are unavailable until then, so no
+        // heavy round may delay the steps.
         if (step.kind === 'pinned' || step.kind === 'unpinned') this.options.fences.end(fence);
       },
     );

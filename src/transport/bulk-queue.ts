@@ -3,12 +3,13 @@
  * votes and read indexes overtake them (R80).
  *
  * Invariant: the appends of one group keep their order, and so do the frames of the call channel. These
- * lanes take turns. For example, a put to one shard waits for one of another shard's 16 large appends.
+ * queues, called lanes, are served round-robin. For example, if another shard has 16 large appends
+ * queued, a put waits for only one of them.
  */
 import type { GroupId } from '../../raft/index.js';
 import type { GroupMessage } from './transport.js';
 
-export type Bulk =
+export type BulkMessage =
   | { readonly kind: 'append'; readonly append: GroupMessage }
   | { readonly kind: 'calls'; readonly frame: Buffer; readonly onSent: () => void };
 
@@ -18,13 +19,13 @@ const overheadBytes = 64;
 export class BulkQueue {
   bytes = 0;
   /** The lanes that are not empty, in the order of their turns. */
-  private readonly lanes = new Map<GroupId | 'calls', Bulk[]>();
+  private readonly lanes = new Map<GroupId | 'calls', BulkMessage[]>();
 
   get isEmpty(): boolean {
     return this.lanes.size === 0;
   }
 
-  add(bulk: Bulk): void {
+  add(bulk: BulkMessage): void {
     const name = bulk.kind === 'append' ? bulk.append.group : 'calls';
     const lane = this.lanes.get(name) ?? [];
     const last = lane.at(-1);
@@ -37,7 +38,7 @@ export class BulkQueue {
     this.lanes.set(name, lane);
   }
 
-  take(): Bulk | undefined {
+  take(): BulkMessage | undefined {
     const [first] = this.lanes;
     if (first === undefined) return undefined;
     const [name, lane] = first;
@@ -49,15 +50,18 @@ export class BulkQueue {
   }
 }
 
-/** A leader repeats its probe whenever a heartbeat has overtaken it, and only the latest is needed. */
-function supersedes(next: Bulk, last: Bulk): boolean {
+/**
+ * Returns true if `next` makes the queued append `last` redundant. A leader that probes a follower's
+ * log resends its append whenever a heartbeat has overtaken it, and only the latest is needed.
+ */
+function supersedes(next: BulkMessage, last: BulkMessage): boolean {
   if (next.kind !== 'append' || last.kind !== 'append') return false;
   const [newer, older] = [next.append.message, last.append.message];
   if (newer.type !== 'append' || older.type !== 'append' || newer.to !== older.to) return false;
   return newer.prevIndex === older.prevIndex && newer.entries.length >= older.entries.length;
 }
 
-function measureBytes(bulk: Bulk): number {
+function measureBytes(bulk: BulkMessage): number {
   if (bulk.kind === 'calls') return bulk.frame.length;
   const { message } = bulk.append;
   const entries = message.type === 'append' ? message.entries : [];

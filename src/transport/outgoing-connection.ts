@@ -35,7 +35,10 @@ import {
 import { encodeMessage, MalformedMessage, decodeOrReject } from './message-codec.js';
 import type { GroupMessage, PeerState } from './transport.js';
 
-/** Bulk waits while this much is unsent, which bounds what a heartbeat has to wait for (R80). */
+/**
+ * Appends and forwarded requests are queued while the socket has this many unsent bytes, which bounds
+ * the delay of a heartbeat (R80).
+ */
 const congestedBytes = MiB;
 
 export interface PeerAddress {
@@ -180,7 +183,10 @@ export class OutgoingConnection {
     if (!this.bulk.isEmpty) this.sendBulk();
   }
 
-  /** Sends waiting bulk until the socket is congested, whose `drain` event then continues. */
+  /**
+   * Sends queued appends and requests until the socket is congested. Its `drain` event resumes the
+   * sending.
+   */
   private sendBulk(): void {
     while (!this.bulk.isEmpty && !this.isCongested) {
       const next = this.bulk.take();

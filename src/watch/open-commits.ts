@@ -8,11 +8,17 @@
 import { jobBudget } from '../config/job-budget.js';
 import type { TrackEntry } from './page-shares.js';
 
-/** Transactions may overlap without end, so a token follows after this much, to bound a client's memory. */
+/**
+ * After this many bytes of events, a resume token is sent anyway. Overlapping transactions could
+ * otherwise make a client buffer events without limit.
+ */
 const withheldBytesMax = 2 * jobBudget.bytes;
 
 export class OpenCommits {
-  /** There are few, because each coordinator runs one large transaction at a time. */
+  /**
+   * The partly delivered transactions. An array suffices, because each coordinator runs one large
+   * transaction at a time.
+   */
   private commits: readonly { readonly shard: number; readonly round: string }[] = [];
   private withheldBytes = 0;
 

@@ -162,7 +162,8 @@ export class ShardMerge {
     // A shard without a limit has handed its slots over, and their new shard waits for those events.
     const limited = this.tracks.filter(({ feed }) => shards.has(feed.shard));
     const hasArrived = (track: Track): boolean => track.position >= this.findLastIndex(track);
-    // A view never divides a large transaction, so only a shard without a limit can be within one.
+    // A track's limit is the log index of a view, which is never in the middle of a large transaction.
+    // So only a track without a limit can be unfinished.
     const isUnfinished = (track: Track): boolean =>
       !limited.includes(track) && this.openCommits.hasShard(track.feed.shard);
     if (limited.some(({ feed }) => feed.generation !== shards.get(feed.shard)?.generation))
@@ -201,7 +202,8 @@ export class ShardMerge {
       }
       track.index = first.index;
       page.delivered++;
-      // The watcher of a single key has all that concerns it after one piece.
+      // Only a prefix watch waits for the last piece, because the change of a single key is within one
+      // piece.
       if (this.owner.subscription.prefix) openCommits.onEntry(track.feed.shard, first);
       if (pass !== undefined) pass();
       else if (openCommits.isEmpty)

@@ -35,7 +35,7 @@ export async function encodeLargeReply(
   }
   const encoded = Buffer.allocUnsafe(parts.reduce((sum, { length }) => sum + length, 0));
   let offset = encoded.length;
-  // Copying from the end frees each part at once.
+  // The parts are popped from the end, so that each can be garbage-collected as soon as it is copied.
   for (let part = parts.pop(); part !== undefined; part = parts.pop()) {
     offset -= part.length;
     encoded.set(part, offset);

@@ -1,6 +1,6 @@
 import { setImmediate as nextTick } from 'node:timers/promises';
 import { expect } from 'chai';
-import { ApplyTurns, stepBytes } from '../../src/group/apply-turns.js';
+import { ApplyTurns, resumeCostBytes } from '../../src/group/apply-turns.js';
 import { HeldTicks } from '../support/manual-clock.js';
 
 describe('the large apply batches of several groups', () => {
@@ -10,7 +10,10 @@ describe('the large apply batches of several groups', () => {
     let steps = '';
     const apply = async (group: string): Promise<void> => {
       for (let step = 0; step < 2; step++) {
-        await turns.wait(stepBytes, group === 'x' ? () => Promise.reject(new Error()) : nextTick);
+        await turns.wait(
+          resumeCostBytes,
+          group === 'x' ? () => Promise.reject(new Error()) : nextTick,
+        );
         steps += group;
       }
     };

@@ -21,7 +21,7 @@ describe('the key counts of a shard', () => {
 
   const createCounter = ({ machine }: Replica): KeyCounter =>
     new KeyCounter({
-      gate: { waitForLocks: () => Promise.resolve(), requireWholeCommits: () => undefined },
+      gate: { waitForLocks: () => Promise.resolve(), requireNoPartialCommit: () => undefined },
       machine,
       clock,
       nowMs: () => 1000,

@@ -1,6 +1,6 @@
 /**
- * The program of the bystanders: clients whose small requests must stay fast. They have a process
- * of their own, so that the heavy client cannot delay them, and no retries that could hide an error.
+ * Runs the *bystanders*, which are clients whose small requests must stay fast. They have a process of
+ * their own, so that the heavy client cannot delay them, and no retries that could hide an error.
  */
 import { EventEmitter, on, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -11,7 +11,7 @@ import { GrpcConnection } from '../coordination/grpc-connection.js';
 import { RespConnection, type Words } from '../load/resp-connection.js';
 
 /** Starts the bystanders. The next message stops them, and is answered with a report per group. */
-export interface BystanderOrder {
+export interface BystanderOptions {
   readonly nodes: readonly LocalNode[];
   /** The hash tags of each group's keys. */
   readonly groups: readonly (readonly string[])[];
@@ -46,18 +46,18 @@ class BystanderGroup {
   private readonly stopping = new AbortController();
   private readonly grpc: readonly GrpcConnection[];
   private readonly redis: RespConnection[] = [];
-  private readonly order: BystanderOrder;
+  private readonly options: BystanderOptions;
   private readonly tags: readonly string[];
   private lostLeases = 0;
 
-  constructor(order: BystanderOrder, tags: readonly string[]) {
-    this.order = order;
+  constructor(options: BystanderOptions, tags: readonly string[]) {
+    this.options = options;
     this.tags = tags;
-    this.grpc = order.nodes.map(({ clientAddress }) => new GrpcConnection(clientAddress));
+    this.grpc = options.nodes.map(({ clientAddress }) => new GrpcConnection(clientAddress));
   }
 
   async start(): Promise<void> {
-    if (this.order.keepsKeys)
+    if (this.options.keepsKeys)
       await Promise.all([this.holdLease(), this.watchKey()]).catch((error: unknown) =>
         this.errors.push(`start: ${messageOf(error)}`),
       );
@@ -88,7 +88,10 @@ class BystanderGroup {
     };
   }
 
-  /** Sends one request at a time, and a last one after the stop, which would find a lost lease. */
+  /**
+   * Repeats a request until the group stops, and then sends it once more, to detect a lease that was
+   * lost at the end.
+   */
   private repeat(kind: string, intervalMs: number, send: (n: number) => Promise<unknown>): void {
     const { signal } = this.stopping;
     const stopped = once(signal, 'abort');
@@ -97,7 +100,7 @@ class BystanderGroup {
         isLast = signal.aborted;
         const startMs = performance.now();
         await send(n).catch((error: unknown) => this.errors.push(`${kind}: ${messageOf(error)}`));
-        // The requests that were due meanwhile would have waited too (coordinated omission).
+        // To correct for coordinated omission, also record the requests that were due during this one.
         for (let ms = performance.now() - startMs; ms > 0; ms -= intervalMs)
           this.waits.push({ kind, ms });
         await Promise.race([stopped, sleep(Math.max(0, startMs + intervalMs - performance.now()))]);
@@ -107,7 +110,9 @@ class BystanderGroup {
   }
 
   private repeatCommands(kind: string, build: (n: number) => readonly Words[]): void {
-    const connections = this.order.nodes.map((node) => new RespConnection(node.redisPlainAddress));
+    const connections = this.options.nodes.map(
+      (node) => new RespConnection(node.redisPlainAddress),
+    );
     this.redis.push(...connections);
     this.repeat(kind, pauseMs, (n) => pickInTurn(connections, n).run(build(n)));
   }
@@ -154,10 +159,10 @@ class BystanderGroup {
 process.on('disconnect', () => process.exit());
 let groups: readonly BystanderGroup[] = [];
 for await (const [message] of on(process, 'message')) {
-  const order = message as BystanderOrder | 'stop';
-  if (order === 'stop') process.send?.(await Promise.all(groups.map((group) => group.stop())));
+  const options = message as BystanderOptions | 'stop';
+  if (options === 'stop') process.send?.(await Promise.all(groups.map((group) => group.stop())));
   else {
-    groups = order.groups.map((tags) => new BystanderGroup(order, tags));
+    groups = options.groups.map((tags) => new BystanderGroup(options, tags));
     await Promise.all(groups.map((group) => group.start()));
     process.send?.([]);
   }

@@ -19,7 +19,7 @@ export function computeSizes(scale: number): Sizes {
   return {
     keys: shrink(jobBudget.keys - headroom),
     elements: shrink(elements),
-    // These are for elements that take two or three arguments or records each.
+    // These counts apply where one element takes two or three arguments or records.
     pairs: shrink(elements / 2),
     triples: shrink(elements / 3),
     operations: shrink(defaultLimits.batchLengthMax),
@@ -99,7 +99,8 @@ const { member, field, scored, place } = elementWords;
 export const fixtures: ReadonlyMap<string, Fixture> = new Map(
   Object.entries({
     keys: defineKeys('k:', 'keys', (key) => ['SET', key, 'v']),
-    // The TTLs end evenly over a minute, so that some end during any attempt of a transaction.
+    // The expiries are spread evenly over a minute, so that some keys expire during every attempt of a
+    // transaction.
     expiring: defineKeys('e:', 'keys', (key, n) => {
       return ['SET', key, 'v', 'PX', `${1000 + ((n * 7919) % 60_000)}`];
     }),
@@ -121,7 +122,10 @@ export const fixtures: ReadonlyMap<string, Fixture> = new Map(
   } satisfies Record<string, Fixture>),
 );
 
-/** A request leaves a fixture usable (`keep`), writes it from nothing (`new`), or spoils it (`drop`). */
+/**
+ * Describes a request's effect on a fixture: it leaves the data usable (`keep`), creates it (`new`), or
+ * makes it unusable (`drop`).
+ */
 export interface FixtureUse {
   readonly fixture: string;
   readonly effect: 'keep' | 'new' | 'drop';

@@ -77,7 +77,7 @@ const listKeys = (prefix: string, count: number): Buffer[] =>
   listScatteredKeys(prefix, count).map((key) => Buffer.from(key));
 
 const { requestBytesMax, batchLengthMax, streamsMax } = defaultLimits;
-/** With this value, the longest batch also has nearly the largest size. */
+/** The value is sized so that a batch with the most operations also nearly reaches the request size limit. */
 const value = Buffer.alloc(Math.floor(requestBytesMax / batchLengthMax) - 64, 'v');
 /** A client that names a version of the slot map may get the largest replies. */
 const largeReplyHeader = { mapVersion: 1 };
@@ -284,7 +284,7 @@ const rangeRequests = [
 const oneRecord = 'It changes one record.';
 const topologyOnly = 'Its work depends on the size of the cluster, and not on the stored data.';
 
-/** The heavy requests that cause each RPC, or the reason why it has none. */
+/** For each RPC, lists the heavy requests that exercise it, or gives the reason why it needs none. */
 export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | string>> = {
   get: [defineCall(rpc.get, 'of a large value', () => ({ key: Buffer.from('b:0') }), onBlobs)],
   put: [

@@ -1,7 +1,10 @@
 /** Divides the slots between the heavy client and the bystanders that share no slot with it. */
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
 
-/** One slot in this many is reserved, which gives each of the default eight shards two. */
+/**
+ * One slot in this many is reserved for bystanders, so each of the eight default shards has two
+ * reserved slots.
+ */
 const reservedSlotStep = 1024;
 
 export const isInReservedSlot = (key: string): boolean =>

@@ -10,7 +10,7 @@ import type { HeavyRequest, PreparedRequest } from './heavy-request.js';
 import { findHashTag, listReservedTags } from './keys.js';
 import { ObservedCluster, type Observation } from './observed-cluster.js';
 import { redisRequests } from './redis-requests.js';
-import { harmTitles, listHarm, printDetails, startTable, turnMsTarget } from './report.js';
+import { impactTitles, listImpactCells, printDetails, startTable, turnMsTarget } from './report.js';
 
 interface NeighbourOptions {
   /** The size of the requests, as a share of their limits. */
@@ -30,7 +30,7 @@ const entryNode = 3;
 const waitMsTarget = 250;
 const requestTimeoutMs = 60_000;
 /** Followers apply a write after its reply, so the measurement continues for this long. */
-const aftermathMs = 200;
+const followerApplyMs = 200;
 
 /** Shows what the bystanders see without a heavy client. */
 const control: HeavyRequest = {
@@ -51,7 +51,7 @@ async function sendRequest(request: PreparedRequest): Promise<HeavyResult> {
     sleep(requestTimeoutMs, { summary: 'no reply', isError: true }, { ref: false }),
   ]);
   const ms = performance.now() - startMs;
-  await sleep(aftermathMs);
+  await sleep(followerApplyMs);
   return { ...outcome, ms };
 }
 
@@ -80,8 +80,8 @@ class CaseRunner {
       await observed.waitForPreferredLeaders();
       const prepared = await request.prepare({ sizes, redis, grpc, cluster });
       const sharedTag = findHashTag(getDatabasePrefix(database).toString() + prepared.key);
-      const order = { groups: [this.reservedTags, [sharedTag]], keepsKeys: !isFlush };
-      const observation = await observed.observe(order, () => sendRequest(prepared));
+      const bystanderOptions = { groups: [this.reservedTags, [sharedTag]], keepsKeys: !isFlush };
+      const observation = await observed.observe(bystanderOptions, () => sendRequest(prepared));
       store.recordResult(uses, !observation.result.isError);
       if (isFlush) for (const each of this.stores.values()) each.spoilAll();
       return observation;
@@ -94,7 +94,7 @@ class CaseRunner {
 
 function listMissedTargets(request: HeavyRequest, observation: Observation<HeavyResult>): string[] {
   const { result, bystanders, turns, elections } = observation;
-  // A flush uses every slot, so no bystander is apart from it.
+  // A flush uses every slot, so the targets for bystanders on other slots do not apply.
   const apart = request.isFlush ? undefined : bystanders[0];
   return Object.entries({
     result: result.isError && request.refusal?.test(result.summary) !== true,
@@ -121,7 +121,7 @@ export async function measureNeighbours(options: NeighbourOptions): Promise<void
     console.log('Times are in ms. Bystanders are apart from the request, or share a slot with it.');
     const waitTitles = ['apart p99', 'longest', 'sharing p99', 'longest'];
     const printRow = startTable(
-      ['heavy request', 'duration', ...waitTitles, ...harmTitles, 'result'],
+      ['heavy request', 'duration', ...waitTitles, ...impactTitles, 'result'],
       Math.max(...requests.map(({ name }) => name.length)),
     );
     let passed = 0;
@@ -135,7 +135,7 @@ export async function measureNeighbours(options: NeighbourOptions): Promise<void
           request.name,
           result.ms,
           ...bystanders.flatMap(({ p99Ms, longestMs }) => [p99Ms, longestMs]),
-          ...listHarm(observation),
+          ...listImpactCells(observation),
           result.summary.slice(0, 120) +
             (missed.length > 0 ? `  MISSED: ${missed.join(', ')}` : ''),
         ]);

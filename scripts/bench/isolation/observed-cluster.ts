@@ -1,4 +1,7 @@
-/** Three default nodes, with the instruments that show what a load does to other clients. */
+/**
+ * Runs three nodes with default options, and measures the bystanders' latency, event-loop stalls and
+ * elections under a load.
+ */
 import { fork, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync } from 'node:fs';
@@ -7,7 +10,7 @@ import { tmpdir } from 'node:os';
 import { extname, join } from 'node:path';
 import { json } from 'node:stream/consumers';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
-import type { BystanderOrder, BystanderReport } from './bystanders.js';
+import type { BystanderOptions, BystanderReport } from './bystanders.js';
 import type { TurnReport } from './turn-probe.js';
 
 /** The number of shards that `--bootstrap` creates. */
@@ -75,17 +78,17 @@ export class ObservedCluster {
 
   /** Runs `load` beside the bystanders. */
   async observe<Result>(
-    order: Omit<BystanderOrder, 'nodes'>,
+    options: Omit<BystanderOptions, 'nodes'>,
     load: () => Promise<Result>,
   ): Promise<Observation<Result>> {
-    await this.takeTurns();
+    await this.collectTurnReports();
     const termsBefore = await this.sumTerms();
-    await this.askBystanders({ ...order, nodes: this.cluster.nodes });
+    await this.askBystanders({ ...options, nodes: this.cluster.nodes });
     const result = await load();
     this.cluster.assertRunning();
     const bystanders = await this.askBystanders('stop');
     const elections = (await this.sumTerms()) - termsBefore;
-    return { result, bystanders, elections, turns: await this.takeTurns() };
+    return { result, bystanders, elections, turns: await this.collectTurnReports() };
   }
 
   /** Divides the preferred leaders of all shards between the other nodes. */
@@ -99,7 +102,10 @@ export class ObservedCluster {
     await admin.changeCluster({ kind: 'setLeaders', leaders });
   }
 
-  /** After an election, a shard returns to its preferred leader, which must not count for the next load. */
+  /**
+   * After an election, leadership moves back to the preferred node. Waiting for that keeps it out of
+   * the next load's election count.
+   */
   async waitForPreferredLeaders(): Promise<void> {
     const { cluster } = this;
     const topology = await cluster.admin.topology({ timeoutMs });
@@ -109,13 +115,13 @@ export class ObservedCluster {
     });
   }
 
-  private async askBystanders(order: BystanderOrder | 'stop'): Promise<BystanderReport[]> {
-    this.bystanders.send(order);
+  private async askBystanders(options: BystanderOptions | 'stop'): Promise<BystanderReport[]> {
+    this.bystanders.send(options);
     const signal = AbortSignal.timeout(timeoutMs);
     return (await once(this.bystanders, 'message', { signal }))[0] as BystanderReport[];
   }
 
-  private takeTurns(): Promise<TurnReport[]> {
+  private collectTurnReports(): Promise<TurnReport[]> {
     const reports = this.pids.map((pid) => json(connect(join(this.directory, `${pid}.socket`))));
     // The probe produced this JSON, so it needs no validation.
     return Promise.all(reports) as Promise<TurnReport[]>;

@@ -15,12 +15,12 @@ import { warmUpSeconds } from '../warm-up.js';
 import { generate } from './fixtures.js';
 import { listReservedTags, listScatteredKeys } from './keys.js';
 import { ObservedCluster } from './observed-cluster.js';
-import { harmTitles, listHarm, printDetails, startTable } from './report.js';
+import { impactTitles, listImpactCells, printDetails, startTable } from './report.js';
 
 interface OverloadOptions {
   /** The duration of each rate. */
   readonly seconds: number;
-  /** The factor for the warm-up. */
+  /** The factor by which the duration of the warm-up is multiplied. */
   readonly scale: number;
   /** Selects the loads whose names contain one of these texts. */
   readonly steps: readonly string[] | undefined;
@@ -29,7 +29,7 @@ interface OverloadOptions {
 
 interface Load {
   readonly name: string;
-  /** A later reply is not useful. Redis commands have no deadline. */
+  /** A reply after this time does not count as useful throughput. Redis commands have no deadline. */
   readonly deadlineMs: number;
   /** The requests in flight on each connection while the capacity is measured. */
   readonly depth: number;
@@ -117,7 +117,10 @@ interface RunResult {
 
 const runTitles = ['useful p99', 'rejected', 'their p50', 'their p99', 'too late', 'unsent'];
 
-/** Runs a load at a fixed rate, or without one as fast as it is served, and awaits the recovery. */
+/**
+ * Runs a load, and waits until the cluster has recovered. The load is an open loop at `perSecond`, or a
+ * closed loop if that is undefined.
+ */
 async function runLoad(
   { cluster }: ObservedCluster,
   load: Load,
@@ -159,7 +162,7 @@ export async function measureOverload(options: OverloadOptions): Promise<void> {
     ({ name }) => steps?.some((step) => name.includes(step)) ?? true,
   );
   if (loads.length === 0) throw new Error('--steps selects no load: name Put, SET or MSET');
-  const order = { groups: [listReservedTags()], keepsKeys: true };
+  const bystanderOptions = { groups: [listReservedTags()], keepsKeys: true };
   await ObservedCluster.use(options, async (observed) => {
     console.log('Times are in ms.');
     const printRow = startTable(
@@ -170,7 +173,7 @@ export async function measureOverload(options: OverloadOptions): Promise<void> {
         'of peak',
         ...runTitles,
         'bystander p99',
-        ...harmTitles,
+        ...impactTitles,
         'recovery',
       ],
       'redis MSET, capacity'.length,
@@ -180,7 +183,7 @@ export async function measureOverload(options: OverloadOptions): Promise<void> {
       let peak = 0;
       const measure = async (label: string, rate: { perSecond?: number }): Promise<void> => {
         await observed.waitForPreferredLeaders();
-        const observation = await observed.observe(order, () =>
+        const observation = await observed.observe(bystanderOptions, () =>
           runLoad(observed, load, { seconds, ...rate }),
         );
         const { usefulPerSecond, cells, recoveryMs } = observation.result;
@@ -192,13 +195,14 @@ export async function measureOverload(options: OverloadOptions): Promise<void> {
           (usefulPerSecond / peak).toFixed(2),
           ...cells,
           ...observation.bystanders.map(({ p99Ms }) => p99Ms),
-          ...listHarm(observation),
+          ...listImpactCells(observation),
           recoveryMs,
         ]);
         printDetails(observation);
       };
       await measure('capacity', {});
-      // A first measurement that is too low must not make the later rates harmless.
+      // Each rate is a multiple of the best throughput so far, in case the first run has underestimated
+      // the capacity.
       for (const factor of [1, 2, 3]) await measure(`${factor}x`, { perSecond: factor * peak });
     }
   });

@@ -40,7 +40,7 @@ const placeholders: Readonly<Record<string, Placeholder>> = {
   scored: repeatWords('pairs', scored),
   places: repeatWords('triples', place),
   ids: repeatWords('triples', (n) => [`${n + 1}`]),
-  // A claim is slow, so it reaches the time limit of a job before the limit on records.
+  // XCLAIM gets fewer ids, because it reaches a job's time limit before the limit on records.
   'some-ids': repeatWords('triples', (n) => [`${n + 1}`], 3),
   zeros: repeatWords('keys', () => ['0']),
   channels: repeatWords('operations', (n) => [`{c}${n}`]),
@@ -81,7 +81,7 @@ function parseFixtureUse(word: string): FixtureUse | undefined {
   return { fixture, effect: effect === 'new' || effect === 'drop' ? effect : 'keep' };
 }
 
-/** Only bulk commands may have more arguments than a batch has operations. */
+/** Reduces the sizes for a command without `isBulk`, whose arguments are limited by `--batch-length-max`. */
 function limitArguments(sizes: Sizes): Sizes {
   const { elements, pairs, triples } = computeSizes((0.99 * sizes.operations) / jobBudget.records);
   return { ...sizes, keys: pairs, operations: elements, elements, pairs, triples };

@@ -22,10 +22,14 @@ export function startTable(
   return printRow;
 }
 
-export const harmTitles = ['errors', 'lost leases', 'turn', 'elections'];
+export const impactTitles = ['errors', 'lost leases', 'turn', 'elections'];
 
-/** Returns the cells for `harmTitles`. */
-export function listHarm({ bystanders, turns, elections }: Observation<unknown>): readonly Cell[] {
+/** Returns the cells for `impactTitles`. */
+export function listImpactCells({
+  bystanders,
+  turns,
+  elections,
+}: Observation<unknown>): readonly Cell[] {
   return [
     bystanders.map(({ errors }) => errors.length).join('+'),
     bystanders.map(({ lostLeases }) => lostLeases).join('+'),

@@ -1,7 +1,7 @@
 /**
- * Is loaded into a node with `--import`, and measures its event-loop turns in CPU time of the main
- * thread, which other processes do not distort. Each connection to its Unix socket gets the longest
- * turn since the previous connection. Works only on Linux.
+ * A node loads this module with `--import`. It measures the node's event-loop turns in CPU time of the
+ * main thread, which other processes do not distort. Each connection to its Unix socket gets the
+ * longest turn since the previous connection. Works only on Linux.
  */
 import { openSync, readSync } from 'node:fs';
 import { Session, type Profiler } from 'node:inspector';
@@ -87,7 +87,7 @@ function serveReports(directory: string): void {
   createServer((socket) => {
     endTurn();
     const report: TurnReport = { cpuMs: longest.cpuMs, functions: describeTurn?.(longest) ?? '' };
-    // The profiler's own work belongs to no turn of the next report.
+    // Exclude the profiler's own work from the next report.
     endTurn();
     longest = noTurn;
     // A reader that has gone must not crash the measured process.

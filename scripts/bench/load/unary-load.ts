@@ -31,7 +31,10 @@ export interface UnaryLoad extends UnaryRequests {
   readonly streams: number;
 }
 
-/** So few requests in flight never exhaust a server's flow-control window, which a closed loop ignores. */
+/**
+ * The closed loop ignores HTTP/2 flow control. That is safe, because this many requests never exhaust a
+ * server's window.
+ */
 const streamsMax = 32;
 /** A connection that is silent for this long fails the load. */
 const silenceTimeoutMs = 60_000;

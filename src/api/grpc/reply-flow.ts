@@ -26,9 +26,15 @@ const smallReplyFactor = 4;
 const latestReplyWeight = 1 / 8;
 /** While the node's memory is contended, a connection gets this part of `unreadBytesMax`. */
 const contendedFraction = 1 / 16;
-/** A call that keeps others waiting for two intervals is parked: it probably waits for a lock or a leader. */
+/**
+ * A call that has kept others waiting for two of these intervals is *parked*: it no longer counts
+ * toward the connection's limit, because it probably waits for a lock or a leader.
+ */
 export const parkIntervalMs = 50;
-/** The quota of parked calls, and of their expected replies as a multiple of `unreadBytesMax`. */
+/**
+ * These limit the number of parked calls, and the size of their expected replies as a multiple of
+ * `unreadBytesMax`.
+ */
 const [parkedCallsMax, parkedBytesFactor] = [768, 8];
 
 /**
@@ -39,7 +45,7 @@ export class ReplyBudget {
   unreadBytes = 0;
   private runningLargeCalls = 0;
   private parkedCalls = 0;
-  /** Advances whenever calls are parked. Those that began two or more generations ago are the parked ones. */
+  /** Counts how often calls have been parked. A call is parked if it began two or more generations ago. */
   private generation = 0;
   /** The running calls of the previous generation, which are the next to be parked. */
   private agingCalls = 0;
@@ -129,7 +135,7 @@ export interface ThrottledCall {
 export class ReplyFlowControl {
   /** The limits and services that all RPCs share. */
   readonly terms: RpcEnvironment;
-  /** The connection's part of the admission queue, which a call passes first. */
+  /** The connection's admission queue. A call must be admitted there before it enters flow control. */
   readonly queue: ConnectionQueue | undefined;
   /**
    * True if the connection carries requests forwarded by another node. Such a connection is never

@@ -18,8 +18,9 @@ import type { StreamingCall } from './streaming-call.js';
 /** A Pipeline queues as many replies as grpc-js would, so that its batches can run concurrently. */
 const pipelineLimits = { repliesMax: 16, msMax: unreadMsMax };
 /**
- * A batch with too many operations gets an error for each. Beyond this length it ends its Pipeline
- * instead, because the errors would exceed the 4 MiB that gRPC clients accept.
+ * A batch with too many operations is answered with one error per operation. If it has more than this
+ * many, the whole Pipeline fails instead, because the errors would exceed the 4 MiB that gRPC clients
+ * accept.
  */
 export const refusedBatchLengthMax = 50_000;
 /** After its watch has ended, a client has this long to read the remaining replies and the status. */
@@ -68,7 +69,8 @@ async function sendBatchReply(call: StreamingCall, reply: BatchReply): Promise<v
   const encoded = isLargeReply(reply)
     ? await encodeLargeReply({ encode: encodeBatchReply }, reply, call.terms.clock, call)
     : encodeBatchReply(reply);
-  // Awaiting the client here would keep the encoded reply alive beside its framed copy.
+  // The promise is returned without `await`, which would keep `encoded` in memory beside its framed
+  // copy until the client reads it.
   return encoded && call.send(encoded, pipelineLimits);
 }
 
@@ -123,7 +125,7 @@ function parseBatch(message: Uint8Array, limits: ApiLimits): BatchRequest {
   );
   if (length !== undefined) {
     const refusal = tooManyError('operations', length, limits);
-    // Earlier batches of the stream may be in flight.
+    // The outcome is unknown, because this error also ends earlier batches that may be in flight.
     throw new KvError(refusal.message, { ...refusal.fields, outcome: 'unknown' });
   }
   try {

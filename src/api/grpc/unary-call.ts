@@ -104,7 +104,10 @@ const admittedPaths: ReadonlySet<string> = new Set(
     rpc.grant,
   ].map(({ path }) => path),
 );
-/** Estimates the operations of a batch or transaction, which is decoded only after its admission. */
+/**
+ * The assumed size of one operation. A batch or transaction is decoded only after its admission, so its
+ * cost is estimated from its size.
+ */
 const bytesPerOperation = 128;
 
 export class UnaryCall

@@ -64,7 +64,10 @@ const { request: requestCodec, reply: replyCodec } = rpc.batch;
 
 interface ReadOperation {
   readonly key: Uint8Array;
-  /** The level, with the positions of the operation's own session token. */
+  /**
+   * The read level. Its slot positions come from the operation's own session token, and not from the
+   * batch's.
+   */
   readonly level: Level;
 }
 
@@ -273,7 +276,8 @@ class BatchExecution {
       return;
     }
     const operationCount = this.operations.length;
-    // The node that forwards a batch has chosen its length, and expects one log entry for it.
+    // A forwarded batch is not split into waves, because the sending node has already sized it, and
+    // expects one log entry.
     if (operationCount <= batchWaves.length || this.call.forwarded) {
       this.startOperations(0, operationCount);
       return;

@@ -188,7 +188,8 @@ export class KvService {
         const { succeeded, results, revision } = expectKind(result, 'transaction');
         const messages = results.map((each) => toResultMessage(each, undefined));
         const reply = { header, succeeded, results: messages, revision };
-        // A large reply holds its values for several turns.
+        // The values count toward the call's memory, because a large reply is encoded over several
+        // event-loop ticks.
         call.reservation?.grow(sumValueBytes(messages));
         sendResults(rpc.txn.reply, reply, { bytesMax, clock: this.clock, call, done: send });
       },

@@ -1,6 +1,6 @@
 /**
- * Starts the independent operations of a long request in waves (rule D310). If all started at once,
- * every node would also decode, apply and answer them in one event-loop turn each.
+ * Starts the independent operations of a long request in groups, called *waves* (rule D310). If all
+ * started at once, decoding, applying and answering them would each block a node's event loop.
  *
  * A wave starts when all earlier operations are answered, but at the latest after `waitMsMax`, so that
  * a locked slot or a dead shard cannot hold up the others. No wave starts after the request has ended.
@@ -15,7 +15,10 @@ export interface WaveLimits {
 
 /** A wave of puts takes each node about 10 ms. */
 export const batchWaves: WaveLimits = { length: 500, waitMsMax: 200 };
-/** A renewal costs more, because it is routed alone, and it must not wait long. */
+/**
+ * These waves are smaller, because each renewal is routed separately. They follow sooner, because a
+ * delayed renewal can lose its lease.
+ */
 export const renewalWaves: WaveLimits = { length: 250, waitMsMax: 10 };
 
 export interface WaveRequest {
@@ -31,7 +34,7 @@ export class Waves {
   private readonly request: WaveRequest;
   private startedCount = 0;
   private answeredCount = 0;
-  /** Set while another wave waits for answers. */
+  /** Set while the next wave waits for the answers to earlier operations. */
   private cancelTimer: Cancel | undefined;
 
   constructor(clock: Clock, limits: WaveLimits, request: WaveRequest) {
@@ -40,7 +43,7 @@ export class Waves {
     this.request = request;
   }
 
-  /** The request calls this once. The later waves follow by themselves. */
+  /** Starts the next wave. The caller starts only the first, and the others are scheduled automatically. */
   startWave(): void {
     const { request, limits, startedCount: start } = this;
     this.startedCount = Math.min(start + limits.length, request.operationCount);
@@ -49,7 +52,7 @@ export class Waves {
     request.startOperations(start, this.startedCount);
   }
 
-  /** Called once for each operation, possibly while it starts. */
+  /** Called when an operation is answered, which may happen synchronously within `startOperations`. */
   onAnswer(): void {
     if (++this.answeredCount === this.startedCount) this.scheduleWave();
   }

@@ -3,7 +3,7 @@ import { noBytes } from '../../bytes.js';
 import { newCollection } from '../../shard/values/collections.js';
 import type { Field, HashValue } from '../../shard/values/hash-value.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
-import { lightUnits } from '../../shard/values/work-meter.js';
+import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../command.js';
 import {
   parseIntegerArg,
@@ -136,7 +136,7 @@ async function hrandfield(
   };
   const fields = await sampleElements(source, count, keyspace);
   return withValues
-    ? { kind: 'pairs', entries: await keyspace.work.map(fields, toFieldReplies, lightUnits) }
+    ? { kind: 'pairs', entries: await keyspace.work.map(fields, toFieldReplies, cheapStepUnits) }
     : arrayReply(keyspace.work, fields, ([name]) => bulk(name));
 }
 
@@ -164,7 +164,7 @@ const hgetall: SlotHandler = async ([key], keyspace) => ({
   entries: await keyspace.work.map(
     await findHashOrEmpty(keyspace, key).entries(),
     toFieldReplies,
-    lightUnits,
+    cheapStepUnits,
   ),
 });
 

@@ -2,7 +2,7 @@
 import { noBytes } from '../../bytes.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { type ListValue, skimLength } from '../../shard/values/list-value.js';
-import { lightUnits } from '../../shard/values/work-meter.js';
+import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import {
   allKeysButLast,
   CommandError,
@@ -202,7 +202,7 @@ async function popFromFirstKey(
     if (list === undefined) continue;
     const popped = await popElements(list, end, count);
     keyspace.notify(popEvents[end], key);
-    return [bulk(key), await keyspace.work.map(popped, bulk, lightUnits)];
+    return [bulk(key), await keyspace.work.map(popped, bulk, cheapStepUnits)];
   }
   return undefined;
 }

@@ -42,8 +42,9 @@ const singleCommandErrorCodes: ReadonlySet<string> = new Set([
   'KV_UNIMPLEMENTED',
 ]);
 /**
- * Both probes accept a key of any type, and count as no hit or miss. WATCH waits only for a lock on its
- * key, like a read. A script waits for any lock on its slot, like a write.
+ * These commands test whether a key or slot is locked. WATCH waits only for a lock on its key, like a
+ * read. A script waits for any lock on its slot, like a write. Both accept a key of any type, and
+ * change no hit or miss counter.
  */
 const keyProbe = [Buffer.from('watch')];
 const slotProbe = ['eval_ro', 'return 0', '1'].map((word) => Buffer.from(word));
@@ -86,7 +87,7 @@ export class CommandBatch {
   add(command: SlotCommand, argv: Argv, done: BatchedCommand['done']): boolean {
     for (const { length } of argv) this.totalArgumentBytes += length;
     if (this.hasStarted || this.totalArgumentBytes > batchBytesMax) return false;
-    // A heavy job would wait for the heavy jobs of other clients.
+    // The batch must stay a light job, because a heavy one would queue behind those of other clients.
     this.totalKeys += extractKeys(command, argv).length;
     if (this.totalKeys > lightJob.keys) return false;
     this.entries.push({ command, argv, done, reply: undefined });

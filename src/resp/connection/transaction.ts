@@ -45,7 +45,7 @@ import { executeSlotJob } from '../execution/slot-job.js';
 import { findCacheableKeys } from '../tracking/cacheable-keys.js';
 import { jobBudget, oneEntryLimits, upgradeRemedy } from '../../config/job-budget.js';
 import { findJobHandler } from '../execution/job-commands.js';
-import { lightUnits, type WorkMeter } from '../../shard/values/work-meter.js';
+import { cheapStepUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 import { connectionClosedReply } from '../protocol/errors.js';
 import { createWorkMeter } from '../execution/store.js';
 
@@ -93,10 +93,13 @@ type TransactionDecision =
       readonly readKeys?: readonly Buffer[];
     };
 
-/** Each slot of a WATCH is one job, and only this many run at once. */
+/** WATCH runs one job for each slot of its keys, and at most this many concurrently. */
 const watchedSlotsPerStep = 256;
 
-/** Returns the limit on queued commands and on watched keys, and the end of the error that names it. */
+/**
+ * Returns the limit on queued commands and on watched keys, and the remedy to append to its error
+ * message.
+ */
 function findLengthLimit({
   clusterLevel,
 }: CommandContext): readonly [limit: number, remedy: string] {
@@ -431,7 +434,7 @@ async function executeTransaction(
   let bytes = 0;
   for (const entry of queued) {
     const isInJob = entry === slotCommands[jobIndex];
-    if (work.charge(isInJob ? lightUnits : 1)) await work.pause();
+    if (work.charge(isInJob ? cheapStepUnits : 1)) await work.pause();
     let reply = isInJob ? replies[watched.length + jobIndex++] : undefined;
     if (reply === undefined && bytes <= bytesMax) {
       reply = await dispatchCommandAsync(entry.command, entry.argv, context);

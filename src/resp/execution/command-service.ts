@@ -24,7 +24,7 @@ import type { JobRouter } from './job-router.js';
 import { attachSession, decodeTicket } from './job-sessions.js';
 import { decodeSlotJob, waitIdBytes, buildJobRequest, type SlotJob } from './slot-job.js';
 import { KiB } from '../../bytes.js';
-import { lightUnits } from '../../shard/values/work-meter.js';
+import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import { JobCommands } from './job-commands.js';
 import { decodeLargeRequest, encodeReplies } from './large-requests.js';
 
@@ -70,7 +70,7 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
       checkCommand(argv, call.access, database);
       const message = parseRelayedMessage(argv);
       if (message !== undefined) messages.push(message);
-      if (work.charge(argv.length * lightUnits)) await work.pause();
+      if (work.charge(argv.length * cheapStepUnits)) await work.pause();
     }
     if ((relay || messages.length > 0) && messages.length === commands.length) {
       if (relay) receiver.receive(relay, messages);
@@ -87,7 +87,7 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
         return;
       }
       resolved.add(argv);
-      if (work.charge(argv.length * lightUnits)) await work.pause();
+      if (work.charge(argv.length * cheapStepUnits)) await work.pause();
     }
     const registerWait: ReceivedJob['registerWait'] = () =>
       waitId && abortController && waits.add(waitId, abortController, call);
@@ -110,7 +110,10 @@ interface ReceivedJob {
   readonly request: CommandRequest;
   readonly slotJob: SlotJob;
   readonly call: CallContext;
-  /** Lets the client's node end the wait of a blocking command, until the result is called. */
+  /**
+   * Registers a blocking command, so that the client's node can cancel its wait. Returns a function
+   * that unregisters it.
+   */
   readonly registerWait: () => (() => void) | undefined;
 }
 

@@ -1,6 +1,7 @@
 /**
- * Runs a flush behind a fence on each of its shards. Shards flush at different moments, so an LMOVE
- * could otherwise carry an element from a slot that is still full into one that is already empty.
+ * Runs a flush while a *fence* on each of its shards keeps transactions out
+ * (shard/transactions/participant/fences.ts). Shards flush at different moments, so an LMOVE could
+ * otherwise carry an element from a slot that is still full into one that is already empty.
  *
  * Invariant (D291): a flush succeeds only if all fences were closed before its first deletion, and
  * have held until after its last. Otherwise it runs again. test/models/flush.pml is the model.
@@ -36,7 +37,7 @@ export class FlushFences {
     this.options = options;
   }
 
-  /** Calls `flush` behind fences around the hash slots, more than once if needed. Rejects with KvError. */
+  /** Fences the hash slots and calls `flush`, and repeats both if a fence was lost. Rejects with KvError. */
   async run(slots: readonly SlotSpan[], flush: () => Promise<void>): Promise<void> {
     let flushCount = 0;
     try {
@@ -56,7 +57,7 @@ export class FlushFences {
       const calls = shards.map((shardId) => call({ shardId, fenceId, slots: [...slots], step }));
       return (await Promise.all(calls)).every(({ succeeded }) => succeeded);
     };
-    // A fence that cannot be reached lapses by itself, and counts as lost.
+    // If a shard is unreachable, its fence expires there, and counts as lost here.
     const trySend: SendStep = (step) => send(step).catch(() => false);
     const stopRenewals = clock.every(renewalIntervalMs, () => void trySend(FenceStep.FENCE_RENEW));
     let isFlushed = false;

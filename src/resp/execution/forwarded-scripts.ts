@@ -23,12 +23,18 @@ function inlineScript(argv: Argv, resolved?: Set<string>): Argv {
   return findSlotCommand(argv)?.rewriteForLeader?.(argv, resolved ?? new Set()) ?? argv;
 }
 
-/** The commands of a job as its node sends them. */
+/**
+ * Collects a job's commands in the form in which they are forwarded, with either the hashes or the
+ * sources of their scripts.
+ */
 export class SentCommands {
   readonly commands: Argv[] = [];
   /** The indexes of the commands that have the hash of a script in this node's cache. */
   readonly cachedScripts: number[] = [];
-  /** Undefined if hashes are sent. Otherwise a script's source replaces its first hash. */
+  /**
+   * The scripts whose source is already included, since only the first use of each needs it. Undefined
+   * if hashes are sent.
+   */
   private readonly inlined: Set<string> | undefined;
 
   constructor(sendsHashes: boolean, commands: readonly Argv[] = []) {

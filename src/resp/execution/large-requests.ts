@@ -5,7 +5,7 @@
  */
 import type { CommandRequest, ReplyHeader } from '../../../proto/messages.js';
 import { invalid } from '../../errors.js';
-import { bytesPerUnit, lightUnits, type WorkMeter } from '../../shard/values/work-meter.js';
+import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 import { rpc } from '../../wire/rpc.js';
 import type { Argv } from '../command.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
@@ -20,7 +20,7 @@ export async function encodeCommands(commands: readonly Argv[], work: WorkMeter)
   const sizes = await work.map(
     commands,
     (argv) => argv.reduce((sum, { length }) => sum + measureField(length), 0),
-    lightUnits,
+    cheapStepUnits,
   );
   const bytes = Buffer.alloc(sizes.reduce((sum, size) => sum + measureField(size), 0));
   let at = 0;
@@ -30,7 +30,7 @@ export async function encodeCommands(commands: readonly Argv[], work: WorkMeter)
       at = writeHeader(bytes, at, wordTag, word.length);
       bytes.set(word, at);
       at += word.length;
-      if (work.charge(lightUnits)) await work.pause();
+      if (work.charge(cheapStepUnits)) await work.pause();
     }
   }
   return bytes;
@@ -49,7 +49,7 @@ export async function encodeReplies(
     const fieldHeader = Buffer.allocUnsafe(measureField(content.length) - content.length);
     writeHeader(fieldHeader, 0, replyTag, content.length);
     parts.push(fieldHeader, content);
-    if (work.charge(lightUnits + content.length / bytesPerUnit)) await work.pause();
+    if (work.charge(cheapStepUnits + content.length / bytesPerUnit)) await work.pause();
   }
   return work.concat(parts);
 }
@@ -80,7 +80,7 @@ export async function decodeLargeRequest(
   let restLength = 0;
   const commands: Argv[] = [];
   for (const field = new FieldCursor(bytes, 0, bytes.length); field.next();) {
-    if (work.charge(lightUnits)) await work.pause();
+    if (work.charge(cheapStepUnits)) await work.pause();
     if (field.tag !== commandTag) {
       restLength += bytes.copy(rest, restLength, field.start, field.end);
       continue;
@@ -88,7 +88,7 @@ export async function decodeLargeRequest(
     const argv: Buffer[] = [];
     for (const word = new FieldCursor(bytes, field.contentStart, field.end); word.next();) {
       if (word.tag === wordTag) argv.push(bytes.subarray(word.contentStart, word.end));
-      if (work.charge(lightUnits)) await work.pause();
+      if (work.charge(cheapStepUnits)) await work.pause();
     }
     commands.push(argv);
   }

@@ -54,7 +54,7 @@ import { attachSession, executeExactlyOnce, type SessionTicket } from './job-ses
 import { createWorkMeter, type RedisJobRequest } from './store.js';
 import { requireWithinBudget, upgradeRemedy } from '../../config/job-budget.js';
 import { lightJob } from '../../shard/executor/job-size.js';
-import { lightUnits } from '../../shard/values/work-meter.js';
+import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import { JobCommands, type JobCommand } from './job-commands.js';
 import { encodeCommands } from './large-requests.js';
 
@@ -106,8 +106,9 @@ export interface SlotJob {
   /** Sent with the job if it is forwarded. */
   readonly session?: SessionTicket | undefined;
   /**
-   * The position, from 1, of the key that picks the coordinator and stores the receipt. Only the client's
-   * node may `choose` it, from cluster level 6. Without it, every node applies the rule of level 5.
+   * The 1-based position of the key that determines the coordinator and stores the receipt. From
+   * cluster level 6, the client's node passes `choose`, and forwards the chosen position. If this is
+   * undefined, every node derives the key as at level 5.
    */
   readonly firstKey?: number | 'choose' | undefined;
 }
@@ -124,9 +125,12 @@ export interface WaitOptions {
 }
 
 export const waitIdBytes = 16;
-/** A job with fewer keys, or at level 5 fewer commands, keeps the order of its keys; see `findFirstKey`. */
+/**
+ * A job with fewer keys than this is coordinated by the shard of its first key. At cluster level 5,
+ * commands are counted instead of keys; see `findFirstKey`.
+ */
 const longJobLengthMin = 5;
-/** A command with more arguments is assumed to be heavy, so that it is not executed twice. */
+/** A command with more arguments is assumed to be heavy, which saves a first attempt as a light job. */
 const lightArgumentsMax = 10_000;
 
 /**
@@ -148,7 +152,7 @@ function countArguments({ commands }: SlotJob): number {
   return commands.reduce((sum, { length }) => sum + length, 0);
 }
 
-/** Does the work per command in advance, because the router cannot yield while it sends a job. */
+/** Looks up and encodes the commands in advance, because the router cannot yield while it sends a job. */
 async function prepareLargeJob(slotJob: SlotJob, context: CommandContext): Promise<SlotJob> {
   const { sendsHashes = hasFeature(context.clusterLevel?.() ?? 0, 'scriptHashes') } = slotJob;
   const work = createWorkMeter(context.store);
@@ -157,7 +161,7 @@ async function prepareLargeJob(slotJob: SlotJob, context: CommandContext): Promi
   await work.forEach(slotJob.commands, (argv) => {
     resolved.add(argv);
     sent.add(argv);
-    work.charge(argv.length * lightUnits);
+    work.charge(argv.length * cheapStepUnits);
   });
   const bytes = await encodeCommands(sent.commands, work);
   return {
@@ -366,7 +370,7 @@ async function runJob(
   let replies: Reply[];
   keyspace.database = slotJob.database ?? 0;
   keyspace.onEvent = job?.outbox.createEventListener();
-  // Notifications and change reports tell whether a key has existed.
+  // A write is not blind if a notification or change report reveals whether its key existed.
   run.isBlind =
     keyspace.reach === 'anySlot' && keyspace.onEvent === undefined && slotJob.wantChanges !== true;
   try {

@@ -1,4 +1,7 @@
-/** Limits the number of a command's arguments, below the limit that the parser applies to all. */
+/**
+ * Enforces each command's limit on arguments. The parser enforces only the highest one, which is that
+ * of bulk commands.
+ */
 import { hasFeature } from '../../config/level.js';
 import type { Command, CommandContext } from '../command.js';
 import type { ApiLimits } from '../../config/limits.js';

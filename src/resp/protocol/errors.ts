@@ -8,7 +8,8 @@ export const connectionClosedReply = error('ERR the connection is closed');
 
 /**
  * Converts a KvError to an error reply. TRYAGAIN and CLUSTERDOWN mean that nothing was applied, so
- * clients may retry the command. So does TIMEOUT, but no library retries it, which would add to the load.
+ * clients may retry the command. TIMEOUT also means that, but client libraries do not retry it, and so
+ * add no load to a busy node.
  */
 export function kvErrorToReply(failure: KvError, isRead: boolean): Reply {
   const { code, message, outcome } = failure;

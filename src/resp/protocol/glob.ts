@@ -2,11 +2,11 @@
  * Redis' glob patterns, as in KEYS, SCAN and PSUBSCRIBE: `*`, `?`, `[a-c]`, `[^a]`, and `\` to
  * escape a special character.
  *
- * Matching uses the bit-parallel Shift-And algorithm, which never backtracks. Bit n of the state is
- * set if the text so far can match the first n positions of the pattern. A star is no position: it
- * keeps its bit set. For example, after `ab` the pattern `a*bc` has the bits 1 and 2.
+ * Matching uses the bit-parallel Shift-And algorithm, which never backtracks. Bit n of the state is set
+ * if the text so far can match the first n positions of the pattern. A star takes no position, but
+ * keeps the bit at its place set. For example, after `ab` the pattern `a*bc` has the bits 1 and 2.
  */
-import { lightUnits, moveUnits, type WorkMeter } from '../../shard/values/work-meter.js';
+import { cheapStepUnits, tightLoopUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 
 const [star, question, open, close, caret, dash, escape] = Buffer.from('*?[]^-\\');
 
@@ -49,8 +49,8 @@ export class Glob {
   }
 
   /**
-   * Like `matches`, for a caller that cannot yield. A test that goes beyond the first bytes of the
-   * text uses up `budget`, and returns undefined once that is gone.
+   * Works like `matches`, but limits the work for a caller that cannot yield. Matching beyond the first
+   * `budgetedBytes` of the text is charged to `budget`. Returns undefined if the budget runs out.
    */
   matchesWithin(text: Uint8Array, budget: { steps: number }): boolean | undefined {
     const state = this.createState();
@@ -75,7 +75,7 @@ export class Glob {
       for (let from = 0; isMatch === undefined; from += sliceBytes) {
         const to = Math.min(text.length, from + sliceBytes);
         isMatch = this.advance(state, text, from, to);
-        if (work.charge(lightUnits + (to - from) * this.wordsPerRow * moveUnits))
+        if (work.charge(cheapStepUnits + (to - from) * this.wordsPerRow * tightLoopUnits))
           await work.pause();
       }
       if (isMatch) found.push(item);
@@ -83,12 +83,15 @@ export class Glob {
     return found;
   }
 
-  /** Words that no bit has reached yet are left out. */
+  /** Returns the initial state, a bit set in 32-bit words that grows as higher bits are set. */
   private createState(): number[] {
     return [1];
   }
 
-  /** Consumes the bytes [from, to). Returns whether the text matches, or undefined if that is open. */
+  /**
+   * Consumes the bytes [from, to). Returns whether the text matches, or undefined if that depends on
+   * later bytes.
+   */
   private advance(
     state: number[],
     text: Uint8Array,

@@ -1,6 +1,6 @@
 /** The replies to Redis clients, and their encoding in RESP2 and RESP3. */
 import { asBuffer, encodeAscii, MiB } from '../../bytes.js';
-import { bytesPerUnit, lightUnits, type WorkMeter } from '../../shard/values/work-meter.js';
+import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../shard/values/work-meter.js';
 import { ReplyWriter } from './reply-writer.js';
 
 export type Reply =
@@ -158,7 +158,7 @@ export function encodeReply(reply: Reply, version: RespVersion): Buffer {
   if (reply === nil) return nilBytes[version];
   if (reply.kind === 'bulk') return encodeBulk(reply.value);
   if (reply.kind === 'integer') return encodeAscii(`:${reply.value}\r\n`);
-  if (reply.kind === 'encoded') return ownEncodedBytes(reply.bytes);
+  if (reply.kind === 'encoded') return detachFromFrame(reply.bytes);
   const writer = new ReplyWriter();
   writeReply(writer, reply, version);
   return writer.finish();
@@ -185,14 +185,14 @@ export async function encodeLargeReply(
     const children = writeHead(writer, item, version);
     if (children !== undefined) open.push(children[Symbol.iterator]());
     const units =
-      item.kind === 'bulk' ? lightUnits + item.value.length / bytesPerUnit : 4 * lightUnits;
+      item.kind === 'bulk' ? cheapStepUnits + item.value.length / bytesPerUnit : 4 * cheapStepUnits;
     if (work.charge(units)) await work.pause();
   }
   return work.concat(writer.listParts());
 }
 
 /** A small reply is copied, so that it does not retain the whole frame in which it arrived. */
-function ownEncodedBytes(bytes: Uint8Array): Buffer {
+function detachFromFrame(bytes: Uint8Array): Buffer {
   return 2 * bytes.length > bytes.buffer.byteLength ? asBuffer(bytes) : Buffer.from(bytes);
 }
 

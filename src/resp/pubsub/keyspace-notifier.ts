@@ -27,10 +27,16 @@ interface HeldChange {
   readonly change: KeyChange;
 }
 
-/** A large job has too many events for one tick, so the rest, and all later events, wait in order. */
+/**
+ * At most this many events are published in one event-loop tick, because a large job can cause far
+ * more. The others are queued in order.
+ */
 const eventsPerTickMax = 4000;
-/** Beyond this many ticks' worth of waiting events, the oldest are published at once. */
-const backlogTicksMax = 50;
+/**
+ * Limits the memory of the backlog. If it has more batches than this, the oldest is published without
+ * waiting for its tick.
+ */
+const backlogBatchesMax = 50;
 
 type KeyEvent = readonly [event: KeyspaceEvent, storedKey: Uint8Array];
 
@@ -42,7 +48,7 @@ export class KeyspaceNotifier {
   private kinds: readonly NotificationKind[] = [];
   private events: ReadonlySet<KeyspaceEvent> = new Set();
   private readonly held: HeldChange[] = [];
-  /** Holds the events of each following tick. */
+  /** The queued events, in batches of up to `eventsPerTickMax`. Each tick publishes one batch. */
   private readonly backlog: KeyEvent[][] = [];
   private sentInTick = 0;
 
@@ -80,7 +86,7 @@ export class KeyspaceNotifier {
     // The key may be part of a buffer that is reused after this tick.
     const waiting: KeyEvent = [event, Buffer.from(storedKey)];
     if (last !== undefined && last.length < eventsPerTickMax) last.push(waiting);
-    else if (this.backlog.push([waiting]) > backlogTicksMax) this.sendOldest();
+    else if (this.backlog.push([waiting]) > backlogBatchesMax) this.sendOldest();
   }
 
   private sendOldest(): void {

@@ -11,7 +11,7 @@ import type { KeyspaceNotifier } from './keyspace-notifier.js';
 
 /** Limits the channels and payloads of one job together. */
 export const outboxBytesMax = 4 * MiB;
-/** A job's messages are all sent in one tick. */
+/** Limits the number of a job's messages, because all of them are published in one event-loop tick. */
 export const outboxMessagesMax = 20_000;
 /** Further keyspace notifications of a job are dropped, because they must not make it fail. */
 const eventsMax = 100_000;

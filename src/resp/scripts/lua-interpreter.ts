@@ -56,7 +56,10 @@ export interface InterpreterOptions {
 export const scriptTimeoutMs = 5000;
 export const timeoutReason = `over the limit of ${scriptTimeoutMs} ms: do less in one script`;
 export const stepsMax = 10_000_000;
-/** Each call into the node allows this many further steps, so that a loop of calls fits the job's budget. */
+/**
+ * Each call such as `redis.call` raises the script's instruction limit by this much, so that a loop can
+ * make as many calls as the job budget allows.
+ */
 export const stepsPerCall = 200;
 /** Limits the nesting of a result, because the node converts and encodes it recursively. */
 export const resultDepthMax = 200;
@@ -86,11 +89,17 @@ export class LuaRun {
   readonly jsonSettingsByFunction = new Map<number, JsonSettings>();
   /** The time on `stopwatch` at which the script is aborted. */
   deadlineMs = 0;
-  /** The time that the script still gets after its deadline, because the whole process may have paused. */
+  /**
+   * The deadline is extended once by this much, because it may have passed while the whole process was
+   * paused.
+   */
   graceMs = 0;
   /** The time after which the script is suspended between two instructions, where Lua allows that. */
   preemptionMs = Infinity;
-  /** True while the script is suspended for that reason, and so expects no reply. */
+  /**
+   * True while the script is suspended by preemption and not by a call, so that it resumes without a
+   * reply.
+   */
   isPreempted = false;
   steps = 0;
   calls = 0;
@@ -184,7 +193,8 @@ export class LuaInterpreter {
     values: readonly LuaValue[],
   ): LuaResult | typeof suspended {
     const startMs = stopwatch.monotonicMs();
-    // The caller limits the size of the values, so copying them never aborts the script.
+    // The time for copying the values into Lua does not count toward the script's deadline. The caller
+    // limits their size.
     const begin = (): void => {
       this.currentRun = run;
       if (run !== undefined) run.deadlineMs += stopwatch.monotonicMs() - startMs;

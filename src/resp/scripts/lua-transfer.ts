@@ -11,7 +11,7 @@ type Token = Exclude<LuaValue, LuaTable> | [size: number];
 
 export interface PackedValue {
   readonly chunks: readonly Uint8Array[];
-  /** The tokens after the last full chunk, which for most values are all. */
+  /** The tokens after the last full chunk. Most values are small, and have all their tokens here. */
   readonly rest: readonly Token[];
 }
 

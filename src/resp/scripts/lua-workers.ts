@@ -20,7 +20,10 @@ import type {
 import { packValue, unpackValue, type Steps } from './lua-transfer.js';
 import type { LuaValue } from './lua-values.js';
 
-/** Each thread may hold a script's whole memory, so further scripts wait. */
+/**
+ * Limits memory use, because each thread's script may reach the Lua memory limit. Further scripts wait
+ * for a thread.
+ */
 export const workerThreadsMax = 4;
 /** A running script checks this often whether its job still needs it. */
 export const jobCheckMs = 25;
@@ -53,7 +56,8 @@ class ScriptThread {
     this.worker ??= new Worker(new URL('./lua-thread.js', import.meta.url), { workerData: flags });
     const failures: unknown[] = [];
     Atomics.store(flags.mustStop, 0, 0);
-    // Only the timer sets the flag, because a check may fail after the next script has started.
+    // The rejection handler must not set `mustStop`, because it may run after the next script has
+    // started. So the timer does that.
     const stopChecks = systemClock.every(jobCheckMs, () => {
       if (failures.length > 0) Atomics.store(flags.mustStop, 0, 1);
       else pause().catch((cause: unknown) => failures.push(cause));
@@ -97,7 +101,7 @@ class ScriptThread {
   }
 }
 
-/** The thread that was used last comes last, so that the others start only when scripts overlap. */
+/** The idle threads form a stack, so that further workers are started only when scripts run concurrently. */
 const idleThreads = Array.from({ length: workerThreadsMax }, () => new ScriptThread());
 const waitingScripts = new Set<(thread: ScriptThread) => void>();
 

@@ -33,13 +33,17 @@ const turnMs = 5;
 /** A script that offers no such opportunity for this long moves to the worker thread. */
 const [sliceMsMax, graceMs] = [40, 10];
 /**
- * A script moves to a worker thread once its recorded calls and replies exceed the first size, and
- * those of all running scripts the second. So one long script can stay here, where its calls are cheap.
+ * A script moves to a worker thread if its recorded calls and replies exceed `recordedBytesMax`, and
+ * those of all running scripts also exceed `allRecordedBytesMax`. A single long script can therefore
+ * stay on the main thread, where its calls are cheap.
  */
 const [recordedBytesMax, allRecordedBytesMax] = [8 * MiB, 96 * MiB];
 /** Larger arguments or replies would take too long to copy into Lua on the main thread. */
 const [argumentsMax, replyBytesMax] = [65_536, 8 * MiB];
-/** A script that has lost its interpreter this often moves to a worker thread, where it is safe from others. */
+/**
+ * A script restarts when the abort of another one destroys their shared interpreter. After this many
+ * restarts, it moves to a worker thread, which it does not share.
+ */
 const restartsMax = 4;
 const mainThreadOptions = { copiedBytesMax: 4 * MiB, libraryBytesMax: MiB / 4, isShared: true };
 

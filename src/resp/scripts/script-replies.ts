@@ -14,7 +14,7 @@ import {
 } from '../protocol/reply.js';
 import type { Pause } from '../../observe/time-slice.js';
 import type { Awaitable } from '../../shard/values/awaitable.js';
-import { lightUnits, WorkMeter } from '../../shard/values/work-meter.js';
+import { cheapStepUnits, WorkMeter } from '../../shard/values/work-meter.js';
 
 /**
  * Converts the values of one script. Tables and arrays are created empty and filled afterwards, so a
@@ -42,7 +42,7 @@ export class ReplyConverter {
 
   /** Returns `target`, to which `add` will add each item before the conversion ends. */
   fillLater<C, T>(target: C, items: Iterable<T>, add: (target: C, item: T) => unknown): C {
-    this.fills.push((work) => work.forEach(items, (item) => add(target, item), 2 * lightUnits));
+    this.fills.push((work) => work.forEach(items, (item) => add(target, item), 2 * cheapStepUnits));
     return target;
   }
 

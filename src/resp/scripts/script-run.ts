@@ -7,7 +7,7 @@ import type { LuaValue } from './lua-values.js';
 import { runLua } from './lua.js';
 import { callCommand, mayCallCommand, type CallScope } from './script-calls.js';
 import { ReplyConverter } from './script-replies.js';
-import { lightUnits } from '../../shard/values/work-meter.js';
+import { cheapStepUnits } from '../../shard/values/work-meter.js';
 
 export interface ScriptExecution extends CallScope {
   /** The script's Lua source, without its shebang line. */
@@ -31,8 +31,8 @@ export async function runScript(execution: ScriptExecution): Promise<Reply> {
   const result = await runLua(
     {
       source: code,
-      keys: await work.map(keys, toLatin1String, lightUnits),
-      args: await work.map(args, toLatin1String, lightUnits),
+      keys: await work.map(keys, toLatin1String, cheapStepUnits),
+      args: await work.map(args, toLatin1String, cheapStepUnits),
       seed: keyspace.random(),
     },
     (name, values) => host.handleCall(name, values),

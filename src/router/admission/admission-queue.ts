@@ -2,10 +2,12 @@
  * Admission control for the new requests of all gRPC and Redis connections of a node.
  *
  * Invariant (D302): one event-loop tick starts a bounded amount of work, and waiting connections are
- * served by deficit round robin. As in FQ-CoDel, connections that ask for little have a lane of their
- * own. For example, a lone GET starts in the next tick although another client has 1,000 calls waiting.
+ * served by deficit round robin. As in FQ-CoDel, connections with little outstanding work wait in a
+ * separate *light* lane. For example, a lone GET starts in the next tick although another client has
+ * 1,000 calls waiting.
  *
- * Invariant (D303): only a standing queue causes refusals, and only for the connections that fill it.
+ * Invariant (D303): calls are refused only if the queue has not emptied for a second (a *standing
+ * queue*), and only for the connections that fill it.
  *
  * A request's cost is roughly its CPU time, in units of one small operation. Lease renewals, admin
  * calls and the requests of other nodes never enter this queue.
@@ -18,7 +20,10 @@ import { TransientMap, TransientSet } from '../../transient-map.js';
 import { ConcurrencyLimit, intervalMs, type Cohort } from './concurrency-limit.js';
 
 export const tickCostMax = 1024;
-/** A connection may run this much outside the concurrency limit. It is also the quantum of a round. */
+/**
+ * A connection whose requests cost at most this much is light, and exempt from the concurrency limit.
+ * This is also the quantum of deficit round robin.
+ */
 const lightCostMax = 32;
 /** The cost of a gRPC message, apart from its operations. */
 export const callCost = 3;
@@ -26,9 +31,15 @@ const bytesPerCost = 4 * KiB;
 /** The node is overloaded once its queue has not been empty for this long. */
 const standingMsMin = 1000;
 const delayMsMax = 100;
-/** A shorter queue is tolerated, because on a slow machine a fixed number of workers causes one. */
+/**
+ * Fair shares are enforced only from this queue length. On a slow machine, even clients with fixed
+ * concurrency keep a shorter queue standing.
+ */
 const toleratedLength = 384;
-/** The waiting connections divide this length equally. */
+/**
+ * A connection's fair share of the queue is this length, divided by the number of connections in the
+ * heavy lane.
+ */
 const sharedLength = 512;
 
 /** All refusals share one error, because building and encoding it would cost as much as a put. */
@@ -86,7 +97,8 @@ export class AdmissionQueue {
 
   charge(cost: number): void {
     this.tickCost += cost;
-    // Light load adds up over many ticks, so that a lone request pays for no callback.
+    // The reset of `tickCost` is scheduled only once enough has accumulated, so that a single request
+    // needs no callback.
     if (this.tickCost >= tickCostMax / 4) this.scheduleTick();
   }
 
@@ -159,7 +171,10 @@ export class AdmissionQueue {
 
 /** The waiting and running requests of one connection, or of one Pipeline stream. */
 export class ConnectionQueue {
-  /** The cost that the connection may still start in this round. A large request makes it negative. */
+  /**
+   * The deficit counter: the cost that the connection may still start in its turn. A large request
+   * makes it negative.
+   */
   credit = 0;
   /** The cost of the waiting and the running requests. */
   private cost = 0;
@@ -189,8 +204,8 @@ export class ConnectionQueue {
     if (length === 0 || this.isLight || !node.isOverloaded) return false;
     const { delayMs } = this;
     // Even a short queue refuses a call that would probably time out after it has started.
-    const isHopeless = delayMs > (deadlineMs - node.clock.monotonicMs()) / 2;
-    if (delayMs <= delayMsMax || !(isHopeless || node.exceedsShare(length))) return false;
+    const wouldTimeOut = delayMs > (deadlineMs - node.clock.monotonicMs()) / 2;
+    if (delayMs <= delayMsMax || !(wouldTimeOut || node.exceedsShare(length))) return false;
     admissionCounts.refused++;
     return true;
   }

@@ -2,18 +2,25 @@
  * An adaptive limit on the work that a node has started and not yet answered.
  *
  * By Little's law, requests take about 200 ms if the node runs as much work as it finishes in 200 ms.
- * More would only wait further inside, where nobody can overtake it. The limit applies only while the
- * event loop is busy, because requests that wait for a disk, a lock or a distant node do no harm.
+ * Additional work would only wait in internal queues, which have no fair scheduling. The limit applies
+ * only while the event loop is busy, because requests that wait for a disk, a lock or a distant node do
+ * no harm.
  */
 import type { Clock } from '../../observe/clock.js';
 
 export const intervalMs = 200;
 /** The limit always leaves enough concurrency for group commit. */
 const runningCostMin = 1024;
-/** One large request, which yields to others, must not fill the limit alone. */
+/**
+ * A request counts with at most this cost. A large one yields to the others, and so must not use up the
+ * limit alone.
+ */
 const requestCostMax = runningCostMin / 4;
 const busyShareMin = 0.7;
-/** Older requests no longer count, so that those for a locked slot or a dead shard stop no others. */
+/**
+ * A request stops counting toward the limit after this time, so that requests for a locked slot or a
+ * dead shard do not block admission.
+ */
 const countedMsMax = 1000;
 
 /** The requests that started in one interval. */

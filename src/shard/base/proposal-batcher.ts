@@ -15,7 +15,10 @@ export interface ProposalBatcherOptions<Item, Result> {
   readonly isLeading?: () => boolean;
   /** If this returns true when an item is added, the item fails with `overloaded`. */
   readonly isFull?: () => boolean;
-  /** With a clock, items wait briefly for the entry in flight, as puts do, so that more share the next. */
+  /**
+   * If this is set, new items wait briefly for the entry in flight, as puts do, which makes the next
+   * batch larger.
+   */
   readonly pacingClock?: Pick<Clock, 'after'>;
   /** Encodes the entry of these items. Called just before it is proposed, and must not throw. */
   readonly encode: (items: readonly Item[]) => Uint8Array;

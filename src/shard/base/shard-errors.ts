@@ -171,7 +171,10 @@ export function diskFullError(): KvError {
   );
 }
 
-/** Recognizes `slotInUseError`, also from another node. The slot's holder is alive, so a retry will pass. */
+/**
+ * Recognizes `slotInUseError`, also from another node. The slot's holder is making progress, so a retry
+ * will eventually succeed.
+ */
 export function isSlotInUse({ code, message }: KvError): boolean {
   return code === 'KV_MOVING' && message.includes('is in use by');
 }

@@ -1,5 +1,5 @@
 /**
- * Tells light jobs from heavy ones. Every replica applies a log entry as a whole, so a large entry
+ * Classifies jobs as light or heavy. Every replica applies a log entry as a whole, so a large entry
  * delays all slots of its shard. A heavy job therefore runs alone in a round, which commits it in
  * pieces. For example, a ZREMRANGEBYSCORE of 50,000 members starts in its slot's executor, is stopped
  * there without any effect, and starts again in a round (rule D285).
@@ -25,7 +25,10 @@ export class HeavyJobError extends KvError {
 export class BatchSize {
   private records = 0;
   private bytes = 0;
-  /** A string is logged once, however many jobs change it. A keyspace has one object for each key. */
+  /**
+   * The latest size of each changed string, which is logged once however many jobs change it. Keys can
+   * be compared by identity, because a keyspace has one object for each.
+   */
   private readonly bytesByKey = new Map<Uint8Array, number>();
 
   /** Counts the job that has just run, and returns the keys that it has changed. */

@@ -14,7 +14,10 @@ export interface Job<T> {
   readonly canRestartInRound?: boolean;
   /** True if the request alone shows that the job is heavy (see job-size.ts). */
   readonly isHeavy?: boolean;
-  /** Returns true if the last run in a round has only replaced values, whatever they were (D287). */
+  /**
+   * Returns true if the job's last execution in a round made only blind writes, which do not depend on
+   * the old values (D287).
+   */
   readonly hasWrittenBlindly?: () => boolean;
   /** Lists the declared keys whose values the job reads or rewrites, by default all. A round loads no others. */
   readonly listValueKeys?: () => readonly Uint8Array[];

@@ -123,7 +123,10 @@ const keysPerBatchMax = 4000;
  * finishes.
  */
 const conflictsBeforeLock = 3;
-/** A batch that still fails under that lock is losing to expiry, which only a round can stop. */
+/**
+ * A batch that still conflicts under that lock has keys that expire before it commits. Only a round can
+ * prevent that, so after this many attempts the batch is split, and a single job moves to a round.
+ */
 const conflictsBeforeRound = conflictsBeforeLock + 2;
 
 export class OptimisticExecutor {
@@ -246,7 +249,8 @@ export class OptimisticExecutor {
     for (let attempts = 1; remaining.length > 0 && !machine.locks.has(slot); attempts++) {
       if (attempts > conflictsBeforeLock) turns.beginExclusive(slot);
       remaining = await this.attemptBatch(slot, remaining);
-      if (attempts >= conflictsBeforeRound) remaining = this.shrinkLosingBatch(remaining, queue);
+      if (attempts >= conflictsBeforeRound)
+        remaining = this.splitConflictingBatch(remaining, queue);
       if (remaining.length > 0) await machine.runQueue.writes.wait();
     }
     queue.unshift(...remaining);
@@ -255,7 +259,10 @@ export class OptimisticExecutor {
   }
 
   /** Halves a batch that keeps failing, and sends a lone job to a round. Returns the jobs to retry. */
-  private shrinkLosingBatch(jobs: readonly QueuedJob[], queue: QueuedJob[]): readonly QueuedJob[] {
+  private splitConflictingBatch(
+    jobs: readonly QueuedJob[],
+    queue: QueuedJob[],
+  ): readonly QueuedJob[] {
     const [first, second] = jobs;
     if (second === undefined && first !== undefined && this.canRestartInRound(first)) {
       first.reject(new HeavyJobError());
@@ -274,7 +281,8 @@ export class OptimisticExecutor {
     if (results.size > 1) return sizeChecks.batch;
     const [job] = results.keys();
     if (!this.canRestartInRound(job)) return sizeChecks.oneEntry;
-    // A blocked job would lose its place in its queue, so it stays here somewhat longer.
+    // A blocking command gets the higher limit of a batch, because a restart in a round would cost its
+    // position among the waiting clients.
     return job?.blocking === undefined ? sizeChecks.lightJob : sizeChecks.batch;
   }
 

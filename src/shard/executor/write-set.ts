@@ -14,7 +14,7 @@ import { KvError } from '../../errors.js';
 import type { TimeScale } from '../base/time-scale.js';
 import type { Value } from '../values/value.js';
 import { HeavyJobError, lightJob } from './job-size.js';
-import { lightUnits } from '../values/work-meter.js';
+import { cheapStepUnits } from '../values/work-meter.js';
 
 /**
  * A collection within these limits is stored as one record, which is fast to read and delete. A
@@ -30,7 +30,7 @@ class WriteSetSize {
   records = 0;
   elements = 0;
   bytes = 0;
-  /** The keys that `bytes` leaves out, because the limit of one entry does not count them. */
+  /** The size of the keys that `bytes` omits. They count toward all limits except `oneEntryLimits`. */
   keyBytes = 0;
   private largestBytes = 0;
 
@@ -119,7 +119,7 @@ export class WriteSetBuilder {
       if (Buffer.isBuffer(value))
         this.add(writeSet, { kind: 'store', key, type: undefined, value, expiresAtMs });
       else if (value.type !== 'stream' && fitsOneRecord(value)) {
-        this.keyspace.work.charge(value.size * lightUnits);
+        this.keyspace.work.charge(value.size * cheapStepUnits);
         this.add(writeSet, {
           kind: 'store',
           key,

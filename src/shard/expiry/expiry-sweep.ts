@@ -40,8 +40,11 @@ const timerDelayMsMax = 3_600_000;
 const batchLengthMin = 500;
 /** A batch is one engine write, which blocks the event loop. */
 const batchLengthMax = 8000;
-/** For this long, a deleted collection is removed in small batches, which delay other writes less. */
-const gentleRemovalMs = 60_000;
+/**
+ * For this long after a collection's deletion, its elements are removed in small batches, which delay
+ * other writes less.
+ */
+const smallBatchPeriodMs = 60_000;
 /**
  * Limits the total size of the keys in one batch of removals; the last key may exceed it. The key
  * of a set member can be long, because it contains the member.
@@ -322,7 +325,7 @@ export class ExpirySweep {
       else {
         // A deleted collection may need many batches.
         machine.dueTimes.lowerTo(slot, each.dueMs);
-        const countMax = logTimeMs - each.dueMs < gentleRemovalMs ? batchLengthMin : Infinity;
+        const countMax = logTimeMs - each.dueMs < smallBatchPeriodMs ? batchLengthMin : Infinity;
         const limits = { count: Math.min(batch.lengthLeft, countMax), bytes: batch.bytesLeft };
         const records = await this.garbageCollector.listRemovable(each, slotInstance, limits);
         for (const record of records) batch.add(record);

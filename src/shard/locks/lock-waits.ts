@@ -14,8 +14,8 @@ import { formatRoundId, type RoundId } from '../apply/transactions/part.js';
 import { slotInUseError, slotLockedError } from '../base/shard-errors.js';
 
 /**
- * A lock usually lasts three log commits. After this time its readers stop waiting, unless it
- * belongs to a heavy round that advances.
+ * A lock usually lasts three log commits. After this time its readers stop waiting, unless it belongs
+ * to a heavy round that is making progress.
  */
 export const lockWaitMsMax = 1000;
 /**
@@ -54,7 +54,7 @@ export class LockWaits {
     return new Promise((resolve) => {
       const cancel = this.clock.after(mergedWaitMsMax, () => {
         resolve(
-          this.isAdvancing(prepared.round)
+          this.isMakingProgress(prepared.round)
             ? slotInUseError()
             : slotLockedError(prepared.round.shard),
         );
@@ -75,11 +75,12 @@ export class LockWaits {
   private waitForRound(round: RoundId): Promise<KvError | undefined> {
     const id = formatRoundId(round);
     const known = this.waitsByRound.get(id);
-    if (known !== undefined && !(known.hasTimedOut && this.isAdvancing(round))) return known.ended;
+    if (known !== undefined && !(known.hasTimedOut && this.isMakingProgress(round)))
+      return known.ended;
     let resolve: (error: KvError | undefined) => void = () => undefined;
     const ended = new Promise<KvError | undefined>((settle) => (resolve = settle));
     const cancel = this.clock.every(lockWaitMsMax, () => {
-      if (this.isAdvancing(round)) return;
+      if (this.isMakingProgress(round)) return;
       cancel();
       wait.hasTimedOut = true;
       resolve(slotLockedError(round.shard));
@@ -93,9 +94,9 @@ export class LockWaits {
     return ended;
   }
 
-  private isAdvancing(round: RoundId): boolean {
+  private isMakingProgress(round: RoundId): boolean {
     const { locks } = this.machine;
-    return locks.isAdvancing(locks.find(round), this.clock.monotonicMs());
+    return locks.isMakingProgress(locks.find(round), this.clock.monotonicMs());
   }
 
   private endFinishedWaits(): void {

@@ -20,15 +20,21 @@ import { mergedWaitMsMax } from './lock-waits.js';
 import type { ShardCall } from '../base/shard-call.js';
 
 /**
- * The longest wait of a request for its slot, which is the same as during a migration. For a heavy
- * round that advances, a request waits until its deadline.
+ * The longest wait of a request for its slot, which is the same as during a migration. Behind a heavy
+ * round that is making progress, a request waits until its deadline.
  */
 export const slotWaitMsMax = 5000;
 const waitersMax = 100_000;
-/** No round waits for a job of one slot that has executed for this long. */
+/**
+ * A single-slot job is slow once it has executed for this long. A round that needs its slot is then
+ * refused instead of waiting.
+ */
 const slowJobMs = 100;
-/** The time that such a round has to come back after the job. A heavy one has more to do again. */
-const [keptMs, keptForHeavyMs] = [100, 2500];
+/**
+ * After a slow job, its slot stays reserved for this long, so that the refused round can retry. A heavy
+ * round gets longer, because it has more work to repeat.
+ */
+const [retryGraceMs, heavyRetryGraceMs] = [100, 2500];
 
 /** Called without an error when the turn has come. It must start its work synchronously. */
 type TurnCallback = (error: KvError | undefined) => void;
@@ -52,7 +58,7 @@ export class SlotTurns {
   private readonly options: SlotTurnsOptions;
   /** The round that has reserved each slot. */
   private readonly reserved = new Map<Slot, RoundId>();
-  /** The reserved slots that no round holds at present, each with the timer that releases it. */
+  /** The slots that are reserved for the retry of a refused round, each with the timer that releases it. */
   private readonly kept = new Map<Slot, Cancel>();
   /** The monotonic time since which a batch of jobs has been executing on each slot. */
   private readonly executionStarts = new Map<Slot, number>();
@@ -85,12 +91,15 @@ export class SlotTurns {
     return this.options.machine.locks.get(slot)?.round.shard ?? this.reserved.get(slot)?.shard;
   }
 
-  /** Returns true if a heavy round holds the slot and is alive. A silent round's reservation expires. */
+  /**
+   * Returns true if the slot is kept for a retry, or held by a heavy round that is making progress. A
+   * reservation implies progress, because it expires unless it is renewed.
+   */
   private isOccupied(slot: Slot): boolean {
     const { machine, clock } = this.options;
     const round = this.reserved.get(slot);
     if (round !== undefined) return isHeavyRound(round) || this.kept.has(slot);
-    return machine.locks.isAdvancing(machine.locks.get(slot), clock.monotonicMs());
+    return machine.locks.isMakingProgress(machine.locks.get(slot), clock.monotonicMs());
   }
 
   // ---- Writes
@@ -221,10 +230,13 @@ export class SlotTurns {
     if (this.reserved.has(slot)) return;
     this.reserved.set(slot, round);
     let wasIdle = false;
-    const stop = this.options.clock.every(isHeavyRound(round) ? keptForHeavyMs : keptMs, () => {
-      if (wasIdle) this.release(slot);
-      wasIdle = this.isIdle(slot);
-    });
+    const stop = this.options.clock.every(
+      isHeavyRound(round) ? heavyRetryGraceMs : retryGraceMs,
+      () => {
+        if (wasIdle) this.release(slot);
+        wasIdle = this.isIdle(slot);
+      },
+    );
     this.kept.set(slot, stop);
   }
 

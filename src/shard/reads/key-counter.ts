@@ -25,7 +25,7 @@ export type ShardKeys = Pick<ShardFiguresReply, 'keys' | 'databases' | 'expiring
 
 export interface KeyCounterOptions {
   readonly machine: ShardMachine;
-  readonly gate: Pick<ReadGate, 'waitForLocks' | 'requireWholeCommits'>;
+  readonly gate: Pick<ReadGate, 'waitForLocks' | 'requireNoPartialCommit'>;
   readonly clock: Clock;
   readonly log: Log;
   /** Returns the leader's current log time. */
@@ -68,7 +68,7 @@ export class KeyCounter {
     const { finishedStagedRounds } = this;
     const databases = await countDatabaseKeys(machine, clock, this.databaseCounts);
     // If a staged round has applied pieces meanwhile, the caller must count again (D294).
-    gate.requireWholeCommits();
+    gate.requireNoPartialCommit();
     if (this.finishedStagedRounds !== finishedStagedRounds) throw slotInUseError();
     const { slotState } = machine.live;
     // Both shards of a migration store the slot's keys, but only one may count them.

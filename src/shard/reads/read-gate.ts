@@ -119,8 +119,9 @@ export class ReadGate {
   }
 
   /**
-   * Waits for the current locks of the slots that match, for a view or a count. Their callers take a
-   * long silence for a dead node, so behind a heavy round they are told to ask again (`isSlotInUse`).
+   * Waits for the current locks of the slots that match, for a view or a count. If a heavy round makes
+   * the wait long, this rejects with `slotInUseError`, so that the remote caller retries instead of
+   * assuming that this node is dead.
    */
   waitForLocks(matches?: (slot: Slot) => boolean): Promise<void> {
     return new Promise((resolve, reject) => {
@@ -132,10 +133,11 @@ export class ReadGate {
   }
 
   /**
-   * Throws KvError if a slot that matches may hold only some pieces of a staged round (D294). Every
-   * round that has voted counts, because its first piece is in the engine before its lock says so.
+   * Throws KvError if a slot that matches may hold only some pieces of a staged round (D294). That
+   * applies to every round for which this shard has voted, because its first piece reaches the engine
+   * before the lock table shows that.
    */
-  requireWholeCommits(matches: (slot: Slot) => boolean = () => true): void {
+  requireNoPartialCommit(matches: (slot: Slot) => boolean = () => true): void {
     for (const { progress, slots } of this.machine.locks.rounds())
       if (progress?.isComplete === true && slots.some(matches)) throw slotInUseError();
   }

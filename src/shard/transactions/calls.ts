@@ -80,8 +80,9 @@ export type ReserveReply =
   /** An older round has taken one of the claim's reservations. */
   | { readonly kind: 'wounded' }
   /**
-   * The slots of these keys are *occupied*: a heavy round, a slow job or an exclusion has them. The
-   * round does not wait for that, but the jobs that need them do (T15). Requires cluster level 6.
+   * The slots of these keys are *occupied*: a heavy round, a slow job or an exclusion may hold them for
+   * a long time. The jobs that need them wait, and the others run in a new round (T15). Requires
+   * cluster level 6.
    */
   | { readonly kind: 'occupied'; readonly keyIndexes: readonly number[] };
 
@@ -93,7 +94,7 @@ export interface ProbeRequest {
 
 export interface StageReply {
   readonly vote: RoundVote;
-  /** After a valid step, the log time at which the shard judges the expiry of the round's keys. */
+  /** After a valid step, the log time against which the shard checks the expiry of the round's keys. */
   readonly logTimeMs: number;
 }
 

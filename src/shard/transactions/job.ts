@@ -73,7 +73,10 @@ export interface RoundReader {
   readonly isFull: boolean;
   /** Aborted once the round is interrupted, after which its execution is discarded. */
   readonly signal: AbortSignal;
-  /** Called before each job runs, so that a slow one is known. Throws `RoundInterrupted` like `pause`. */
+  /**
+   * Called before each job runs, so that the round can tell which job is slow. Throws
+   * `RoundInterrupted` like `pause`.
+   */
   beginJob(job: RoundJob): void;
   /** Yields to the event loop if that is due. Rejects with `RoundInterrupted` once `signal` is aborted. */
   pause(): Promise<void>;
@@ -92,7 +95,7 @@ export interface RoundReader {
    */
   prefetch(keys: readonly Uint8Array[]): Promise<void>;
   /**
-   * Returns the result of `list`, which may wait for locks, and keeps it under `name`. A round that
+   * Returns the result of `list`, which may wait for locks, and caches it under `name`. A round that
    * holds locks must not wait (T16), so it reuses that result, or is interrupted.
    */
   listOnce<T>(name: string, list: () => Promise<T>): Promise<T>;

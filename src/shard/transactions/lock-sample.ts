@@ -3,13 +3,18 @@ import type { Clock } from '../../observe/clock.js';
 import type { LockSample } from '../../observe/lock-gauges.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 
-/** `nowMs` is the shard's current log time. The lock of a heavy round that advances has no age. */
+/**
+ * `nowMs` is the shard's current log time. The oldest lock is chosen without the heavy rounds that are
+ * making progress.
+ */
 export function sampleLocks(
   { locks, decisions }: Pick<ShardMachine, 'locks' | 'decisions'>,
   nowMs: number,
   clock: Clock,
 ): LockSample {
-  const oldest = [...locks.rounds()].find((each) => !locks.isAdvancing(each, clock.monotonicMs()));
+  const oldest = [...locks.rounds()].find(
+    (each) => !locks.isMakingProgress(each, clock.monotonicMs()),
+  );
   return {
     lockedSlots: locks.size,
     oldestLockMs: oldest === undefined ? 0 : Math.max(0, Math.round(nowMs - oldest.preparedAtMs)),

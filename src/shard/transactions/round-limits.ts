@@ -7,9 +7,9 @@ export interface RoundLimits {
   readonly lightKeysMax: number;
   /** A job that reads or writes more records is heavy, and its round is staged. */
   readonly entryRecordsMax: number;
-  /** Likewise for a job that writes more bytes. */
+  /** A job that writes more bytes is heavy, and its round is staged. */
   readonly entryBytesMax: number;
-  /** The size of the pieces that a round has in flight, one on each of its shards, together. */
+  /** These limit the total size of a round's pieces in flight, of which each of its shards has one. */
   readonly pieceRecordsMax: number;
   readonly pieceBytesMax: number;
 }

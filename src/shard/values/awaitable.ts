@@ -3,7 +3,7 @@
  */
 export type Awaitable<T> = T | Promise<T>;
 
-/** Converts a result, and creates no promise if it is already there. */
+/** Applies `convert` to a value or to a promise's result. Returns a promise only if it was given one. */
 export function mapAwaitable<T, U>(value: Awaitable<T>, convert: (value: T) => U): Awaitable<U> {
   return value instanceof Promise ? value.then(convert) : convert(value);
 }

@@ -20,7 +20,7 @@ import { SortedSetValue } from './sorted-set-value.js';
 import type { ElementOpener } from './stored-elements.js';
 import { StreamValue } from './stream/stream-value.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
-import { idleMeter } from './work-meter.js';
+import { nonYieldingMeter } from './work-meter.js';
 
 const metadataBytes = collectionIdBytes + 24;
 
@@ -32,7 +32,10 @@ const classByType = {
   stream: StreamValue,
 } as const;
 
-export function newCollection<T extends CollectionType>(type: T, work = idleMeter): Values[T] {
+export function newCollection<T extends CollectionType>(
+  type: T,
+  work = nonYieldingMeter,
+): Values[T] {
   // The compiler cannot infer that `classes[type]` constructs a `Values[T]`.
   const value = new classByType[type]() as Values[T];
   value.work = work;

@@ -2,7 +2,7 @@
 import type { CollectionValue, CollectionMetadata } from './collection-value.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
-import { lightUnits } from './work-meter.js';
+import { cheapStepUnits } from './work-meter.js';
 
 export type Field = readonly [name: Buffer, value: Buffer];
 
@@ -48,7 +48,7 @@ export class HashValue extends NamedElements implements CollectionValue {
   }
 
   async entries(): Promise<readonly Field[]> {
-    return this.work.map(await this.listAll(), toField, lightUnits);
+    return this.work.map(await this.listAll(), toField, cheapStepUnits);
   }
 
   protected override measureElement({ name, content }: NamedElement): number {

@@ -30,7 +30,7 @@ import {
   type Values,
   type ValueType,
 } from './value.js';
-import { bytesPerUnit, idleMeter, lightUnits, type WorkMeter } from './work-meter.js';
+import { bytesPerUnit, nonYieldingMeter, cheapStepUnits, type WorkMeter } from './work-meter.js';
 
 export type { KeyEntry } from './key-source.js';
 
@@ -177,7 +177,7 @@ export class TransactionKeyspace {
   private bytesStoredByAllJobs = 0;
 
   constructor({ nowMs, found, source, random, readBudget, history, work }: KeyspaceOptions) {
-    this.work = work ?? idleMeter;
+    this.work = work ?? nonYieldingMeter;
     this.history = history;
     this.wallClockMs = nowMs;
     this.source = source;
@@ -265,7 +265,7 @@ export class TransactionKeyspace {
     listed: readonly ScannedKey[],
     isInPage: (name: string, key: Uint8Array) => boolean,
   ): ScannedKey[] {
-    this.work.charge(this.keyStates.size * lightUnits);
+    this.work.charge(this.keyStates.size * cheapStepUnits);
     const keys = listed.filter(({ key }) => !this.keyStates.has(toMapKey(key)));
     for (const [name, { key, entry }] of this.keyStates)
       if (entry !== undefined && !isEmpty(entry.value) && isInPage(name, key))

@@ -7,7 +7,7 @@ import { jobBudget, requireWithinBudget } from '../../config/job-budget.js';
 import type { CollectionValue, ElementChange, CollectionMetadata } from './collection-value.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import { entryOverheadBytes, type ElementId, type StoredElements } from './stored-elements.js';
-import { idleMeter, lightUnits, moveUnits } from './work-meter.js';
+import { nonYieldingMeter, cheapStepUnits, tightLoopUnits } from './work-meter.js';
 
 /**
  * The first sequence number of a new list. It lies in the middle of the safe integers, so the list
@@ -35,7 +35,7 @@ export class ListValue implements CollectionValue {
   readonly type = 'list';
   /** A counter that increases with every modification. */
   changes = 0;
-  work = idleMeter;
+  work = nonYieldingMeter;
   byteLength = 0;
   /** The element records in the engine, or undefined if all elements are in memory. */
   stored: StoredElements | undefined;
@@ -101,13 +101,16 @@ export class ListValue implements CollectionValue {
     return this.read(from, to, 'page');
   }
 
-  /** Works like `slice` for a few elements that the caller does not keep, outside of the read limit. */
+  /**
+   * Works like `slice`, but does not count toward the job's read limit. Use it for a few elements that
+   * the caller does not keep.
+   */
   skim(from: number, to: number): Promise<Buffer[]> {
     return this.read(from, to, 'skimPage');
   }
 
   private async read(from: number, to: number, method: PageMethod): Promise<Buffer[]> {
-    if (this.work.charge(Math.max(1, to - from) * lightUnits)) await this.work.pause();
+    if (this.work.charge(Math.max(1, to - from) * cheapStepUnits)) await this.work.pause();
     const { first, keptRange, head, tail } = this;
     const [tailFrom, tailTo] = [from, to].map((index) => Math.max(0, first + index - keptRange.to));
     const stored = await this.readRange(this.findKeptRange(from, to), method);
@@ -130,7 +133,8 @@ export class ListValue implements CollectionValue {
         : await this.spliceAtNearerEnd(at, length, added);
     this.byteLength += sumPackedBytes(added) - sumPackedBytes(removed);
     if (removed.length + added.length > 0) this.changes++;
-    if (this.work.charge((1 + removed.length + added.length) * lightUnits)) await this.work.pause();
+    if (this.work.charge((1 + removed.length + added.length) * cheapStepUnits))
+      await this.work.pause();
     if (this.isRewriteCheaper(this.removedLength, this.size))
       await this.rebuildFromRange(0, this.size);
     return removed;
@@ -146,7 +150,7 @@ export class ListValue implements CollectionValue {
     const keepUnlessListed = (element: Buffer, offset: number): void => {
       if (indexes[offset - kept.length] !== first + offset) kept.push(element);
     };
-    await this.work.forEach(between, keepUnlessListed, lightUnits);
+    await this.work.forEach(between, keepUnlessListed, cheapStepUnits);
     await this.splice(first, between.length, kept);
   }
 
@@ -166,7 +170,7 @@ export class ListValue implements CollectionValue {
     const toSequence = (index: number): number =>
       keptRange.from + Math.min(keptLength, Math.max(0, index - keptStart));
     const toTailIndex = (index: number): number => Math.max(0, index - keptStart - keptLength);
-    this.work.charge((head.length + tail.length) * moveUnits);
+    this.work.charge((head.length + tail.length) * tightLoopUnits);
     this.head = head.slice(from, to);
     this.keptRange = { from: toSequence(from), to: toSequence(to) };
     this.tail = tail.slice(toTailIndex(from), toTailIndex(to));
@@ -209,15 +213,16 @@ export class ListValue implements CollectionValue {
     const { size, head, tail } = this;
     const isInHead = await this.loadNearerEnd(at, length, size - length);
     const [part, index] = isInHead ? [head, at] : [tail, tail.length - (size - at)];
-    this.work.charge((part.length - index) * moveUnits);
+    this.work.charge((part.length - index) * tightLoopUnits);
     const removed = part.splice(index, length);
     insertAll(part, index, added);
     return removed;
   }
 
   /**
-   * Loads `length` elements at index `at` into memory, with all up to the nearer end, and returns whether
-   * that is the head. Throws KvError if the job can neither move them nor rewrite the `remaining` ones.
+   * Loads `length` elements at index `at` into memory, and all elements between them and the nearer end
+   * of the list. Returns true if that end is the head. Throws KvError if the job budget allows neither
+   * moving these elements nor rewriting the `remaining` ones.
    */
   private async loadNearerEnd(at: number, length: number, remaining: number): Promise<boolean> {
     const { size } = this;
@@ -236,7 +241,7 @@ export class ListValue implements CollectionValue {
     const missing = await this.slice(head.length, length);
     const stored = Math.min(missing.length, getRangeLength(keptRange));
     this.keptRange = { from: keptRange.from + stored, to: keptRange.to };
-    if (missing.length > stored) this.work.charge(tail.length * moveUnits);
+    if (missing.length > stored) this.work.charge(tail.length * tightLoopUnits);
     tail.splice(0, missing.length - stored);
     insertAll(head, head.length, missing);
   }
@@ -247,7 +252,7 @@ export class ListValue implements CollectionValue {
     const stored = Math.min(missing.length, getRangeLength(keptRange));
     this.keptRange = { from: keptRange.from, to: keptRange.to - stored };
     head.length -= missing.length - stored;
-    if (missing.length > 0) this.work.charge(tail.length * moveUnits);
+    if (missing.length > 0) this.work.charge(tail.length * tightLoopUnits);
     insertAll(tail, 0, missing);
   }
 

@@ -21,7 +21,7 @@ import {
   type StoredElement,
   type StoredElements,
 } from './stored-elements.js';
-import { bytesPerUnit, idleMeter, lightUnits } from './work-meter.js';
+import { bytesPerUnit, nonYieldingMeter, cheapStepUnits } from './work-meter.js';
 
 /** A hash field with its value, a set member, or a sorted set member with its score. */
 export interface NamedElement {
@@ -38,7 +38,7 @@ export interface ElementScan {
 const hashBytes = 4;
 const hashSpaceSize = 2 ** 32;
 const pageLength = 500;
-/** The work of finding and changing an element in memory. */
+/** The `WorkMeter` cost of finding and changing an element in memory. */
 const lookupUnits = 0.5;
 /**
  * Hashes are unevenly spaced, so a random pick chooses among this many neighbours to reduce bias.
@@ -58,7 +58,7 @@ export abstract class NamedElements {
   readonly first = 0;
   /** A counter that increases with every modification. */
   changes = 0;
-  work = idleMeter;
+  work = nonYieldingMeter;
   size = 0;
   byteLength = 0;
   /** The element records in the engine, or undefined if all elements are in memory. */
@@ -171,7 +171,7 @@ export abstract class NamedElements {
     const listing = this.work.forEach(
       this.inMemoryElements.values(),
       (element) => element && elements.push(element),
-      lightUnits,
+      cheapStepUnits,
     );
     return mapAwaitable(listing, () => elements);
   }
@@ -189,7 +189,7 @@ export abstract class NamedElements {
     return elements;
   }
 
-  /** Returns at least how many of `count` different elements must be read from the engine. */
+  /** Returns a lower bound on the engine reads that a lookup of `count` different elements needs. */
   countStoredReads(count = this.size): number {
     return this.stored === undefined ? 0 : Math.max(0, count - this.inMemoryElements.size);
   }
@@ -219,7 +219,7 @@ export abstract class NamedElements {
     await this.work.forEach(
       this.inMemoryElements,
       ([key, element]) => element ?? this.inMemoryElements.delete(key),
-      lightUnits,
+      cheapStepUnits,
     );
     this.stored = undefined;
     this.removedCount = 0;
@@ -247,7 +247,7 @@ export abstract class NamedElements {
       ([key, element]) => {
         if (element !== undefined) names.add(key);
       },
-      lightUnits,
+      cheapStepUnits,
     );
     return names;
   }

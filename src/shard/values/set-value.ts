@@ -3,7 +3,7 @@ import { noBytes } from '../../bytes.js';
 import type { CollectionValue, CollectionMetadata } from './collection-value.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
-import { lightUnits } from './work-meter.js';
+import { cheapStepUnits } from './work-meter.js';
 
 export class SetValue extends NamedElements implements CollectionValue {
   readonly type = 'set';
@@ -43,7 +43,7 @@ export class SetValue extends NamedElements implements CollectionValue {
   }
 
   async members(): Promise<readonly Buffer[]> {
-    return this.work.map(await this.listAll(), ({ name }) => name, lightUnits);
+    return this.work.map(await this.listAll(), ({ name }) => name, cheapStepUnits);
   }
 
   protected override measureElement({ name }: NamedElement): number {

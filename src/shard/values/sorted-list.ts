@@ -17,7 +17,10 @@ export class SortedList<T> {
     return this.chunks.at(-1)?.at(-1);
   }
 
-  /** Returns the index of the first item that fails the test, which all later items must fail too. */
+  /**
+   * Returns the index of the first item for which `isBefore` is false, by binary search. It must be
+   * false for all later items too.
+   */
   findIndex(isBefore: (item: T) => boolean): number {
     const { chunks } = this;
     const passed = bisect(chunks, (chunk) => chunk[0] !== undefined && isBefore(chunk[0]));

@@ -16,7 +16,7 @@ import {
 } from './score-order.js';
 import { SortedList } from './sorted-list.js';
 import { encodeScoreBound, memberOverheadBytes, StoredScores } from './stored-scores.js';
-import { bytesPerUnit, lightUnits } from './work-meter.js';
+import { bytesPerUnit, cheapStepUnits } from './work-meter.js';
 
 const scoreBytes = 8;
 
@@ -116,7 +116,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
 
   /** Returns the selected members in the requested order. */
   async select(selection: Selection): Promise<readonly ScoredMember[]> {
-    if (this.work.charge(lightUnits)) await this.work.pause();
+    if (this.work.charge(cheapStepUnits)) await this.work.pause();
     if (this.scoreIndex === undefined) return this.selectInMemory(selection);
     const { from, to, isReversed = false, offset = 0 } = selection;
     const left = Math.max(0, this.size - offset);
@@ -138,7 +138,10 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     return found.toReversed();
   }
 
-  /** Works like `select`, but rejects with KvError as soon as one job could not change that many. */
+  /**
+   * Works like `select`, but rejects with KvError as soon as the selection has more members than one
+   * job may change.
+   */
   async selectWithinBudget(selection: Selection): Promise<readonly ScoredMember[]> {
     const { from, to, offset = 0 } = selection;
     const wanted = Math.min(selection.count ?? Infinity, Math.max(0, this.size - offset));
@@ -207,7 +210,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     const [start, end] = [this.findIndex(from), this.findIndex(to)];
     const length = Math.min(count, end - start - offset);
     if (length <= 0) return [];
-    this.work.charge(length * lightUnits);
+    this.work.charge(length * cheapStepUnits);
     return isReversed
       ? this.sortedMembers.slice(end - offset - length, end - offset).reverse()
       : this.sortedMembers.slice(start + offset, start + offset + length);

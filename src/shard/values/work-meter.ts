@@ -17,9 +17,9 @@ export const unitsPerTurn = 1000;
 /** Copying, comparing or hashing this many bytes counts as one unit. */
 export const bytesPerUnit = 2048;
 /** The cost of a step that only compares or wraps an element. */
-export const lightUnits = 1 / 8;
+export const cheapStepUnits = 1 / 8;
 /** The cost of one step of a tight loop, such as moving an item within an array. */
-export const moveUnits = 1 / 512;
+export const tightLoopUnits = 1 / 512;
 /** The length of the runs that `sort` sorts without yielding. */
 const runLength = 512;
 const sliceLength = 65_536;
@@ -88,7 +88,7 @@ export class WorkMeter {
     for (let start = from; start < to; start += sliceLength) {
       const end = Math.min(to, start + sliceLength);
       visit(start, end);
-      if (this.charge((end - start) * moveUnits)) await this.pause();
+      if (this.charge((end - start) * tightLoopUnits)) await this.pause();
     }
   }
 
@@ -101,7 +101,7 @@ export class WorkMeter {
         const slice = part.length > sliceLength ? part.subarray(start, start + sliceLength) : part;
         joined.set(slice, offset);
         offset += slice.length;
-        if (this.charge(lightUnits + slice.length / bytesPerUnit)) await this.pause();
+        if (this.charge(cheapStepUnits + slice.length / bytesPerUnit)) await this.pause();
       }
     return joined;
   }
@@ -128,16 +128,16 @@ export class WorkMeter {
       merged.push(isLeftFirst ? one : other);
       if (isLeftFirst) leftAt++;
       else rightAt++;
-      if (this.charge(lightUnits)) await this.pause();
+      if (this.charge(cheapStepUnits)) await this.pause();
     }
   }
 }
 
-class IdleMeter extends WorkMeter {
+class NonYieldingMeter extends WorkMeter {
   override charge(): boolean {
     return false;
   }
 }
 
 /** The meter of values that no job owns. It never yields. */
-export const idleMeter: WorkMeter = new IdleMeter(() => Promise.resolve());
+export const nonYieldingMeter: WorkMeter = new NonYieldingMeter(() => Promise.resolve());

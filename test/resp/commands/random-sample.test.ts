@@ -4,7 +4,7 @@ import {
   sampleElements,
   type SampleSource,
 } from '../../../src/resp/commands/support/random-sample.js';
-import { idleMeter } from '../../../src/shard/values/work-meter.js';
+import { nonYieldingMeter } from '../../../src/shard/values/work-meter.js';
 import { ElementBudget } from '../../../src/shard/values/stored-elements.js';
 
 describe('random sampling of a Redis collection (as in SRANDMEMBER)', () => {
@@ -19,7 +19,7 @@ describe('random sampling of a Redis collection (as in SRANDMEMBER)', () => {
     getName: (element) => Buffer.from(element),
   });
   const choose = (count: number, elements = all): Promise<readonly string[]> =>
-    sampleElements(from(elements), count, { random, work: idleMeter });
+    sampleElements(from(elements), count, { random, work: nonYieldingMeter });
 
   for (const count of [0, 1, 2, 3, 4, 5])
     it(`returns distinct, uniformly distributed elements for a count of ${count}`, async () => {
@@ -47,11 +47,14 @@ describe('random sampling of a Redis collection (as in SRANDMEMBER)', () => {
     const all = (): never => expect.fail('all were read');
     const chosen = await sampleElements({ ...from(many), listAll: all }, 1000, {
       random,
-      work: idleMeter,
+      work: nonYieldingMeter,
     });
     expect(new Set(chosen)).to.have.property('size', 1000);
     expect(
-      await sampleElements({ ...from(many), listAll: all }, -1000, { random, work: idleMeter }),
+      await sampleElements({ ...from(many), listAll: all }, -1000, {
+        random,
+        work: nonYieldingMeter,
+      }),
     ).to.have.length(1000);
   });
 

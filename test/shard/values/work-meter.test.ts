@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { lightUnits, unitsPerTurn, WorkMeter } from '../../../src/shard/values/work-meter.js';
+import { cheapStepUnits, unitsPerTurn, WorkMeter } from '../../../src/shard/values/work-meter.js';
 
 describe('WorkMeter', () => {
   it('needs no promise for a short loop', () => {
@@ -20,6 +20,6 @@ describe('WorkMeter', () => {
     });
     const expected = items.toSorted((left, right) => left.rank - right.rank);
     expect(sorted.map(({ id }) => id).join()).to.equal(expected.map(({ id }) => id).join());
-    expect(most).to.be.below((2 * unitsPerTurn) / lightUnits);
+    expect(most).to.be.below((2 * unitsPerTurn) / cheapStepUnits);
   });
 });

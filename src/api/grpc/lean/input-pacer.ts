@@ -8,7 +8,7 @@ import { KiB } from '../../../bytes.js';
 import type { Clock } from '../../../observe/clock.js';
 
 export const callsPerTickMax = 1024;
-/** A chunk of this size holds few calls, such as a lease renewal, and never waits. */
+/** A chunk up to this size is never deferred. It holds few calls, and one may be a lease renewal. */
 const smallChunkBytesMax = KiB / 2;
 
 export class InputPacer {
@@ -24,7 +24,7 @@ export class InputPacer {
     if (++this.calls !== callsPerTickMax) return;
     this.clock.atEndOfTick(() => {
       this.calls = 0;
-      // A socket that finds the limit reached again keeps its place.
+      // A resumed socket stays in the queue, so that it keeps its position if it is deferred again.
       for (const socket of this.waiting) {
         if (socket.destroyed) this.waiting.delete(socket);
         else socket.resume();

@@ -32,7 +32,7 @@ interface FieldOperation {
 
 const operationArities = { GET: 3, SET: 4, INCRBY: 4, OVERFLOW: 2 } as const;
 
-/** The work of one operation, which reads and writes its field bit by bit. */
+/** The `WorkMeter` cost of one operation, which reads and writes its field bit by bit. */
 const operationUnits = 4;
 
 async function parseOperations(

@@ -4,7 +4,7 @@
  */
 import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { moveUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { tightLoopUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { integer, type Reply } from '../../protocol/reply.js';
@@ -81,7 +81,7 @@ const bitsPerSlice = 2 ** 19;
 async function* sliceRange(range: BitRange, work: WorkMeter): AsyncGenerator<BitRange> {
   for (let { from } = range; from < range.to; from += bitsPerSlice) {
     const to = Math.min(range.to, from + bitsPerSlice);
-    if (work.charge(((to - from) / 8) * moveUnits)) await work.pause();
+    if (work.charge(((to - from) / 8) * tightLoopUnits)) await work.pause();
     yield { from, to };
   }
 }

@@ -6,7 +6,7 @@ import { requireWithinBudget } from '../../../config/job-budget.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import { PackedReader, PackedWriter } from '../../../shard/values/packed.js';
 import type { Collection, CollectionType } from '../../../shard/values/value.js';
-import { bytesPerUnit, lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 
 /** Rejects with KvError if the collection is too large to read. */
 export async function packCollection(value: Collection): Promise<Buffer> {
@@ -39,7 +39,7 @@ async function packItems<T>(
         continue;
       }
       writer.writeElement(part);
-      if (!work.charge(lightUnits + part.length / bytesPerUnit)) continue;
+      if (!work.charge(cheapStepUnits + part.length / bytesPerUnit)) continue;
       slices.push(writer.finish());
       writer = new PackedWriter();
       await work.pause();

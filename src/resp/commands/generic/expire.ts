@@ -63,7 +63,8 @@ const createTtlHandler =
     if (keyspace.get(key) === undefined) return integer(-2);
     const expiresAtMs = keyspace.getExpiry(key);
     if (expiresAtMs === 0) return integer(-1);
-    // A round's time may be past the expiry of a key that its own shard still shows (D176).
+    // The result is clamped to 0, because a key may have expired by the round's clock but not yet by
+    // its own shard's (D176).
     return integer(Math.round(Math.max(0, expiresAtMs - getOriginMs(keyspace)) / unitMs));
   };
 

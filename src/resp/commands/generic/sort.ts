@@ -8,7 +8,7 @@ import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Values } from '../../../shard/values/value.js';
-import { bytesPerUnit, lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import {
   CommandError,
   type Argv,
@@ -133,7 +133,7 @@ async function loadSortedElements(
 async function listElements(value: Values['list' | 'set' | 'zset']): Promise<readonly Buffer[]> {
   if (value.type === 'list') return value.slice(0, value.size);
   if (value.type === 'set') return value.members();
-  return value.work.map(await value.select({}), ({ member }) => member, lightUnits);
+  return value.work.map(await value.select({}), ({ member }) => member, cheapStepUnits);
 }
 
 /**
@@ -215,7 +215,7 @@ async function sortElements(
     work.charge(left.text.length / bytesPerUnit);
     return direction * Buffer.compare(left.text, right.text);
   });
-  return work.map(sorted, ({ element }) => element, lightUnits);
+  return work.map(sorted, ({ element }) => element, cheapStepUnits);
 }
 
 /**
@@ -245,10 +245,10 @@ const sort: SlotHandler = async ([key = noBytes, ...args], keyspace, job) => {
   const addRow = (_: Buffer, at: number): void => {
     for (const column of columns) values.push(column[at]);
   };
-  await work.forEach(selected, addRow, columns.length * lightUnits);
+  await work.forEach(selected, addRow, columns.length * cheapStepUnits);
   if (store === undefined) return bulksReply(work, values);
   const list = newCollection('list', work);
-  await list.splice(0, 0, await work.map(values, (value) => value ?? noBytes, lightUnits));
+  await list.splice(0, 0, await work.map(values, (value) => value ?? noBytes, cheapStepUnits));
   storeResult(keyspace, store, list.size > 0 ? list : undefined, 'sortstore');
   return integer(values.length);
 };

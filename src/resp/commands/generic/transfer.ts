@@ -69,7 +69,8 @@ function notify(keyspace: TransactionKeyspace, event: KeyspaceEvent, target: Tar
  * Rejects with KvError if one job cannot write that many.
  */
 function loadElements(value: Collection): Promise<Collection> {
-  // The size of a stream includes its garbage, which is not copied.
+  // A stream's `size` includes trimmed entries that await garbage collection. They are not copied, so
+  // its length counts instead.
   requireWithinBudget('records', value.type === 'stream' ? value.head.length : value.size);
   if (value.type !== 'stream') requireWithinBudget('bytes', value.byteLength);
   return copyCollection(value);

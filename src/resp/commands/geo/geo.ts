@@ -41,7 +41,7 @@ const define = createCommandBuilder('geo');
 
 /** A search reads this many members at a time. */
 const membersPerPage = 500;
-/** The work of encoding or decoding one geohash. */
+/** The `WorkMeter` cost of encoding or decoding one geohash. */
 const geohashUnits = 2;
 
 interface GeoMatch extends ScoredMember {

@@ -12,7 +12,7 @@ import { HyperLogLog } from './sketch.js';
 
 const define = createCommandBuilder('hyperloglog');
 
-/** The work of one pass over a sketch's registers. */
+/** The `WorkMeter` cost of one pass over a sketch's registers. */
 const sketchUnits = 50;
 
 function findSketch(key: Buffer, keyspace: TransactionKeyspace): HyperLogLog | undefined {

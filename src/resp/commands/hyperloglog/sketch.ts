@@ -5,7 +5,7 @@
  * An element's hash selects a register, which keeps the longest run of zero bits seen so far. The
  * dense and sparse encodings match those of Redis, so values can be copied from Redis.
  */
-import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 
 const registerCount = 16_384;
 const registerIndexBits = 14n;
@@ -206,7 +206,7 @@ async function murmur64(bytes: Buffer, work: WorkMeter): Promise<bigint> {
   const tail = bytes.byteLength % 8;
   let hash = 0xadc83b19n ^ multiply(BigInt(bytes.byteLength));
   for (let index = 0; index + 8 <= bytes.byteLength; index += 8) {
-    if (work.charge(lightUnits)) await work.pause();
+    if (work.charge(cheapStepUnits)) await work.pause();
     hash = multiply(hash ^ multiply(xorShift(multiply(bytes.readBigUInt64LE(index)))));
   }
   if (tail > 0) {

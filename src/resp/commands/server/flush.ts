@@ -55,7 +55,8 @@ export async function flush(
 
 /**
  * Deletes the keys, and returns the revocations of the leases that are left. A revocation may need a
- * transaction, so it must wait until the fences are gone. That is safe, because a lease cannot move.
+ * transaction, so it must wait until the fences are gone. That is safe, because no command can move a
+ * lease to another key.
  */
 async function deleteKeys(
   context: CommandContext,

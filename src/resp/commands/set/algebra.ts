@@ -35,7 +35,7 @@ type SetOperation = (
   countMax: number,
 ) => Promise<SetValue>;
 
-/** Throws KvError before the work if this many reads of stored members exceed the job's limit. */
+/** Throws KvError in advance if reading this many stored members would exceed the job's read limit. */
 function requireRoom(work: WorkMeter, reads: number): void {
   if (work instanceof ElementBudget) work.requireRoom(reads * entryOverheadBytes);
 }

@@ -3,7 +3,7 @@ import { noBytes } from '../../../bytes.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
-import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
 
 /**
@@ -15,5 +15,5 @@ export function findSetOrEmpty(keyspace: TransactionKeyspace, key = noBytes): Se
 }
 
 export async function setReply(work: WorkMeter, members: readonly Buffer[]): Promise<Reply> {
-  return { kind: 'set', items: await work.map(members, bulk, lightUnits) };
+  return { kind: 'set', items: await work.map(members, bulk, cheapStepUnits) };
 }

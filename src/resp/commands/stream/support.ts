@@ -11,7 +11,7 @@ import {
   type StreamId,
 } from '../../../shard/values/stream/stream-id.js';
 import type { StreamEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
-import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError } from '../../command.js';
 import { array, bulk, type Reply } from '../../protocol/reply.js';
 
@@ -102,7 +102,7 @@ export function toEntryReplies(
   entries: readonly StreamEntry[],
 ): Awaitable<Reply[]> {
   return work.map(entries, (entry) => {
-    work.charge(entry.fields.length * lightUnits);
+    work.charge(entry.fields.length * cheapStepUnits);
     return entryReply(entry);
   });
 }

@@ -1,7 +1,7 @@
 /** LCS, which finds the longest common subsequence of two strings by dynamic programming. */
 import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { moveUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { tightLoopUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, firstTwoKeys, type SlotCommand } from '../../command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
@@ -47,7 +47,7 @@ async function findMatches(
   });
   const matches: CommonRun[] = [];
   for (let [i, j] = [firstString.byteLength, secondString.byteLength]; i > 0 && j > 0;) {
-    if (work.charge(4 * moveUnits)) await work.pause();
+    if (work.charge(4 * tightLoopUnits)) await work.pause();
     let length = 0;
     while (i > 0 && j > 0 && firstString[i - 1] === secondString[j - 1])
       [i, j, length] = [i - 1, j - 1, length + 1];

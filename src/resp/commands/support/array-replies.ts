@@ -1,13 +1,13 @@
 /** Builds array replies of any length. The functions return a promise only if they yield. */
 import { mapAwaitable, type Awaitable } from '../../../shard/values/awaitable.js';
-import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { array, bulkOrNil, type Reply } from '../../protocol/reply.js';
 
 export function arrayReply<T>(
   work: WorkMeter,
   items: readonly T[],
   toReply: (item: T) => Reply,
-  units = lightUnits,
+  units = cheapStepUnits,
 ): Awaitable<Reply> {
   return mapAwaitable(work.map(items, toReply, units), array);
 }

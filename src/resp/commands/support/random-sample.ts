@@ -3,7 +3,7 @@ import { MiB } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { toMapKey } from '../../../shard/values/packed.js';
-import { lightUnits } from '../../../shard/values/work-meter.js';
+import { cheapStepUnits } from '../../../shard/values/work-meter.js';
 import { CommandError } from '../../command.js';
 import { ElementBudget, entryOverheadBytes } from '../../../shard/values/stored-elements.js';
 
@@ -49,7 +49,7 @@ export async function sampleElements<T>(
   const all = shouldReadAll(source, -count, sampler) ? await source.listAll() : undefined;
   const chosen: T[] = [];
   for (let left = -count; left > 0; left--) {
-    if (work.charge(lightUnits)) await work.pause();
+    if (work.charge(cheapStepUnits)) await work.pause();
     const element = all
       ? all[Math.floor(random() * all.length)]
       : await source.pickElement(random());
@@ -109,5 +109,5 @@ function selectionSample<T>(
     if (isChosen) wanted--;
     return isChosen;
   };
-  return work.filter(all, choose, lightUnits);
+  return work.filter(all, choose, cheapStepUnits);
 }

@@ -4,7 +4,7 @@ import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
-import { lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { bulk, double, integer, type Reply } from '../../protocol/reply.js';
 import { arrayReply } from './array-replies.js';
 import { storeResult } from './key-changes.js';
@@ -15,7 +15,7 @@ export async function scoredMembersReply(
   withScores: boolean,
 ): Promise<Reply> {
   if (!withScores) return arrayReply(work, members, ({ member }) => bulk(member));
-  return { kind: 'pairs', entries: await work.map(members, toMemberScorePair, lightUnits) };
+  return { kind: 'pairs', entries: await work.map(members, toMemberScorePair, cheapStepUnits) };
 }
 
 export function toMemberScorePair({ member, score }: ScoredMember): readonly [Reply, Reply] {

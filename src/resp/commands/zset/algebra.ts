@@ -10,7 +10,7 @@ import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/
 import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
-import { bytesPerUnit, lightUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, noKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import {
   parseCountArg,
@@ -38,7 +38,10 @@ interface CombineOptions {
   weights: readonly number[];
   aggregate: ScoreAggregator;
   withScores: boolean;
-  /** The operation stops after this many members: the LIMIT of ZINTERCARD, or too many to store. */
+  /**
+   * The operation stops after this many members. It is the LIMIT of ZINTERCARD, or one more than a job
+   * may store.
+   */
   countMax: number;
 }
 
@@ -72,8 +75,8 @@ async function listWeightedMembers({
     score: nanToZero(score * weight),
   });
   return value.type === 'zset'
-    ? work.map(await value.select({}), ({ member, score }) => weigh(member, score), lightUnits)
-    : work.map(await value.members(), (member) => weigh(member, 1), lightUnits);
+    ? work.map(await value.select({}), ({ member, score }) => weigh(member, score), cheapStepUnits)
+    : work.map(await value.members(), (member) => weigh(member, 1), cheapStepUnits);
 }
 
 /** Lists the members of one input, and lets the other inputs prefetch them. */
@@ -84,7 +87,7 @@ async function listCandidates(
   if (input === undefined) return [];
   const { work } = input.value;
   const candidates = await listWeightedMembers(input);
-  const names = await work.map(candidates, ({ member }) => member, lightUnits);
+  const names = await work.map(candidates, ({ member }) => member, cheapStepUnits);
   await work.forEach(others, ({ value }) => value.expect(names));
   return candidates;
 }
@@ -125,7 +128,7 @@ const computeIntersection: CombineInputs = async (sources, { aggregate, countMax
   const [smallest, ...others] = await sortBySize(sources, work);
   const common: ScoredMember[] = [];
   for (const { member, score } of await listCandidates(smallest, others)) {
-    if (work.charge(lightUnits)) await work.pause();
+    if (work.charge(cheapStepUnits)) await work.pause();
     let total: number | undefined = score;
     for (const other of others) {
       const found = await findWeightedScore(other, member);
@@ -141,7 +144,7 @@ const computeIntersection: CombineInputs = async (sources, { aggregate, countMax
 const computeDifference: CombineInputs = async ([first, ...others], { countMax }, work) => {
   const remaining: ScoredMember[] = [];
   for (const scored of await listCandidates(first, others)) {
-    if (work.charge(lightUnits)) await work.pause();
+    if (work.charge(cheapStepUnits)) await work.pause();
     let isKept = true;
     for (const other of others) {
       isKept = (await findWeightedScore(other, scored.member)) === undefined;

@@ -6,7 +6,7 @@ import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ScoredMember } from '../../../shard/values/score-order.js';
 import { toScoredMember } from '../../../shard/values/sorted-set-value.js';
-import { lightUnits } from '../../../shard/values/work-meter.js';
+import { cheapStepUnits } from '../../../shard/values/work-meter.js';
 import {
   allKeysButLast,
   CommandError,
@@ -79,7 +79,7 @@ export const zadd: SlotHandler = async ([key = noBytes, ...args], keyspace) => {
   checkZaddFlags(flags, pairs.length / 2);
   const scores: number[] = [];
   for (let index = 0; index < pairs.length; index += 2) {
-    if (work.charge(lightUnits)) await work.pause();
+    if (work.charge(cheapStepUnits)) await work.pause();
     scores.push(parseFloatArg(pairs[index]));
   }
   const set = flags.has('XX') ? keyspace.find(key, 'zset') : keyspace.getOrCreate(key, 'zset');
@@ -203,7 +203,7 @@ async function popFromFirstKey(
     if (keyspace.work.charge()) await keyspace.work.pause();
     const popped = await popMembers(keyspace, key, end, count);
     if (popped.length > 0)
-      return [bulk(key), await keyspace.work.map(popped, toMemberScorePair, lightUnits)];
+      return [bulk(key), await keyspace.work.map(popped, toMemberScorePair, cheapStepUnits)];
   }
   return undefined;
 }

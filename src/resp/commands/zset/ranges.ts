@@ -13,7 +13,7 @@ import {
   type Selection,
 } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
-import { lightUnits } from '../../../shard/values/work-meter.js';
+import { cheapStepUnits } from '../../../shard/values/work-meter.js';
 import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import {
   parseFloatArg,
@@ -157,7 +157,7 @@ async function resolveLexRange(
   const advanceTo = async (bound: LexBound): Promise<RangeBound> => {
     for (let each = all[index]; each !== undefined; each = all[++index]) {
       if (!isBefore(each, bound(each.score))) return { ...each, isAfter: false };
-      if (set.work.charge(lightUnits)) await set.work.pause();
+      if (set.work.charge(cheapStepUnits)) await set.work.pause();
     }
     return highestBound;
   };

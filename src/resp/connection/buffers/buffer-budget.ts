@@ -41,7 +41,7 @@ export interface BufferBudgetOptions {
   readonly ceilingBytes?: number;
   readonly clock: Clock;
   readonly log: Log;
-  /** Makes the connections take turns when CPU time is short, as the budget does for memory. */
+  /** Shares CPU time fairly between the connections, as this budget does with memory. */
   readonly admission?: AdmissionQueue;
 }
 

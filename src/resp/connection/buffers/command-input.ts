@@ -16,8 +16,9 @@ const parseStepBytes = 2 * KiB;
 const backlogBlockBytes = 64 * KiB;
 
 /**
- * The rest of a command with more arguments goes through the backlog. One event-loop turn reads up to
- * 2 MiB from a socket, and would otherwise parse 250,000 arguments.
+ * Once an incomplete command has more arguments than this, further input is queued and parsed over
+ * several ticks. One event-loop turn reads up to 2 MiB from a socket, and would otherwise parse 250,000
+ * arguments.
  */
 const directArgumentsMax = 4096;
 

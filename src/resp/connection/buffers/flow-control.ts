@@ -54,7 +54,7 @@ const reservationMsPerMib = 4000;
 const blockedInputBytesMin = MiB;
 /** A backlog is worked off over many event-loop ticks, as if it came from the socket. */
 const backlogBlocksPerTick = 2;
-/** Estimates the length of a pipeline that is not yet parsed. */
+/** The assumed size of a command, from which the number of commands in unparsed input is estimated. */
 const inputBytesPerCommand = 256;
 
 export class FlowControl implements BudgetUser, AdmissionWaiter {
@@ -146,7 +146,8 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
 
   /** Redis clients do not retry, so an overloaded node delays their commands and refuses none. */
   private requestTurn(): boolean {
-    // A connection that the budget admits has had its turn before it began to wait there.
+    // A connection that has waited for the buffer budget passed the admission queue before that, and
+    // need not pass it again.
     if (this.hasTurn || this.granted === 'start' || this.granted === 'startOne') return true;
     const { hasOneCommand, bytes } = this.input;
     const cost = hasOneCommand ? estimateCost(1, bytes) : Math.ceil(bytes / inputBytesPerCommand);

@@ -24,7 +24,7 @@ function listHashes(source: FootprintSource): readonly number[] {
 }
 
 export class Footprint {
-  /** The set is built at the first lookup, because no read meets most locks. */
+  /** The set is built at the first lookup, because most locks end before any read checks them. */
   private hashes: ReadonlySet<number> | undefined;
   private readonly source: FootprintSource;
 

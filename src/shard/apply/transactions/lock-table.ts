@@ -13,7 +13,7 @@ export interface PreparedRound {
   readonly parts: readonly Part[];
   /** The stored size of `parts`. */
   readonly bytes: number;
-  /** The log time at which the round judges what has expired. */
+  /** The log time against which the round checks the expiry of its keys. */
   readonly preparedAtMs: number;
   /** Undefined unless the round is staged. */
   readonly progress: StageProgress | undefined;
@@ -50,14 +50,20 @@ export class LockTable {
     return this.get(slot)?.footprint.has(key) === true;
   }
 
-  /** Notes, at a monotonic time, that a round is alive. This affects only how long requests wait. */
+  /**
+   * Records that a heavy round has made progress at the monotonic time `nowMs`. This affects only how
+   * long requests wait.
+   */
   noteProgress(round: RoundId, nowMs: number): void {
     const prepared = isHeavyRound(round) ? this.find(round) : undefined;
     if (prepared !== undefined) this.progressTimes.set(prepared, nowMs);
   }
 
-  /** Returns true for the lock of a heavy round that is alive, and therefore worth a long wait. */
-  isAdvancing(prepared: PreparedRound | undefined, nowMs: number): boolean {
+  /**
+   * Returns true if the lock belongs to a heavy round that has recently made progress. Requests wait
+   * longer for such a lock.
+   */
+  isMakingProgress(prepared: PreparedRound | undefined, nowMs: number): boolean {
     const lastMs = prepared && this.progressTimes.get(prepared);
     return lastMs !== undefined && nowMs - lastMs < silenceMsMax;
   }
@@ -72,7 +78,8 @@ export class LockTable {
   }
 
   lock(given: PreparedRound): void {
-    // `update` changes a staged round in place, which must not show in another table.
+    // A staged round is copied, because `update` modifies it in place, and another lock table may have
+    // been given the same object.
     const prepared = given.progress === undefined ? given : { ...given };
     this.byRound.set(formatRoundId(prepared.round), prepared);
     for (const slot of prepared.slots) this.bySlot.set(slot, prepared);

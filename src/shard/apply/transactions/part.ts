@@ -26,7 +26,7 @@ export interface RoundId {
  */
 export type RoundLane = 'light' | 'heavy';
 
-/** Heavy rounds are counted from here, so that an id names its lane. */
+/** The counters of heavy rounds start at this value, so that a round's id shows its lane. */
 export const firstHeavyCounter = 2 ** 48;
 
 export function isHeavyRound({ counter }: RoundId): boolean {

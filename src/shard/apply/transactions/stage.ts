@@ -10,15 +10,21 @@ import type { Commit, Finish, Part, RoundId } from './part.js';
 export interface SlotVersion {
   readonly slot: Slot;
   readonly change: number;
-  /** Reveals a new pin, which takes keys out of the slot without a change number. */
+  /**
+   * The slot's latest pin. It is compared too, because a new pin takes keys out of the slot without
+   * raising its change number.
+   */
   readonly lastPin: number;
 }
 
-/** As many of a round's writes as one log entry should apply. */
+/** A portion of a round's writes that is small enough for one log entry. */
 export interface Piece {
   /** Each part has its slot's change number from before the round, and no read set. */
   readonly parts: readonly Part[];
-  /** The ids of collections that lose their key in this piece and get another elsewhere, as by RENAME. */
+  /**
+   * The ids of collections whose key this piece removes, but whose elements must stay because the round
+   * gives them another key, as RENAME does.
+   */
   readonly keptCollections: readonly Uint8Array[];
 }
 
@@ -31,11 +37,14 @@ export interface LockStep {
 
 export type StageStep =
   | LockStep
-  /** Moves the time at which the round judges expiry forward, but not beyond the shard's log time. */
+  /** Advances the time against which the round checks expiry, at most to the shard's log time. */
   | { readonly kind: 'time'; readonly logTimeMs: number }
   | { readonly kind: 'piece'; readonly piece: Piece; readonly isLast: boolean };
 
-/** A round's steps on one shard are numbered from 0, which is the lock, and count only in order (T12). */
+/**
+ * One step of a round on one shard. Steps are numbered from 0, which is the lock, and are accepted only
+ * in order (T12).
+ */
 export interface Stage {
   readonly round: RoundId;
   readonly number: number;
@@ -48,7 +57,10 @@ export type Decide = Pick<Commit, 'round' | 'participants'>;
 export type StagedCommand =
   | { readonly kind: 'stage'; readonly stage: Stage; readonly encoded: Uint8Array }
   | { readonly kind: 'decide'; readonly decide: Decide }
-  /** Applies the round's next piece, or drops all. `piece` is read from the engine before that. */
+  /**
+   * Applies the round's next piece, or discards all pieces if it has aborted. `piece` is not in the log
+   * entry, but is loaded from the engine first.
+   */
   | { readonly kind: 'finishPiece'; readonly finish: Finish; piece?: Piece | undefined };
 
 /** How far a staged round has come on one shard. */

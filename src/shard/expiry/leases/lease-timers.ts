@@ -83,7 +83,10 @@ export class LeaseTimers {
   /** The slots whose overdue timers wait for the end of a round. */
   private readonly waitingSlots = new Set<Slot>();
   private readonly overdueInRounds = new Set<LeaseTimer>();
-  /** The number of unanswered expiries by lease key. An expiry can outlive the timer that caused it. */
+  /**
+   * The number of expiry proposals in flight for each lease key. A proposal can outlive the timer that
+   * caused it.
+   */
   private readonly submittedExpiries = new Map<string, number>();
   private keysInFlight = 0;
   private expiriesInRounds = 0;
@@ -134,8 +137,8 @@ export class LeaseTimers {
   }
 
   /**
-   * Gives a lease a full TTL from now, for a renewal that is not logged. Returns false if that cannot
-   * be promised, because such a renewal would not stop an expiry that is already under way (L2).
+   * Gives a lease a full TTL from now, for a renewal that is not logged. Returns false on a follower,
+   * or if the lease's expiry has already been submitted, because such a renewal could not stop it (L2).
    */
   restart({ key, revision }: LeaseId): boolean {
     const name = toMapKey(key);

@@ -59,7 +59,7 @@ export class UnloggedRenewals {
         results: [{ kind: 'renew', ttlMs }],
         getPositions: (key) => gate.getPositions(machine.findSlot(key), 0),
       });
-    // The log decides all other cases, and the write path knows their errors.
+    // In all other cases, fall back to a logged renewal, which also produces the right error.
     else if (call.ended !== true) this.options.writes.write(writes, call, done);
   }
 

@@ -106,7 +106,7 @@ export class ShardViews {
       if (query.limit !== 0 && only === undefined) await this.pause();
       if (group.isRestoring || gate.wasStateReplacedSince(loadCount)) throw readError('restoring');
       // A later round may have begun to apply its pieces. The caller's next attempt waits for it.
-      gate.requireWholeCommits(isInRange);
+      gate.requireNoPartialCommit(isInRange);
       try {
         return this.capture(query);
       } catch (error) {

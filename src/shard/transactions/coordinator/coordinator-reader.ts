@@ -49,7 +49,10 @@ import { RoundTimes } from './round-times.js';
 
 /** Limits the values of a round's keys. */
 export const readBytesMax = 40 * MiB;
-/** Limits the elements that a round reads. It must be able to read all that it may write, and an index. */
+/**
+ * Limits the bytes of elements that a round reads. It is twice the write budget, because a job may read
+ * each element that it changes, and also its index entry.
+ */
 const queriedBytesMax = 2 * jobBudget.bytes;
 /** A round takes no further job once its execution has read this much. */
 const executionBytesMax = 8 * MiB;
@@ -107,7 +110,7 @@ export class CoordinatorReader implements RoundReader {
   private readonly keys = new Map<string, LoadedKey>();
   private readonly heads = new Map<string, LoadedKey>();
   private readonly listings = new Map<string, unknown>();
-  /** The slots of which more than named keys was read, so that any lock invalidates the read. */
+  /** The slots that were scanned, and not only read by key. Any lock on such a slot invalidates the read. */
   private readonly scannedSlots = new Set<Slot>();
   private readonly undeclaredKeys = new Map<RoundJob, Uint8Array[]>();
   private readonly queries = new Map<GroupId, PendingQuery[]>();
@@ -318,7 +321,8 @@ export class CoordinatorReader implements RoundReader {
         return purpose === 'prefetch' ? reply.catch(ignoreTooLarge) : reply;
       };
       const reply = await calls.ask({ shard, keys: request.keys, ticksMax: reserveTicksMax, send });
-      // Large values end all prefetching. An occupied slot does not, because it is soon vacant again.
+      // A reply that is too large ends prefetching for this round. An occupied slot does not, because
+      // it will soon be free.
       if (reply === undefined) this.prefetchedBytes = prefetchedBytesMax;
       if (reply === undefined || (reply.kind === 'occupied' && purpose === 'prefetch')) return;
       const answered = this.acceptReply(shard, request.keys, reply);

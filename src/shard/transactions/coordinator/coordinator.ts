@@ -50,8 +50,11 @@ export const waitingJobsMax = 10_000;
 const decisionRecordsMax = 10_000;
 /** After a round with at least 64 slots, the next one is delayed by up to 10 ms; see `awaitClients`. */
 const [wideRoundSlotsMin, clientWaitMsMax] = [64, 10];
-/** Limits the rest of the heavy lane, so that the next job still ends within its caller's deadline. */
-const restMsMax = 5000;
+/**
+ * Limits the cooldown between two heavy rounds, so that the next job still ends within its caller's
+ * deadline.
+ */
+const cooldownMsMax = 5000;
 
 interface RunningRound {
   readonly round: Round;
@@ -202,9 +205,10 @@ export class Coordinator implements RoundRunner {
     this.running.heavy = undefined;
     this.wantsPermit = false;
     permit.lastRoundMs = round.elapsedMs;
-    // After a round that held many slots, the requests that waited for them get as much time.
+    // A round that held many slots is followed by an equally long cooldown, in which the requests that
+    // waited for them can run.
     const isWide = round.reader.slotCount > limits.lightKeysMax;
-    permit.release(isWide ? Math.min(round.elapsedMs, restMsMax) : 0);
+    permit.release(isWide ? Math.min(round.elapsedMs, cooldownMsMax) : 0);
     this.settlement.settle(round, entries, outcome);
     this.scheduleRound();
   }

@@ -1,6 +1,6 @@
 /**
  * A node runs one heavy job at a time, for all the shards that it leads, which bounds the memory of
- * such jobs. A job takes the permit before it reserves any slot, so no slot waits for the permit.
+ * such jobs. A job takes the permit before it reserves any slot, so it holds none while it waits.
  */
 import type { Clock } from '../../../observe/clock.js';
 
@@ -12,7 +12,7 @@ export class HeavyPermit {
   private readonly waiting: (() => void)[] = [];
   private isTaken = false;
   /** The monotonic time before which the permit is not granted again. */
-  private restsUntilMs = 0;
+  private cooldownEndMs = 0;
 
   private constructor(clock: Clock) {
     this.clock = clock;
@@ -33,8 +33,8 @@ export class HeavyPermit {
     });
   }
 
-  release(restMs: number): void {
-    this.restsUntilMs = this.clock.monotonicMs() + restMs;
+  release(cooldownMs: number): void {
+    this.cooldownEndMs = this.clock.monotonicMs() + cooldownMs;
     this.grantNext();
   }
 
@@ -42,8 +42,8 @@ export class HeavyPermit {
     const next = this.waiting.shift();
     this.isTaken = next !== undefined;
     if (next === undefined) return;
-    const restMs = Math.ceil(this.restsUntilMs - this.clock.monotonicMs());
-    if (restMs > 0) this.clock.after(restMs, next);
+    const cooldownMs = Math.ceil(this.cooldownEndMs - this.clock.monotonicMs());
+    if (cooldownMs > 0) this.clock.after(cooldownMs, next);
     else this.clock.atEndOfTick(next);
   }
 }

@@ -9,8 +9,9 @@ import type { RoundLimits } from '../round-limits.js';
 import type { RoundCalls } from './round-calls.js';
 
 /**
- * A job is slow once a timer has found it computing this often. Sampling leaves out its waits for
- * other shards and any stall of the process, so that load alone makes no job heavy.
+ * A timer samples the running job, which is slow once it was computing in `samplesMax` samples.
+ * Sampling leaves out its waits for other shards and any stall of the process, so that load alone makes
+ * no job heavy.
  */
 const [sampleIntervalMs, samplesMax] = [25, 4];
 const readBytesMax = 8 * MiB;

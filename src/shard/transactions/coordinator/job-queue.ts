@@ -30,7 +30,7 @@ export interface QueuedJob {
    * wait for the full call timeout, because the shard may only be slow.
    */
   isPatient: boolean;
-  /** The conflicts that the job has had in rounds of its own. */
+  /** The number of conflicts in rounds that contained only this job. */
   ownConflicts: number;
   hasWaitedForSkew: boolean;
   /** True while no round may take the job; see `holdUntil`. */
@@ -93,7 +93,7 @@ export class JobQueue {
     return this.entries.has(entry);
   }
 
-  /** Takes over a job of the other lane, with its priority. */
+  /** Moves a job from the other lane's queue to this one. The job keeps its priority. */
   adopt(entry: QueuedJob, from: JobQueue): void {
     if (from.entries.delete(entry)) this.entries.add(entry);
   }
@@ -107,7 +107,10 @@ export class JobQueue {
     });
   }
 
-  /** Repeats what is left of a round without new jobs, each of which could interrupt it again. */
+  /**
+   * Makes the remaining jobs of an interrupted round retry together. No new job may join them, because
+   * it could interrupt the round again.
+   */
   closeCohort(entries: readonly QueuedJob[]): void {
     this.formCohort(entries.filter(({ isHeld }) => !isHeld));
   }
@@ -121,8 +124,8 @@ export class JobQueue {
   }
 
   /**
-   * Rejects the jobs that have used over half of their time, and have less than `neededMs` left. In a
-   * standing queue, each would otherwise start just before its deadline, and none would commit.
+   * Rejects the jobs that have used over half of their time, and have less than `neededMs` left. Under
+   * sustained overload, each would otherwise start just before its deadline, and none would commit.
    */
   rejectLate(neededMs: number, createError: () => Error): void {
     const nowMs = this.clock.monotonicMs();
@@ -173,7 +176,8 @@ export class JobQueue {
         this.findObstacle(listDeclaredKeys(job), blockage.keys) ??
         this.findObstacle(listUndeclaredKeys(job), blockage.keys);
     }
-    // A heavy job may get its next turn only after the obstacle is forgotten, so its wait starts here.
+    // A heavy job's wait limit starts now, because the obstacle may be forgotten before the job is next
+    // considered for a round.
     for (const entry of this.options.lane === 'heavy' ? entries : []) {
       const error = this.wait(entry);
       if (error !== undefined) this.reject(entry, error);
@@ -212,7 +216,10 @@ export class JobQueue {
     }
   }
 
-  /** Locating all keys of a large job would hold the event loop, so it is held only for `blocked` ones. */
+  /**
+   * Finds an obstacle for a job's keys. For a large job, only the `blocked` keys are checked, because
+   * locating all would block the event loop.
+   */
   private findObstacle(
     keys: readonly Uint8Array[],
     blocked: readonly Uint8Array[],

@@ -100,7 +100,10 @@ export class Obstacles {
     this.onChange();
   }
 
-  /** Asks for the obstacle's key without reserving it, and returns what is out of reach, if anything. */
+  /**
+   * Probes the obstacle's key without reserving it. Returns whether its slot or its whole shard is
+   * unavailable, or undefined if neither is.
+   */
   private async findBlockedScope(obstacle: Obstacle): Promise<Blockage['scope'] | undefined> {
     const { link, level } = this.options;
     const { key, name, scope } = obstacle;

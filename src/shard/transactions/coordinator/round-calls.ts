@@ -79,7 +79,10 @@ export class RoundCalls {
     return this.reason;
   }
 
-  /** Aborted at the interruption. It is created on first use, because most rounds need none. */
+  /**
+   * A signal that is aborted when the round is interrupted. It is created on first use, because most
+   * rounds need none.
+   */
   get signal(): AbortSignal {
     this.controller ??= new AbortController();
     if (this.reason !== undefined) this.controller.abort();

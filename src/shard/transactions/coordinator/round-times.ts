@@ -1,17 +1,23 @@
-/** Keeps the time at which a round reads each shard, and what it needs to know of its keys' expiries. */
+/**
+ * Tracks the time at which a round reads each shard, and the expiries of its keys. It detects keys that
+ * expire during the round, and clock skew between shards.
+ */
 import type { GroupId } from '../../../../raft/index.js';
 import { TimeScale, type ShardTime } from '../../base/time-scale.js';
 
 interface ShardClock {
   /** All snapshots of the shard's slots share this object, so that `advance` changes them all. */
   readonly time: { -readonly [K in keyof ShardTime]: ShardTime[K] };
-  /** The log time at which the first of the keys that the round sees expires. */
+  /** The earliest expiry, in log time, among the live keys that the round has read. */
   nextExpiryMs: number;
 }
 
 export class RoundTimes {
   private readonly clocks = new Map<GroupId, ShardClock>();
-  /** For each wall-clock expiry, the time until it on the first shard that had such a key. */
+  /**
+   * Maps each wall-clock expiry to its remaining TTL on the first shard where the round read a key with
+   * that expiry.
+   */
   private readonly remainingMsByExpiry = new Map<number, number>();
 
   /** Returns the time of a shard, which the first call for that shard fixes. */
@@ -28,8 +34,9 @@ export class RoundTimes {
   }
 
   /**
-   * Notes the expiry of a key that was read. If it has expired and an equal one on another shard
-   * has not, or the reverse, it returns the time until they agree. Otherwise it returns 0 (T17).
+   * Records the expiry of a key that was read. With clock skew, two keys with the same expiry can be
+   * expired on one shard and live on another. In that case this returns the time until both have
+   * expired, and otherwise 0 (T17).
    */
   noteExpiry(shard: GroupId, expiresAtMs: number): number {
     if (expiresAtMs === 0) return 0;

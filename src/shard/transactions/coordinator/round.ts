@@ -6,9 +6,10 @@
  * 3. Prepare: every other shard validates its parts, logs them and locks their slots.
  * 4. Commit: this shard validates and applies its own parts, and stores a decision record.
  *
- * decisions.ts then finishes the round at the participants, and forgets it. A round that writes
- * nothing replaces steps 3 and 4 with a check of its reads (T8). A heavy round that exceeds one log
- * entry, or keeps losing to expiry, is staged: all its shards take step 3, in pieces (staging.ts).
+ * decisions.ts then finishes the round at the participants, and forgets it. A round that writes nothing
+ * replaces steps 3 and 4 with a check of its reads (T8). A heavy round that exceeds one log entry, or
+ * whose keys keep expiring before it commits, is staged: all its shards take step 3, in pieces
+ * (staging.ts).
  *
  * Invariant: `commit` is proposed only after every participant has prepared. From then on, only the
  * log decides (T3).
@@ -133,7 +134,8 @@ export class Round {
       claim: batch.claim,
       meter: this.meter,
       acceptsSkew: batch.acceptsSkew,
-      // A read needs a round only beside writers, and they must not decide whether it is refused.
+      // Read-only jobs are exempt from the limit. They need a round only after a conflict with writers,
+      // so their refusal would depend on other clients.
       slotsMax:
         this.isHeavy && !batch.jobs.every(({ isReadOnly }) => isReadOnly)
           ? options.getSlotsMax()
@@ -320,7 +322,10 @@ export class Round {
     }
   }
 
-  /** A heavy job runs alone, so its round can stop for its sake without harm to others. */
+  /**
+   * Aborts a heavy round if its job has run out of time or lost its caller. That affects no other job,
+   * because a heavy job runs alone.
+   */
   private limitHeavyJob(): void {
     if (this.elapsedMs > jobBudget.milliseconds)
       this.abort(overBudgetError('milliseconds', Math.ceil(this.elapsedMs)));

@@ -23,7 +23,10 @@ export interface SettlementOptions {
   readonly queues: Readonly<Record<RoundLane, JobQueue>>;
 }
 
-/** A job that has conflicted alone this often runs in a staged round, where nothing expires (T11). */
+/**
+ * After this many conflicts in rounds of its own, a job runs in a staged round, whose locks keep its
+ * keys from expiring (T11).
+ */
 export const conflictsBeforeLock = 2;
 /** The longest wait for a shard whose clock is behind (T17). */
 const skewWaitMsMax = 100;
@@ -80,14 +83,14 @@ export class Settlement {
         queue.block(entries, setback, (job) => round.reader.listUndeclaredKeys(job));
         break;
       case 'occupied': {
-        const held = findUsers(round, entries, setback.keys);
+        const held = findJobsUsingKeys(round, entries, setback.keys);
         const probe = { key: setback.keys[0] ?? noKey, round: round.id };
         queue.holdUntil(held, this.waitUntilVacant(queue, held, setback.shard, probe));
         queue.closeCohort(entries);
         break;
       }
       case 'skewed': {
-        const held = findUsers(round, entries, [setback.key]);
+        const held = findJobsUsingKeys(round, entries, [setback.key]);
         const waitMs = Math.min(Math.ceil(setback.waitMs) + 1, skewWaitMsMax);
         for (const entry of held) entry.hasWaitedForSkew = true;
         // Their next round accepts skew, so no job that has not waited may join it.
@@ -143,7 +146,10 @@ export class Settlement {
     }
   }
 
-  /** Tries a read-only job without reservations, so that it passes a round on other keys (T8). */
+  /**
+   * Tries a read-only job without reservations, so that it need not wait for a round that uses other
+   * keys of its slots (T8).
+   */
   private async readWithoutRound(queue: JobQueue, entry: QueuedJob): Promise<void> {
     const { clock, link } = this.options;
     const leaders = { locate: link.locate, nearestOf: link.leaderOf };
@@ -171,7 +177,11 @@ function answer(job: RoundJob, deliver: () => void): void {
 }
 
 /** Returns the jobs that have asked for one of the keys, or all if the keys were only predicted. */
-function findUsers({ reader }: Round, entries: Entries, keys: readonly Uint8Array[]): Entries {
+function findJobsUsingKeys(
+  { reader }: Round,
+  entries: Entries,
+  keys: readonly Uint8Array[],
+): Entries {
   if (entries.length === 1) return entries;
   const names = new Set(keys.map(toMapKey));
   const isNamed = (key: Uint8Array): boolean => names.has(toMapKey(key));

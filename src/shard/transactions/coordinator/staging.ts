@@ -1,7 +1,7 @@
 /**
  * The prepare phase of a staged round: it locks the round's slots, and then stores its pieces.
  *
- * Time stops for the keys of a lock. So if a key has expired since it was read, the job runs once
+ * A key cannot expire while it is locked. So if a key has expired since it was read, the job runs once
  * more at the time of the locks, and no further expiry can invalidate that execution (T11).
  */
 import type { GroupId } from '../../../../raft/index.js';
@@ -30,14 +30,15 @@ interface ShardLock {
   readonly slots: ReadonlySet<Slot>;
   readonly footprint: ReadonlySet<number>;
   nextNumber: number;
-  /** The log time at which the shard judges the expiry of the round's keys. */
+  /** The log time against which the shard checks the expiry of the round's keys. */
   logTimeMs: number;
 }
 
 const keysPerPause = 1000;
 /**
- * One node may apply a piece of each shard in the same event-loop tick, so the shards share the
- * size of a piece. Beyond this many, smaller pieces would mostly add log entries.
+ * The size limit of a piece is divided by the number of shards, because one node may apply a piece of
+ * each in the same event-loop tick. The divisor is at most this, since still smaller pieces would
+ * mostly add log entries.
  */
 const sharingShardsMax = 8;
 

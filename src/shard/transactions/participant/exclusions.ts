@@ -1,6 +1,6 @@
 /**
- * Keeps rounds away from slots that a migration step, a flush or a backup needs, and tells it when
- * the rounds that already hold one have ended.
+ * An *exclusion* stops rounds from reserving the slots that a migration step, a flush or a backup
+ * needs. It also reports when the rounds that already hold those slots have ended.
  */
 import { heavyRoundWaitMsMax } from '../../../config/job-budget.js';
 import type { KvError } from '../../../errors.js';
@@ -22,13 +22,16 @@ export interface Exclusion {
 export interface SlotHolder {
   readonly round: RoundId;
   readonly slots: Iterable<Slot>;
-  /** True for a heavy round that is alive. */
-  readonly isAdvancing: boolean;
+  /** True for a heavy round that is making progress. */
+  readonly isMakingProgress: boolean;
 }
 
 interface ActiveExclusion {
   readonly covers: SlotFilter;
-  /** Set if only heavy rounds are excluded. It names those that had begun, and may go on. */
+  /**
+   * The ids of the heavy rounds that were already running, and may continue. Undefined if all rounds
+   * are excluded, and not only heavy ones.
+   */
   readonly admittedHeavy: ReadonlySet<string> | undefined;
   /** Settles `whenFree`. Undefined afterwards. */
   settle: ((error?: KvError) => void) | undefined;
@@ -98,8 +101,8 @@ export class Exclusions {
   private limitWait(exclusion: ActiveExclusion, remainingMs: number): void {
     exclusion.cancelTimer = this.options.clock.after(slotWaitMsMax, () => {
       const blockers = this.listBlockers(exclusion.covers, exclusion.admittedHeavy !== undefined);
-      const blocker = blockers.find(({ isAdvancing }) => !isAdvancing) ?? blockers[0];
-      if (blocker?.isAdvancing === true && remainingMs > slotWaitMsMax)
+      const blocker = blockers.find(({ isMakingProgress }) => !isMakingProgress) ?? blockers[0];
+      if (blocker?.isMakingProgress === true && remainingMs > slotWaitMsMax)
         this.limitWait(exclusion, remainingMs - slotWaitMsMax);
       else exclusion.settle?.(blocker && slotLockedError(blocker.round.shard));
     });

@@ -1,10 +1,11 @@
 /**
  * Fences keep transactions away from some slots for longer than one call, on behalf of a flush, a
- * backup, a migration or a pin. They live in the leader's memory, and lapse unless they are renewed.
+ * backup, a migration or a pin. They live in the leader's memory, and expire unless they are renewed.
  *
  * A new fence stops only heavy rounds, and awaits the running ones. That can take many seconds, in
  * which small requests go on (D293). A flush then *closes* its fence, after which nothing moves data
- * between keys. Invariant (D291): `release` returns true only if that has held ever since `close`.
+ * between keys. Invariant (D291): `release` returns true only if the fence has been in force without
+ * interruption since `close`.
  */
 import { KvError } from '../../../errors.js';
 import type { Group } from '../../../group/group.js';
@@ -86,7 +87,7 @@ export class Fences {
     }
   }
 
-  /** Keeps a fence from lapsing, and returns false if it has already ended. */
+  /** Keeps a fence from expiring, and returns false if it has already ended. */
   renew(name: string): boolean {
     const fence = this.byName.get(name);
     if (fence === undefined) return false;

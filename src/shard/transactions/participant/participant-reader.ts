@@ -84,7 +84,10 @@ export class ParticipantReader {
     return { slot, epoch, change, historyPosition, ...(pinStart && { pinStart }) };
   }
 
-  /** Returns true if a key must not be read now. Older nodes expect that of all keys of a locked slot. */
+  /**
+   * Returns true if a key must not be read now. Below cluster level 6, that applies to every key of a
+   * locked slot, as older nodes expect.
+   */
   isLocked({ slot, key }: SlotKey): boolean {
     const { locks } = this.machine;
     if (!locks.has(slot)) return false;
@@ -152,8 +155,8 @@ export class ParticipantReader {
   }
 
   /**
-   * Returns true if the reads are still valid (T8). A key that is due by `nowMs` is not, because
-   * another shard may already have removed a key with the same expiry (T17).
+   * Returns true if the reads are still valid (T8). The read of a key that expires by `nowMs` is
+   * invalid, because another shard may already have removed a key with the same expiry (T17).
    */
   async areValid(reads: readonly SlotRead[], nowMs: number): Promise<boolean> {
     const { machine } = this;

@@ -229,7 +229,8 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     bytes = 0,
   ): Promise<ProposeOutcome<Vote>> | undefined {
     const { group, reservations } = this.options;
-    // The last room for proposals is kept for lease renewals, and for rounds that already hold locks.
+    // The remaining capacity for proposals is reserved for lease renewals, and for rounds that already
+    // hold locks.
     if (group.isBacklogged) throw writeError({ kind: 'notApplied', reason: 'overloaded' });
     const release = reservations.holdForProposal(round, slots);
     if (release === undefined) return undefined;
@@ -302,7 +303,8 @@ export class Participant implements Omit<TransactionCalls, 'status'> {
     const { group, reservations } = this.options;
     this.requireLeading();
     if (this.caughtUpTerm !== group.term) await this.catchUp();
-    // A moving slot is not occupied, so the job runs again, and waits for it as for any obstacle.
+    // A migrating slot does not count as occupied. A job that waits for an occupied slot thus runs
+    // again, and then waits for the migration as an obstacle.
     if (this.reader.isMoving(key)) return round !== undefined;
     const { slot } = this.reader.locate(key);
     if (round !== undefined) return reservations.waitUntilVacant(round, slot);

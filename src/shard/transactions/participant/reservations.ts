@@ -22,7 +22,10 @@ export type { Exclusion } from './exclusions.js';
 
 /** The longest wait for a slot that another round holds. */
 export const reserveWaitMsMax = 200;
-/** The longest wait for a slot's writes in flight, and of a heavy round, which is costly to repeat. */
+/**
+ * The longest wait for a slot's writes in flight. A heavy round also waits this long for other rounds,
+ * because it is costly to repeat.
+ */
 export const idleWaitMsMax = 1000;
 /** A reservation ends after this time without a call of its round. */
 export const reservationMsMax = 1000;
@@ -275,12 +278,15 @@ export class Reservations {
     if (occupant === first) this.options.turns.keepForRound(first, reservation.claim.round);
   }
 
-  /** Identifies what keeps a slot from a round for long, if anything. A slow job is known by its slot. */
+  /**
+   * Returns the heavy round's lock or reservation, or the exclusions, that occupy a slot. For a slow
+   * job, it returns the slot itself. Callers only compare the results.
+   */
   private findOccupant(round: RoundId, slot: Slot, own?: Reservation): object | Slot | undefined {
     const { machine, clock, turns, level } = this.options;
     const lock = machine.locks.get(slot);
     if (lock !== undefined && isHeavyRound(lock.round))
-      return machine.locks.isAdvancing(lock, clock.monotonicMs()) ? lock : undefined;
+      return machine.locks.isMakingProgress(lock, clock.monotonicMs()) ? lock : undefined;
     const holder = this.holders.get(slot);
     if (holder !== undefined && holder !== own && isHeavyRound(holder.claim.round)) return holder;
     if (!hasFeature(level(), 'largeCommits')) return undefined;
@@ -366,9 +372,9 @@ export class Reservations {
     const nowMs = this.options.clock.monotonicMs();
     const holders: SlotHolder[] = [];
     for (const lock of locks.rounds())
-      holders.push({ ...lock, isAdvancing: locks.isAdvancing(lock, nowMs) });
+      holders.push({ ...lock, isMakingProgress: locks.isMakingProgress(lock, nowMs) });
     for (const { claim, slots } of this.holding)
-      holders.push({ round: claim.round, slots, isAdvancing: isHeavyRound(claim.round) });
+      holders.push({ round: claim.round, slots, isMakingProgress: isHeavyRound(claim.round) });
     return holders;
   }
 

@@ -27,7 +27,7 @@ import { buildParts, type PlacedReceipt } from './round-parts.js';
 import { RoundSource, type ConfinedJob, type KeyLister, type RoundEntry } from './round-source.js';
 import { BatchSize } from '../../executor/job-size.js';
 import { sizeChecks } from '../../executor/write-set.js';
-import { lightUnits } from '../../values/work-meter.js';
+import { cheapStepUnits } from '../../values/work-meter.js';
 
 export interface RedisRoundJob extends ConfinedJob {
   readonly job: Job<unknown>;
@@ -165,7 +165,7 @@ class Batch {
         const result = await this.receipts.execute(job.job, keyspace);
         const changedKeys = size.addJob(keyspace);
         if (job.growsData)
-          await keyspace.work.forEach(changedKeys, this.requireDiskSpace, lightUnits);
+          await keyspace.work.forEach(changedKeys, this.requireDiskSpace, cheapStepUnits);
         this.areWritesBlind &&= job.job.hasWrittenBlindly?.() === true;
         results.set(job, result);
       } catch (cause) {

@@ -94,7 +94,8 @@ export class RoundElements implements StoredElements {
 
   /**
    * Loads the collection page by page, because a script with 12,000 HSETs would otherwise wait for
-   * 12,000 calls in sequence. It uses only the additional read budget of a job that writes.
+   * 12,000 calls in sequence. It stops while `readBytesPerJobMax` is still left for the job's own
+   * reads, so only writing jobs, whose limit is higher, read ahead.
    */
   private async readAhead(): Promise<void> {
     if (!this.budget.hasRoom(readBytesPerJobMax + 2 * fetchedBytesMax)) return;

@@ -4,7 +4,7 @@ import type { Slot } from '../../../slots/slot.js';
 import type { Receipt } from '../../apply/commands/optimistic-commit.js';
 import type { Part } from '../../apply/transactions/part.js';
 import type { SlotSnapshot } from '../job.js';
-import { lightUnits } from '../../values/work-meter.js';
+import { cheapStepUnits } from '../../values/work-meter.js';
 import { WriteSetBuilder, type SizeCheck, type SlotWrites } from '../../executor/write-set.js';
 import { RoundElements } from './round-elements.js';
 import type { RoundKeyspace } from './round-keyspace.js';
@@ -51,7 +51,7 @@ export async function buildParts(
     if (areWritesBlind && keyspace.hasAll([key]) && keyspace.hasLastingChange(key)) return;
     readSet.push({ key, revision: stored?.revision ?? 0 });
   };
-  await keyspace.work.forEach(entries, addRead, lightUnits);
+  await keyspace.work.forEach(entries, addRead, cheapStepUnits);
   for (const [key, receipt] of receipts) findWork(keyspace.findSlot(key)).receipts.push(receipt);
   await new WriteSetBuilder(keyspace, features.transactions.level, checkSize).build((change) => {
     const slot = keyspace.findSlot(change.key);
@@ -61,7 +61,7 @@ export async function buildParts(
       throw new Error('a collection has left the slot of its elements');
     return findWork(slot);
   });
-  return keyspace.work.map(workBySlot.values(), toPart, lightUnits);
+  return keyspace.work.map(workBySlot.values(), toPart, cheapStepUnits);
 }
 
 function toPart({ slot, readSet, writeSet, receipts }: SlotWork): Part {

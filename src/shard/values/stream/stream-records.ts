@@ -5,7 +5,7 @@
 import type { CollectionMetadata, ElementChange } from '../collection-value.js';
 import { SortedList } from '../sorted-list.js';
 import type { StoredElement, StoredElements } from '../stored-elements.js';
-import { bytesPerUnit, idleMeter } from '../work-meter.js';
+import { bytesPerUnit, nonYieldingMeter } from '../work-meter.js';
 import type { KeyRange } from './stream-codec.js';
 
 export interface ScanOptions {
@@ -21,7 +21,7 @@ interface RecordChange extends ElementChange {
 
 /** Pages start small, because the engine may read a whole page even if the range ends earlier. */
 const [firstPageLengthMax, pageLengthMax] = [32, 500];
-/** The work of starting a page, in addition to that of its records. */
+/** The `WorkMeter` cost of starting a page, in addition to that of its records. */
 const pageUnits = 4;
 const zeroByte = Buffer.of(0);
 const toName = (key: Buffer): string => key.toString('latin1');
@@ -29,7 +29,7 @@ const toName = (key: Buffer): string => key.toString('latin1');
 export class StreamRecords {
   /** The records in the engine, or undefined if all are in memory. */
   readonly stored: StoredElements | undefined;
-  work = idleMeter;
+  work = nonYieldingMeter;
   count: number;
   byteLength: number;
   private readonly changes = new Map<string, RecordChange>();

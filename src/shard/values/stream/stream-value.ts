@@ -9,7 +9,7 @@ import { KiB } from '../../../bytes.js';
 import type { CollectionMetadata, CollectionValue, ElementChange } from '../collection-value.js';
 import { PackedReader } from '../packed.js';
 import type { CleanupBudget, StoredElement, StoredElements } from '../stored-elements.js';
-import { bytesPerUnit, lightUnits, type WorkMeter } from '../work-meter.js';
+import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../work-meter.js';
 import { ConsumerGroup } from './consumer-group.js';
 import {
   decodeGroup,
@@ -165,7 +165,7 @@ export class StreamValue implements CollectionValue {
   /** Adds an entry, whose id must be above the last id. */
   async append({ id, fields }: StreamEntry): Promise<void> {
     const content = encodeStrings(fields);
-    if (this.work.charge(1 + fields.length * lightUnits + content.length / bytesPerUnit))
+    if (this.work.charge(1 + fields.length * cheapStepUnits + content.length / bytesPerUnit))
       await this.work.pause();
     const { length, firstId, entriesAdded, garbage } = this.head;
     this.records.replace(this.toEntryKey(id), undefined, content);
@@ -201,7 +201,7 @@ export class StreamValue implements CollectionValue {
 
   private decodeEntry(id: StreamId, content: Buffer): StreamEntry {
     const fields = decodeStrings(content);
-    this.work.charge(fields.length * lightUnits);
+    this.work.charge(fields.length * cheapStepUnits);
     return { id, fields };
   }
 
