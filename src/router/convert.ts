@@ -48,15 +48,15 @@ export const leaseTtlMsMax = 86_400_000;
 /** A put may rewrite all members of its lease, and a migration must send a change in one piece. */
 export const leasesPerTransactionMax = 4;
 
-/** `option` is the server option that sets the limit, if there is one. */
+/** `remedy` names the server option that sets the limit, or says how to stay within it. */
 export function overLimitError(
   what: string,
   size: number,
   limit: number,
-  option?: string,
+  remedy?: string,
 ): KvError {
-  const source = option === undefined ? '' : ` (${option})`;
-  return new KvError(`${what} is ${size}, the limit is ${limit}${source}`, {
+  const suffix = remedy === undefined ? '' : ` (${remedy})`;
+  return new KvError(`${what} is ${size}, the limit is ${limit}${suffix}`, {
     code: 'KV_TOO_LARGE',
     outcome: 'notApplied',
     limit,

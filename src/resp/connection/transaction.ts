@@ -440,7 +440,12 @@ async function executeTransaction(
       reply = await dispatchCommandAsync(entry.command, entry.argv, context);
       bytes += estimateReplyBytes(reply);
     }
-    results.push(reply ?? error(`ERR not executed: the replies exceed ${bytesMax} bytes`));
+    results.push(
+      reply ??
+        error(
+          `ERR not executed: the replies exceed ${bytesMax} bytes: read less in one transaction`,
+        ),
+    );
   }
   const reply = array(results);
   if (estimateReplyBytes(reply) <= smallReplyBytesMax) return reply;

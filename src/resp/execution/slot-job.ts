@@ -435,8 +435,8 @@ async function wasCreatedAndDeleted(
   return false;
 }
 
-function checkSize(what: string, size: number, limit: number, option?: string): void {
-  if (size > limit) throw overLimitError(what, size, limit, option);
+function checkSize(what: string, size: number, limit: number, remedy: string): void {
+  if (size > limit) throw overLimitError(what, size, limit, remedy);
 }
 
 interface JobBlocking extends BlockingOptions<readonly Reply[]> {
@@ -493,12 +493,18 @@ async function executeJobCommands(
     // The total size is limited, because a transaction could repeat one large value ten thousand
     // times in its replies.
     bytes += estimateReplyBytes(reply);
-    checkSize('size of the replies in bytes', bytes, bytesMax);
+    checkSize(
+      'size of the replies in bytes',
+      bytes,
+      bytesMax,
+      'read less in one transaction or command',
+    );
     const wireBytesMax = getReplyBytesMax(extractKeys(step.command, step.argv).length);
     checkSize(
       'size of the reply in bytes',
       estimateReplyBytes(reply, wireElementBytes),
       wireBytesMax,
+      'read it in parts, for example with a smaller range or count, or with HSCAN, SSCAN or ZSCAN',
     );
     if (bytes <= smallReplyBytesMax || !isAggregate(reply)) replies.push(reply);
     else

@@ -38,7 +38,7 @@ describe('Redis commands on one hash slot that execute together as a batch', () 
       'size of a value',
     );
     const gets = `MGET${' k'.repeat(50)}`;
-    expect(await messageOf(replies(mebibyte, gets))).to.contain('size of the replies');
+    expect(await messageOf(replies(mebibyte, gets))).to.match(/size of the replies.*read less/);
   });
 });
 
