@@ -78,10 +78,13 @@ function findPubSubPrefixes([subcommand, ...names]: readonly Buffer[]): readonly
 }
 
 function createPublishHandler(isSharded: boolean): NodeHandler {
-  return async ([channel = noBytes, payload = noBytes], { broker }) => {
+  return async ([channel = noBytes, payload = noBytes], { broker, store }) => {
     // The publishers that were woken before this one may have filled the relay again.
     for (let room = broker.waitForRelay(); room; room = broker.waitForRelay()) await room;
-    return integer(broker.publish({ channel, payload, isSharded }));
+    const receivers = broker.publish({ channel, payload, isSharded });
+    // The connection's next PUBLISH waits for this one, so this spreads a pipeline over several ticks.
+    if (broker.shouldYield()) await store.waitForTurn();
+    return integer(receivers);
   };
 }
 

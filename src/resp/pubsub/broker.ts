@@ -65,6 +65,9 @@ export class PubSubBroker {
   /** Returns undefined if the relay has room for a message, or else a promise for when it has. */
   readonly waitForRelay: () => Promise<void> | undefined;
 
+  /** The steps of pattern matching since `shouldYield` last returned true. */
+  private stepsSinceYield = 0;
+
   constructor(
     relayToOtherNodes: (message: Message) => void,
     waitForRelay: PubSubBroker['waitForRelay'] = () => undefined,
@@ -97,6 +100,13 @@ export class PubSubBroker {
   publish(message: Message): number {
     this.relayToOtherNodes(message);
     return this.deliver(message);
+  }
+
+  /** Returns true once per `matchStepsMax` steps of pattern matching. The publisher must then yield. */
+  shouldYield(): boolean {
+    if (this.stepsSinceYield < matchStepsMax) return false;
+    this.stepsSinceYield = 0;
+    return true;
   }
 
   /** Delivers a message to the subscribers on this node only. Returns the number of deliveries. */
@@ -141,6 +151,9 @@ export class PubSubBroker {
       else if (isMatch === undefined)
         for (const each of topic.subscribers) each.onPatternTooCostly?.();
     }
+    // The budget leaves out the first bytes of the channel, which add up over many patterns.
+    this.stepsSinceYield +=
+      matchStepsMax - budget.steps + this.topics.pattern.size * channel.length;
     return count;
   }
 
