@@ -324,7 +324,10 @@ export class Transaction implements TransactionState {
       flags: hasSlotCommand ? [] : ['fast'],
       findKeys: () => keys,
       publishes,
-      changesDatabase: queued.some(({ command }) => command.changesDatabase),
+      // This makes EXEC run alone. Later commands must also wait for the protocol that HELLO selects.
+      changesDatabase: queued.some(
+        ({ command }) => command.changesDatabase || command.name === 'hello',
+      ),
     });
     const readKeys =
       client.tracking.settings &&
@@ -427,6 +430,7 @@ async function executeTransaction(
   const replies = commands.length === 0 ? [] : await executeSlotJob(job, context);
   if (replies.length < commands.length) return nilArray;
   const work = createWorkMeter(context.store);
+  const hasHello = queued.some(({ command }) => command.name === 'hello');
   let jobIndex = 0;
   const results: Reply[] = [];
   // The job has limited its own replies. Those of node commands such as INFO get the same limit.
@@ -440,6 +444,9 @@ async function executeTransaction(
       reply = await dispatchCommandAsync(entry.command, entry.argv, context);
       bytes += estimateReplyBytes(reply);
     }
+    // As in Redis, a queued HELLO changes the protocol from its own reply on.
+    if (reply !== undefined && hasHello)
+      reply = { kind: 'encoded', bytes: await encodeLargeReply(reply, client.version, work) };
     results.push(
       reply ??
         error(

@@ -1,4 +1,6 @@
 import { expect } from 'chai';
+import { connect } from 'node:net';
+import { text } from 'node:stream/consumers';
 import { Random } from '../../../raft/random.js';
 import { parse, type RedisClient } from '../../support/redis-client.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
@@ -40,6 +42,13 @@ describe('a Redis MULTI transaction', () => {
     expect(await client.ask('EXEC')).to.deep.equal(['OK', 'hello', 2, wrongType, 2]);
     expect(redis.served.group.proposed.length).to.equal(logged + 1);
     expect(await other.ask('LLEN {t}b')).to.equal(2);
+  });
+
+  it('switches the protocol at a queued HELLO, also for commands that are pipelined after EXEC', async () => {
+    const socket = connect(redis.listener.port, '127.0.0.1');
+    socket.write('MULTI\r\nGET a\r\nHELLO 3\r\nGET a\r\nEXEC\r\nGET a\r\nQUIT\r\n');
+    const replies = (await text(socket)).replaceAll('\r\n', ' ');
+    expect(replies).to.contain('*3 $-1 %7 ').and.contain('modules *0 _ _ +OK');
   });
 
   it('answers nil, and does nothing, when a watched key has changed', async () => {
