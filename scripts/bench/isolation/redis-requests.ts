@@ -186,7 +186,8 @@ const sortedSets = define(
   'ZREMRANGEBYRANK drop:zset2 1 -1',
   // The reads must skip the tombstones of the removed members. About 2,000 members remain, because a
   // much smaller set would be rewritten to new records.
-  'ZREMRANGEBYRANK drop:zset2 1000 -1000; ZREVRANGE zset2 0 -1; ZRANGE zset2 0 -1',
+  // DBSIZE runs alone, which keeps the reads out of the removal's job.
+  'ZREMRANGEBYRANK drop:zset2 1000 -1000; DBSIZE; ZREVRANGE zset2 0 -1; ZRANGE zset2 0 -1',
   'ZDIFFSTORE new:zset2 2 zset none',
   'ZREMRANGEBYLEX drop:zset2 (0 +',
   'ZPOPMIN drop:zset #pairs',
