@@ -32,6 +32,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
   [
     'integration',
     [
+      'processes/cluster/autopilot',
       'processes/migration/',
       'processes/cluster/',
       'processes/',

@@ -11,6 +11,7 @@ import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
 import { leaseMutants } from './lease-mutants.js';
 import { lockGateMutants } from './lock-gate-mutants.js';
+import { autopilotMutants } from './autopilot-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
 import type { Mutant } from './mutant.js';
 import { notificationMutants } from './notification-mutants.js';
@@ -40,6 +41,7 @@ export const allMutants: readonly Mutant[] = [
   ...raftMutants.map((bug) => ({ ...bug, section: 'raft' }) as const),
   ...storageMutants.map((bug) => ({ ...bug, section: 'storage' }) as const),
   ...serviceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...autopilotMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...membershipMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...clientMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...chunkMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -1,6 +1,6 @@
 /**
  * Balances replicas and leaders across the nodes of a healthy cluster, so that a new node receives
- * its share. The functions are pure: the next move depends only on the topology.
+ * its share. The functions are pure.
  *
  * A replica moves only if the donor's `(replicas - 1/2) / weight` exceeds the receiver's `(replicas
  * + 1/2) / weight`. For example, with equal weights a replica moves from a node with 5 to a node
@@ -11,15 +11,9 @@ import type { GroupId, NodeId } from '../../raft/index.js';
 import { hasFeature } from '../config/level.js';
 import { balanceLeaders } from '../meta/topology/leader-balancing.js';
 import { listOpenMigrations } from '../meta/topology/migrations.js';
-import { getSetting } from '../meta/topology/settings.js';
-import {
-  getNodeHost,
-  findNode,
-  findRunningReplacement,
-  type NodeRecord,
-  type ShardRecord,
-  type Topology,
-} from '../meta/topology/topology.js';
+import { Placement } from '../meta/topology/placement.js';
+import { getAutopilotMode, getSetting } from '../meta/topology/settings.js';
+import { type NodeRecord, type ShardRecord, type Topology } from '../meta/topology/topology.js';
 
 export interface ReplicaMove {
   readonly shard: GroupId;
@@ -34,64 +28,61 @@ export interface LeaderMove {
 
 export interface NodeLoad {
   readonly node: NodeRecord;
-  replicas: number;
+  /** The shards that have a replica on this node. */
+  readonly shards: ShardRecord[];
   /** The number of shards whose preferred leader is on this node. */
   leaders: number;
 }
 
 /**
- * Caches the next move for each topology, so that the controller does not recount a thousand shards
- * every second.
+ * Returns what optional moves wait for, or undefined if the cluster is healthy: all nodes with
+ * replicas are up, all shards are fully replicated, and nothing but replica moves is running. Below
+ * cluster level 4 nothing moves, because operators could not change the settings that limit it.
  */
-const replicaMoveCache = new WeakMap<Topology, ReplicaMove | 'none'>();
+export function findBalancingObstacle(topology: Topology): string | undefined {
+  const { level, nodes, operations, shards, settings } = topology;
+  if (!hasFeature(level, 'balancing')) return '`quorate cluster upgrade`';
+  if (getSetting(settings, 'spreadMax') === 0) return 'the setting spreadMax to be above 0';
+  const operation = operations.find(
+    ({ state, replacement }) => state === 'running' && replacement === undefined,
+  );
+  if (operation !== undefined) return `operation ${operation.id} to end`;
+  const migration = listOpenMigrations(topology).find(({ state }) => state !== 'paused');
+  if (migration !== undefined) return `migration ${migration.id} to end`;
+  const away = new Set(nodes.filter(({ state }) => state !== 'up').map(({ id }) => id));
+  for (const { id, replicas, replication } of shards) {
+    const missing = replicas.find(({ node }) => away.has(node));
+    if (missing !== undefined)
+      return `node ${missing.node} to be up, or its replicas to be rebuilt`;
+    if (replicas.length < replication) return `shard ${id} to have all its replicas`;
+  }
+  return undefined;
+}
 
 /**
- * Returns true if another balancing move may start: the cluster is healthy, all nodes have been up
- * for `spreadAfterMs`, and fewer than `spreadMax` moves are running.
+ * Returns how much longer a manual change at `changedMs` keeps optional moves away from its shard.
+ * With the autopilot off, the balancer keeps its released behaviour, and knows no such hold.
  */
-export function isReadyForBalancing(topology: Topology, wallMs: number): boolean {
-  const { nodes, operations, settings } = topology;
-  const stableMs = getSetting(settings, 'spreadAfterMs');
-  const moves = operations.filter(({ state }) => state === 'running');
-  return (
-    isClusterHealthy(topology) &&
-    nodes.every(
-      ({ state, stateSinceMs }) => state === 'removed' || wallMs - stateSinceMs >= stableMs,
-    ) &&
-    moves.length < getSetting(settings, 'spreadMax')
-  );
+export function getHoldLeftMs(
+  { settings }: Topology,
+  changedMs: number | undefined,
+  wallMs: number,
+): number {
+  if (changedMs === undefined || changedMs === 0 || getAutopilotMode(settings) === 'off') return 0;
+  return Math.max(0, changedMs + getSetting(settings, 'manualHoldMs') - wallMs);
 }
 
-/**
- * Returns true if all nodes are up, all shards are fully replicated, and nothing but replica moves
- * is running. Always returns false below cluster level 4, where operators could not change the
- * settings that limit balancing.
- */
-export function isClusterHealthy(topology: Topology): boolean {
-  const { level, nodes, operations, shards } = topology;
-  const moves = operations.filter(({ state }) => state === 'running');
-  return (
-    hasFeature(level, 'balancing') &&
-    nodes.every(({ state }) => state === 'removed' || state === 'up') &&
-    moves.every(({ replacement }) => replacement !== undefined) &&
-    listOpenMigrations(topology).every(({ state }) => state === 'paused') &&
-    shards.every(({ replicas, replication }) => replicas.length >= replication)
-  );
-}
-
-/** Returns the next replica move, or undefined if no move would improve the balance. */
-export function nextReplicaMove(topology: Topology): ReplicaMove | undefined {
-  const known = replicaMoveCache.get(topology) ?? findReplicaMove(topology) ?? 'none';
-  replicaMoveCache.set(topology, known);
-  return known === 'none' ? undefined : known;
-}
-
-/** Lists the changes of preferred leader that balance leadership across the nodes. */
-export function planLeaderMoves({ shards, nodes }: Topology): readonly LeaderMove[] {
+/** Lists the changes of preferred leader that balance leadership. A held shard keeps its leader. */
+export function planLeaderMoves(
+  { shards, nodes }: Topology,
+  isHeld: (shard: ShardRecord) => boolean = () => false,
+): readonly LeaderMove[] {
   const weights = new Map(
     nodes.filter(({ state }) => state === 'up').map(({ id, weight }) => [id, weight]),
   );
-  const lists = shards.map(({ replicas }) => replicas.map(({ node }) => node));
+  const lists = shards.map((shard) =>
+    shard.replicas.slice(0, isHeld(shard) ? 1 : undefined).map(({ node }) => node),
+  );
   return balanceLeaders(lists, weights).flatMap(([first], at) => {
     const shard = shards[at];
     const isMove = shard !== undefined && first !== undefined && first !== shard.replicas[0]?.node;
@@ -100,19 +91,39 @@ export function planLeaderMoves({ shards, nodes }: Topology): readonly LeaderMov
 }
 
 /**
- * Finds a move from the most loaded to the least loaded node, relative to weight, that keeps a
- * shard's replicas on different hosts.
+ * Finds a move from the most loaded to the least loaded node, relative to weight, that the placement
+ * allows. Returns undefined if no move would improve the balance.
  */
-function findReplicaMove(topology: Topology): ReplicaMove | undefined {
+export function nextReplicaMove(
+  topology: Topology,
+  placement = Placement.fromTopology(topology),
+  mayMove: (shard: ShardRecord) => boolean = () => true,
+): ReplicaMove | undefined {
   const loads = computeNodeLoads(topology);
   const donors = loads.toSorted((a, b) => replicasPerWeight(b, -0.5) - replicasPerWeight(a, -0.5));
-  const receivers = loads.toSorted((a, b) => replicasPerWeight(a, 0.5) - replicasPerWeight(b, 0.5));
+  const receivers = loads
+    .filter(({ node }) => placement.hasRoom(node.id, 0))
+    .sort((a, b) => replicasPerWeight(a, 0.5) - replicasPerWeight(b, 0.5));
+  const running = topology.operations.filter(({ state }) => state === 'running');
+  const moving = new Set(running.map(({ replacement }) => replacement?.shard));
   for (const donor of donors) {
-    for (const receiver of receivers) {
-      if (replicasPerWeight(donor, -0.5) <= replicasPerWeight(receiver, 0.5)) break;
-      const shard = chooseShardToMove(topology, donor, receiver);
-      if (shard !== undefined)
-        return { shard: shard.id, from: donor.node.id, to: receiver.node.id };
+    const from = donor.node.id;
+    const lighter = receivers.filter(
+      (each) => replicasPerWeight(donor, -0.5) > replicasPerWeight(each, 0.5),
+    );
+    if (lighter.length === 0) break;
+    const candidates = donor.shards
+      .filter((shard) => !moving.has(shard.id) && mayMove(shard))
+      .map((shard) => ({ shard, replica: placement.describeReplica(shard, from) }));
+    for (const receiver of lighter) {
+      const to = receiver.node.id;
+      const movable = candidates.filter(({ replica }) => placement.allowsMove(replica, from, to));
+      const shard = chooseShardToMove(
+        movable.map((each) => each.shard),
+        donor,
+        receiver,
+      );
+      if (shard !== undefined) return { shard: shard.id, from, to };
     }
   }
   return undefined;
@@ -122,13 +133,13 @@ export function computeNodeLoads({ nodes, shards }: Topology): readonly NodeLoad
   const loads = new Map(
     nodes
       .filter(({ state }) => state === 'up')
-      .map((node): [NodeId, NodeLoad] => [node.id, { node, replicas: 0, leaders: 0 }]),
+      .map((node): [NodeId, NodeLoad] => [node.id, { node, shards: [], leaders: 0 }]),
   );
-  for (const { replicas } of shards) {
-    replicas.forEach(({ node }, at) => {
+  for (const shard of shards) {
+    shard.replicas.forEach(({ node }, at) => {
       const load = loads.get(node);
       if (load === undefined) return;
-      load.replicas++;
+      load.shards.push(shard);
       if (at === 0) load.leaders++;
     });
   }
@@ -136,8 +147,8 @@ export function computeNodeLoads({ nodes, shards }: Topology): readonly NodeLoad
 }
 
 /** Returns the node's replica count, adjusted by `step`, relative to the node's weight. */
-export function replicasPerWeight({ node, replicas }: NodeLoad, step: number): number {
-  return (replicas + step) / node.weight;
+export function replicasPerWeight({ node, shards }: NodeLoad, step: number): number {
+  return (shards.length + step) / node.weight;
 }
 
 /**
@@ -146,36 +157,14 @@ export function replicasPerWeight({ node, replicas }: NodeLoad, step: number): n
  * leads is chosen, and otherwise one that the donor does not lead.
  */
 function chooseShardToMove(
-  topology: Topology,
+  movable: readonly ShardRecord[],
   donor: NodeLoad,
   receiver: NodeLoad,
 ): ShardRecord | undefined {
-  const movable = topology.shards.filter((shard) => isMovable(topology, shard, donor, receiver));
   const wantsLeader =
     (donor.leaders - 0.5) / donor.node.weight > (receiver.leaders + 0.5) / receiver.node.weight;
   const preferred = movable.find(
     ({ replicas }) => (replicas[0]?.node === donor.node.id) === wantsLeader,
   );
   return preferred ?? movable[0];
-}
-
-/**
- * Returns true if the donor has a replica of the shard, the shard has no running replacement, and
- * none of its other replicas is on the receiver's host.
- */
-function isMovable(
-  topology: Topology,
-  { id, replicas }: ShardRecord,
-  donor: NodeLoad,
-  receiver: NodeLoad,
-): boolean {
-  const host = getNodeHost(receiver.node);
-  return (
-    findRunningReplacement(topology, id) === undefined &&
-    replicas.some(({ node }) => node === donor.node.id) &&
-    replicas.every(({ node }) => {
-      const record = node === donor.node.id ? undefined : findNode(topology, node);
-      return record === undefined || getNodeHost(record) !== host;
-    })
-  );
 }

@@ -4,11 +4,14 @@
  * commands that `decide` returns. For example, it marks an unreachable node as down and later
  * replaces its replicas. The controller discards its observations when the node loses leadership.
  */
+import type { AutopilotStatus } from '../../proto/messages.js';
 import type { GroupId, NodeId } from '../../raft/index.js';
 import { KvError, messageOf } from '../errors.js';
 import type { CommandOf, MetaCommand } from '../meta/commands/schema.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
+import type { ClusterFigures } from './autopilot/figures.js';
+import { Sampler, type FigureSource } from './autopilot/sampler.js';
 import type { ClusterView } from './cluster-view.js';
 import { decide, listGroupsNeedingReports, type MembershipReport } from './decisions.js';
 import type { ConnectionState, ClusterFacts } from './failure-detection.js';
@@ -49,6 +52,7 @@ export interface ControllerOptions {
    * answer.
    */
   readonly requestReport: (group: GroupId) => Promise<MembershipReport | undefined>;
+  readonly figureSource: FigureSource;
 }
 
 export class Controller {
@@ -62,6 +66,7 @@ export class Controller {
    * node leads.
    */
   private leadingSinceMs: number | undefined;
+  private sampler: Sampler | undefined;
   private lastTickMs = 0;
   private isRoundRunning = false;
   private stopTimer: Cancel | undefined;
@@ -88,25 +93,44 @@ export class Controller {
     this.resetObservations();
   }
 
+  /** The latest figures, which only the metadata leader has. */
+  get figures(): ClusterFigures | undefined {
+    return this.sampler?.figures;
+  }
+
+  /** Returns undefined unless this node leads the metadata group of a cluster. */
+  describeAutopilot(): AutopilotStatus | undefined {
+    const { metadata, view } = this.options;
+    if (!metadata.isLeader || view.topology.version === 0) return undefined;
+    return this.getSampler().describe(view.topology);
+  }
+
+  private getSampler(): Sampler {
+    return (this.sampler ??= new Sampler(this.options.figureSource, this.options.clock));
+  }
+
   private tick(): void {
-    const { clock, metadata, log } = this.options;
+    const { clock, metadata, log, view } = this.options;
     const nowMs = clock.monotonicMs();
     const pauseMs = nowMs - this.lastTickMs;
     this.lastTickMs = nowMs;
     if (!metadata.isLeader) {
       this.resetObservations();
       this.loggedWarnings.clear();
+      this.sampler = undefined;
       return;
     }
     if (this.leadingSinceMs !== undefined && pauseMs > 2 * roundIntervalMs)
       this.handleStall(pauseMs);
     this.leadingSinceMs ??= nowMs;
     this.observeConnections(nowMs);
-    for (const warning of this.migrationStallDetector.detectStalls(
-      this.options.view.topology,
-      nowMs,
-    ))
+    for (const warning of this.migrationStallDetector.detectStalls(view.topology, nowMs))
       log('warn', {}, warning);
+    this.getSampler()
+      .tick(view.topology, (node) => this.connections.get(node)?.connected === true)
+      .catch((error: unknown) => {
+        this.warnOnce({}, `the figures were not sampled: ${messageOf(error)}`);
+      });
     if (this.isRoundRunning) return;
     this.isRoundRunning = true;
     this.runRound()
@@ -167,8 +191,10 @@ export class Controller {
       );
       if (command === undefined) break;
       tried.add(JSON.stringify(command));
+      // An optional action is valid only for the topology on which it was planned.
+      const ifVersion = command.kind === 'automaticChange' ? now.topology.version : 0;
       if (command.kind === 'removeShard') void this.removeShard(command);
-      else if (!(await this.runCommand(command))) break;
+      else if (!(await this.runCommand(command, ifVersion))) break;
     }
     const tookMs = clock.monotonicMs() - startedMs;
     if (tookMs > roundIntervalMs && this.leadingSinceMs !== undefined) this.handleStall(tookMs);
@@ -180,12 +206,12 @@ export class Controller {
    */
   private collectFacts(): ClusterFacts | undefined {
     const { metadata, view, clock } = this.options;
-    const { leadingSinceMs, connections } = this;
+    const { leadingSinceMs, connections, figures } = this;
     if (leadingSinceMs === undefined || !metadata.isLeader) return undefined;
     const nowMs = clock.monotonicMs();
     this.observeConnections(nowMs);
     const { memberNodes: metadataNodes } = metadata;
-    return { topology: view.topology, connections, nowMs, metadataNodes, leadingSinceMs };
+    return { topology: view.topology, connections, nowMs, metadataNodes, leadingSinceMs, figures };
   }
 
   /**
@@ -234,10 +260,10 @@ export class Controller {
   }
 
   /** Proposes a command and logs the outcome. Returns false if the round must stop. */
-  private async runCommand(command: MetaCommand): Promise<boolean> {
+  private async runCommand(command: MetaCommand, ifVersion = 0): Promise<boolean> {
     const { metadata, log } = this.options;
     try {
-      const { version } = await metadata.run(command);
+      const { version } = await metadata.run(command, ifVersion);
       log('info', { command, version }, describeCommand(command));
       return true;
     } catch (error) {
@@ -275,6 +301,8 @@ function describeCommand(command: MetaCommand): string {
       return `the metadata group moves to nodes ${command.nodes.join(', ')}`;
     case 'removeShard':
       return `shard ${command.shard} has no slots left and is removed`;
+    case 'automaticChange':
+      return `${command.what}, because ${command.reason}`;
     case 'endOperation':
       return `operation ${command.id} is ${command.state}: ${command.progress}`;
     default:

@@ -1,6 +1,6 @@
 /**
- * The controller's policy for failure detection, repair, draining and balancing. `decide` is a pure
- * function from the observed state to metadata commands, and the metadata leader calls it about
+ * The controller's policy for failure detection, repair, draining and the autopilot. `decide` is a
+ * pure function from the observed state to metadata commands, and the metadata leader calls it about
  * once a second. It keeps no state between calls, so a new leader continues where the old one
  * stopped.
  *
@@ -17,10 +17,9 @@ import { instanceLabel } from '../config/instance-label.js';
 import { applyCommand } from '../meta/commands/apply-command.js';
 import type { MetaCommand } from '../meta/commands/schema.js';
 import { findRunningDrain } from '../meta/commands/operations.js';
-import { placeReplacement } from '../meta/topology/placement.js';
+import { Placement, placeReplacement } from '../meta/topology/placement.js';
 import { formatShardList } from '../meta/commands/merge-split-commands.js';
 import {
-  getNodeHost,
   metadataGroup,
   findNode,
   listPossibleMembers,
@@ -42,12 +41,8 @@ import {
 import { shouldBalanceInstances, listInstanceMoves } from './instance-balancing.js';
 import { isCostingTolerance, nextMetadataNodes, type MetadataFacts } from './metadata-members.js';
 import { decideMergesAndSplits } from './merge-split-decisions.js';
-import {
-  isReadyForBalancing,
-  planLeaderMoves,
-  nextReplicaMove,
-  type ReplicaMove,
-} from './balancing.js';
+import { planNextAction, toCommand } from './autopilot/plan.js';
+import { getHoldLeftMs, planLeaderMoves, type ReplicaMove } from './balancing.js';
 
 /** A group's latest committed Raft membership, as reported by its leader. */
 export interface MembershipReport {
@@ -82,7 +77,7 @@ export function decide(input: DecisionInput): readonly MetaCommand[] {
       decideDrain(plan, operation);
   decideMergesAndSplits(plan);
   decideInstanceBalancing(plan);
-  decideBalancing(plan);
+  decideOptionalActions(plan);
   return plan.commands;
 }
 
@@ -90,13 +85,22 @@ export function decide(input: DecisionInput): readonly MetaCommand[] {
  * Lists the groups whose membership `decide` needs to know. In a stable cluster the list is empty.
  */
 export function listGroupsNeedingReports(facts: ClusterFacts): readonly GroupId[] {
-  const isMetadata = desiredMetadataNodes(facts) !== undefined;
-  const choices = listInstanceMoves(facts.topology).map(({ shard }) => shard);
-  const shards = new Set([...listShardsNeedingReports(facts), ...choices]);
-  return [...(isMetadata ? [metadataGroup] : []), ...shards];
+  const { topology, figures } = facts;
+  const action = planNextAction(topology, figures);
+  const changing = action.kind === 'ready' ? action.group : undefined;
+  const isAdding = action.kind === 'ready' && action.createChange(0).kind === 'addReplica';
+  const groups = new Set([
+    ...(desiredMetadataNodes(facts) === undefined ? [] : [metadataGroup]),
+    ...listShardsNeedingReports(facts, isAdding),
+    ...listInstanceMoves(topology, figures).map(({ shard }) => shard),
+  ]);
+  // Optional moves stay within the limit on repairs too.
+  if (changing !== undefined && runningReplacements(topology).length < getRepairsMax(topology))
+    groups.add(changing);
+  return [...groups];
 }
 
-function listShardsNeedingReports(facts: ClusterFacts): readonly GroupId[] {
+function listShardsNeedingReports(facts: ClusterFacts, isAdding: boolean): readonly GroupId[] {
   const { topology } = facts;
   const running = runningReplacements(topology);
   const moving = new Set(running.map(({ shard }) => shard));
@@ -106,18 +110,10 @@ function listShardsNeedingReports(facts: ClusterFacts): readonly GroupId[] {
       .filter((node) => node.state === 'draining' || isLost(facts, node))
       .map(({ id }) => id),
   );
-  const hasUnderReplicatedShard = topology.shards.some(isUnderReplicated);
-  const spreading = isReadyForBalancing(topology, Infinity)
-    ? nextReplicaMove(topology)?.shard
-    : undefined;
+  const hasUnderReplicatedShard = isAdding || topology.shards.some(isUnderReplicated);
   return topology.shards
     .filter((shard) => {
-      if (
-        shard.id === spreading ||
-        moving.has(shard.id) ||
-        shard.replicas.some(({ node }) => leaving.has(node))
-      )
-        return true;
+      if (moving.has(shard.id) || shard.replicas.some(({ node }) => leaving.has(node))) return true;
       // Added replicas count against the repair limit until they are voters, so their shards must
       // report too.
       return (
@@ -135,6 +131,7 @@ class CommandPlan {
   readonly commands: MetaCommand[] = [];
   /** The topology as it will be after the commands planned so far. */
   topology: Topology;
+  private cachedPlacement: Placement | undefined;
 
   constructor(input: DecisionInput) {
     this.input = input;
@@ -145,6 +142,7 @@ class CommandPlan {
     const { topology, result } = applyCommand(this.topology, { command });
     if (result.kind === 'refused' || !result.changed) return false;
     this.topology = topology;
+    this.cachedPlacement = undefined;
     this.commands.push(command);
     return true;
   }
@@ -166,6 +164,13 @@ class CommandPlan {
         node.state === 'up' && !this.isConnected(node.id) ? { ...node, state: 'suspect' } : node,
       ),
     };
+  }
+
+  get placement(): Placement {
+    return (this.cachedPlacement ??= Placement.fromTopology(
+      this.placementTopology,
+      this.input.figures,
+    ));
   }
 
   /** The number of further repairs that may start under the `repairsMax` setting. */
@@ -222,7 +227,11 @@ function decideReplacement(plan: CommandPlan, operation: OperationRecord): void 
     plan.updateOperation(operation.id, 'cancelled', `node ${replacement.from.node} is up again`);
     return;
   }
-  const failure = findReplacementFailure(plan, replacement, report);
+  const failure =
+    findReplacementFailure(plan, replacement, report) ??
+    (isVoter || !report.voters.includes(replacement.from.replica)
+      ? undefined
+      : findFullDisk(plan, operation, replacement));
   const stage = describeReplacementProgress(replacement, report);
   if (failure !== undefined)
     plan.updateOperation(operation.id, 'failed', `${failure}: the cluster tries another node`);
@@ -257,6 +266,18 @@ function findReplacementFailure(
   return isDraining && !voters.includes(to.replica)
     ? `node ${to.node} is being drained`
     : undefined;
+}
+
+/** A full node refuses snapshots, so a move to it would never end. An operator's own move keeps waiting. */
+function findFullDisk(
+  { input, topology }: CommandPlan,
+  { reason }: OperationRecord,
+  { from, to }: Replacement,
+): string | undefined {
+  const disk = input.figures?.nodes.get(to.node);
+  const isAutomatic = reason !== undefined || findNode(topology, from.node)?.state !== 'up';
+  const isFull = disk !== undefined && disk.freeBytes < disk.reserveBytes;
+  return isAutomatic && isFull ? `the disk of node ${to.node} is nearly full` : undefined;
 }
 
 /**
@@ -353,7 +374,8 @@ function findReplacementCandidate(
   const live = others.filter(({ node }) => plan.isConnected(node)).length;
   // A replacement temporarily adds a voter, which can enlarge the quorum. A drain therefore
   // requires all other replicas to be connected, while an urgent repair requires only a majority.
-  const isSafe = reason === 'draining' ? live === others.length : 2 * live > shard.replicas.length;
+  const voters = others.length + Number(report.voters.includes(from.replica));
+  const isSafe = reason === 'draining' ? live === others.length : 2 * live > voters;
   return isSafe ? { shard, from, live } : undefined;
 }
 
@@ -376,47 +398,16 @@ function chooseReplicaNode(
   shard: ShardRecord,
   leaving?: NodeId,
 ): NodeId | undefined {
-  const { placementTopology } = plan;
-  // Do this cheap check first. Placement counts all replicas, which is slow when repeated for a
-  // thousand shards that cannot move.
-  if (!hasHostWithoutReplica(placementTopology, shard, leaving)) return undefined;
-  const wanted = findDrainTarget(plan.topology, shard, leaving);
-  // If the drain's destination node is briefly unavailable, wait for it instead of choosing another
-  // node.
-  if (wanted !== undefined)
-    return findNode(placementTopology, wanted)?.state === 'up' ? wanted : undefined;
-  return placeReplacement(placementTopology, shard.id, leaving);
-}
-
-/**
- * Returns the node that the drain of `leaving` names as destination, if that node can take this
- * shard's replica. Undefined means that any node may be chosen.
- */
-function findDrainTarget(
-  topology: Topology,
-  shard: ShardRecord,
-  leaving?: NodeId,
-): NodeId | undefined {
+  const { topology, placement } = plan;
   const to = leaving === undefined ? undefined : findRunningDrain(topology, leaving)?.to;
-  const node = to === undefined ? undefined : findNode(topology, to);
-  if (node === undefined || (node.state !== 'up' && node.state !== 'suspect')) return undefined;
-  const isTaken = listPossibleMembers(topology, shard).some(({ node: id }) => {
-    const other = findNode(topology, id);
-    return other !== undefined && id !== leaving && getNodeHost(other) === getNodeHost(node);
-  });
-  return isTaken ? undefined : node.id;
-}
-
-/** Returns true if some node is up on a host that has no other replica of the shard. */
-function hasHostWithoutReplica(topology: Topology, shard: ShardRecord, leaving?: NodeId): boolean {
-  const taken = new Set<string>();
-  for (const { node: id } of listPossibleMembers(topology, shard)) {
-    const node = findNode(topology, id);
-    if (node !== undefined && id !== leaving) taken.add(getNodeHost(node));
+  const wanted = to === undefined ? undefined : findNode(topology, to);
+  if (wanted?.state === 'up' || wanted?.state === 'suspect') {
+    // If the drain's destination is briefly unavailable, wait for it instead of choosing another node.
+    if (wanted.state === 'suspect' || !plan.isConnected(wanted.id)) return undefined;
+    if (placement.rank(wanted.id, placement.describeReplica(shard, leaving)) < Infinity)
+      return wanted.id;
   }
-  return topology.nodes.some(
-    (node) => node.state === 'up' && node.id !== leaving && !taken.has(getNodeHost(node)),
-  );
+  return placeReplacement(topology, shard.id, leaving, placement);
 }
 
 // ---- the metadata group
@@ -429,11 +420,12 @@ function buildMetadataFacts(
   facts: ClusterFacts,
   report: MembershipReport | undefined,
 ): MetadataFacts {
-  const { topology, connections } = facts;
+  const { topology, connections, figures } = facts;
   const voters = topology.metadata.filter(({ replica }) => report?.voters.includes(replica));
   const isConnected = (node: NodeId): boolean => connections.get(node)?.connected === true;
   return {
     topology,
+    figures,
     isConnected,
     isLeaving: (node) =>
       node.state === 'draining' ||
@@ -499,11 +491,14 @@ function describeDrainProgress(
   const start = `replicas left: ${left.length} (${shards}), moving: ${moving.length}`;
   if (moving.length > 0) return start;
   if (getRepairsMax(plan.topology) === 0) return `${start}; paused by the setting repairsMax`;
-  const isPlaced = left.some((shard) => hasHostWithoutReplica(plan.placementTopology, shard, node));
-  return isPlaced ? start : `${start}; no node on another host is up: add one`;
+  const canPlace = (placement: Placement): boolean =>
+    left.some(({ id }) => placeReplacement(plan.topology, id, node, placement) !== undefined);
+  if (canPlace(plan.placement)) return start;
+  const lacksRoom = canPlace(Placement.fromTopology(plan.placementTopology));
+  return `${start}; no node on another host ${lacksRoom ? 'has enough disk space' : 'is up'}: add one`;
 }
 
-// ---- balancing of replicas and leaders
+// ---- optional moves
 
 /**
  * Balances replicas across the instances (server processes) of each host, and then balances all
@@ -511,11 +506,13 @@ function describeDrainProgress(
  */
 function decideInstanceBalancing(plan: CommandPlan): void {
   if (!shouldBalanceInstances(plan.placementTopology)) return;
-  const { wallMs: nowMs } = plan.input;
+  const { wallMs: nowMs, figures } = plan.input;
+  const isHeld = ({ manual }: ShardRecord): boolean =>
+    getHoldLeftMs(plan.topology, manual?.replicasMs, nowMs) > 0;
   for (;;) {
-    const moves = listInstanceMoves(plan.topology);
+    const moves = listInstanceMoves(plan.topology, figures);
     if (moves.length === 0 && runningReplacements(plan.topology).length === 0)
-      plan.tryCommand({ kind: 'setLeaders', leaders: planLeaderMoves(plan.topology) });
+      plan.tryCommand({ kind: 'setLeaders', leaders: planLeaderMoves(plan.topology, isHeld) });
     const move = moves.find((each) => each.hasCapacity && isReadyToMove(plan, each));
     if (move === undefined) return;
     const { shard, from, to } = move;
@@ -523,20 +520,25 @@ function decideInstanceBalancing(plan: CommandPlan): void {
   }
 }
 
-/**
- * Balances replicas and then leaders across the nodes, provided that the cluster is healthy and
- * stable.
- */
-function decideBalancing(plan: CommandPlan): void {
-  const { wallMs: nowMs } = plan.input;
-  while (isReadyForBalancing(plan.topology, nowMs)) {
-    const move = nextReplicaMove(plan.topology);
-    if (move === undefined) {
-      plan.tryCommand({ kind: 'setLeaders', leaders: planLeaderMoves(plan.topology) });
-      return;
+/** Starts the actions of the balancer and the autopilot that are ready, unless a node has just disconnected. */
+function decideOptionalActions(plan: CommandPlan): void {
+  const { wallMs, figures, reports } = plan.input;
+  if (plan.topology.nodes.some(({ id, state }) => state === 'up' && !plan.isConnected(id))) return;
+  for (;;) {
+    const { topology } = plan;
+    const action = planNextAction(topology, figures);
+    if (action.kind !== 'ready') return;
+    if (action.group !== undefined) {
+      const replicas = findShard(topology, action.group)?.replicas ?? topology.metadata;
+      const report = reports.get(action.group);
+      if (
+        report === undefined ||
+        !hasDesiredVoters({ replicas }, report) ||
+        plan.repairCapacity <= 0
+      )
+        return;
     }
-    if (!isReadyToMove(plan, move) || !plan.tryCommand({ kind: 'replaceReplica', ...move, nowMs }))
-      return;
+    if (!plan.tryCommand(toCommand(topology, action, wallMs))) return;
   }
 }
 

@@ -3,6 +3,7 @@
  * `suspectAfterMs`, down after `downAfterMs`, and lost after `replaceAfterMs`.
  */
 import type { NodeId } from '../../raft/index.js';
+import type { ClusterFigures } from './autopilot/figures.js';
 import type { NodeRecord, Topology } from '../meta/topology/topology.js';
 
 /** Whether the metadata leader is connected to a node. The leader counts itself as connected. */
@@ -30,6 +31,8 @@ export interface ClusterFacts {
    * time are not counted (D06).
    */
   readonly leadingSinceMs: number;
+  /** The latest sample of disks, sizes and load, if there is one yet. */
+  readonly figures?: ClusterFigures | undefined;
 }
 
 /**

@@ -4,6 +4,8 @@
  * as balancing.ts, so cluster-wide balancing never reverses them. The functions are pure.
  */
 import { instanceLabel } from '../config/instance-label.js';
+import type { ClusterFigures } from './autopilot/figures.js';
+import { Placement } from '../meta/topology/placement.js';
 import { getSetting } from '../meta/topology/settings.js';
 import {
   getNodeHost,
@@ -14,7 +16,8 @@ import {
   type Topology,
 } from '../meta/topology/topology.js';
 import {
-  isClusterHealthy,
+  findBalancingObstacle,
+  getHoldLeftMs,
   computeNodeLoads,
   replicasPerWeight,
   type NodeLoad,
@@ -33,6 +36,8 @@ export interface InstanceMove extends ReplicaMove {
   readonly hasCapacity: boolean;
 }
 
+type MovePredicate = (shard: ShardRecord, from: NodeRecord, to: NodeRecord) => boolean;
+
 const isInstance = ({ labels, state }: NodeRecord): boolean =>
   state === 'up' && instanceLabel in labels;
 
@@ -41,9 +46,12 @@ const isInstance = ({ labels, state }: NodeRecord): boolean =>
  * migration is in progress.
  */
 export function shouldBalanceInstances(topology: Topology): boolean {
-  const { nodes, settings } = topology;
+  const { nodes } = topology;
+  // Even a suspect node without replicas counts, because its whole host may be stopping.
   return (
-    nodes.some(isInstance) && getSetting(settings, 'spreadMax') > 0 && isClusterHealthy(topology)
+    nodes.some(isInstance) &&
+    nodes.every(({ state }) => state !== 'suspect') &&
+    findBalancingObstacle(topology) === undefined
   );
 }
 
@@ -51,13 +59,21 @@ export function shouldBalanceInstances(topology: Topology): boolean {
  * Lists the candidates for the next replica move within each host. The list must be recomputed
  * after any move has started.
  */
-export function listInstanceMoves(topology: Topology): readonly InstanceMove[] {
+export function listInstanceMoves(
+  topology: Topology,
+  figures?: ClusterFigures,
+): readonly InstanceMove[] {
   if (!shouldBalanceInstances(topology)) return [];
   const loads = computeNodeLoads(topology).filter(({ node }) => isInstance(node));
   const hosts = new Set(loads.map(({ node }) => getNodeHost(node)));
+  const placement = Placement.fromTopology(topology, figures);
+  // The data stays on its disk, so the low watermark does not apply.
+  const mayMove: MovePredicate = (shard, from, to) =>
+    getHoldLeftMs(topology, shard.manual?.replicasMs, figures?.wallMs ?? 0) === 0 &&
+    placement.isSafeMove(placement.describeReplica(shard, from.id), from.id, to.id);
   return [...hosts].flatMap((host) => {
     const own = loads.filter(({ node }) => getNodeHost(node) === host);
-    return listMovesWithinHost(topology, own);
+    return listMovesWithinHost(topology, own, mayMove);
   });
 }
 
@@ -74,8 +90,9 @@ export function listShardsMovingWithinHost(topology: Topology): readonly ShardRe
 }
 
 function listMovesWithinHost(
-  { shards, operations, settings }: Topology,
+  { operations, settings }: Topology,
   loads: readonly NodeLoad[],
+  mayMove: MovePredicate,
 ): readonly InstanceMove[] {
   const [donor] = loads.toSorted((a, b) => replicasPerWeight(b, -0.5) - replicasPerWeight(a, -0.5));
   const [receiver] = loads.toSorted(
@@ -88,8 +105,8 @@ function listMovesWithinHost(
   );
   const arriving = running.filter(({ to }) => loads.some(({ node }) => node.id === to.node));
   const hasCapacity = arriving.length < getSetting(settings, 'spreadMax');
-  return shards
-    .filter(({ replicas }) => replicas.some(({ node }) => node === donor.node.id))
+  return donor.shards
+    .filter((shard) => mayMove(shard, donor.node, receiver.node))
     .filter(({ id }) => !running.some(({ shard }) => shard === id))
     .slice(0, candidateShardsMax)
     .map(({ id }) => ({

@@ -43,7 +43,7 @@ function decideMergeOrSplit(
     );
   } else if (!migrations.every(isEnded)) {
     plan.updateOperation(id, 'running', describeProgress(plan.topology, migrations));
-  } else if (operation.kind === 'splitShard') {
+  } else if (operation.kind !== 'mergeShard') {
     plan.updateOperation(id, 'done', 'all slots have moved');
   } else {
     finishMerge(plan, operation);

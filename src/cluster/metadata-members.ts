@@ -1,16 +1,12 @@
 /**
  * Chooses the nodes that host the metadata group. The group grows to 3 replicas once there are 3
- * hosts, and to 5 once there are 5. It moves off lost and draining nodes, and shrinks from 5 to 3
- * if no replacement is available. The functions are pure.
+ * hosts, and to 5 once there are 5, unless only 3 would survive the loss of a zone. It moves off lost
+ * and draining nodes, and shrinks from 5 to 3 if no replacement is available. The functions are pure.
  */
 import type { NodeId } from '../../raft/index.js';
 import { findRunningDrain } from '../meta/commands/operations.js';
-import {
-  getNodeHost,
-  findNode,
-  type NodeRecord,
-  type Topology,
-} from '../meta/topology/topology.js';
+import { Placement, type SpaceFigures } from '../meta/topology/placement.js';
+import { findNode, type NodeRecord, type Topology } from '../meta/topology/topology.js';
 
 /**
  * The sizes that the metadata group aims for, largest first. More than five replicas cost more
@@ -22,6 +18,7 @@ const metadataGroupSizes = [5, 3];
 /** The cluster state from which the metadata group's next members are chosen. */
 export interface MetadataFacts {
   readonly topology: Topology;
+  readonly figures?: SpaceFigures | undefined;
   readonly isConnected: (node: NodeId) => boolean;
   /**
    * Returns true if the node is draining, or is down and its replica must move.
@@ -63,34 +60,118 @@ export function nextMetadataNodes(facts: MetadataFacts): readonly NodeId[] | und
   const nextToLeave = leaving.find(({ id }) => !isVoter(id)) ?? leaving[0];
   const preferred =
     nextToLeave === undefined ? undefined : findRunningDrain(topology, nextToLeave.id)?.to;
-  const others = listCandidatesOnNewHosts(facts, remaining, preferred);
-  const [substitute] = others;
-  const size = metadataGroupSizes.find((each) => each <= remaining.length + others.length) ?? 0;
+  const choice = new MemberChoice(
+    facts,
+    remaining.map(({ id }) => id),
+  );
+  const substitute = choice.findSubstitute(preferred);
   if (nextToLeave !== undefined && substitute !== undefined)
-    return present.map((node) => (node === nextToLeave ? substitute : node).id);
-  if (nextToLeave !== undefined)
-    return size === 0 ? undefined : remaining.slice(0, size).map(({ id }) => id);
-  const more = others.slice(0, Math.max(0, size - remaining.length));
-  return more.length === 0 ? undefined : [...remaining, ...more].map(({ id }) => id);
+    return present.map((node) => (node === nextToLeave ? substitute : node.id));
+  const size = choice.chooseSize();
+  if (nextToLeave !== undefined) return size === 0 ? undefined : choice.shrink(size);
+  const grown = choice.grow(size);
+  return grown.length > remaining.length ? grown : undefined;
 }
 
 /**
- * Lists one connected node for each host that has no remaining member. The preferred node comes
- * first, followed by the others by descending weight.
+ * Returns members that are better spread over the zones, or undefined if there are none. It replaces
+ * one member, or else shrinks the group if that lets it survive the loss of a zone.
  */
-function listCandidatesOnNewHosts(
-  { topology, isConnected }: MetadataFacts,
-  remaining: readonly NodeRecord[],
-  preferred: NodeId | undefined,
-): readonly NodeRecord[] {
-  const taken = new Set(remaining.map(getNodeHost));
-  const candidates = topology.nodes
-    .filter(({ id, state }) => state === 'up' && isConnected(id))
-    .toSorted((a, b) => b.weight - a.weight || a.id - b.id)
-    .toSorted((a, b) => Number(b.id === preferred) - Number(a.id === preferred));
-  return candidates.filter((node) => {
-    const isNew = !taken.has(getNodeHost(node));
-    taken.add(getNodeHost(node));
-    return isNew;
-  });
+export function spreadMetadataOverZones(
+  topology: Topology,
+  figures: SpaceFigures,
+): readonly NodeId[] | undefined {
+  const members = topology.metadata.map(({ node }) => node);
+  if (members.some((id) => findNode(topology, id)?.state !== 'up')) return undefined;
+  const choice = new MemberChoice({ topology, figures, isConnected: () => true }, members);
+  const replaced = choice.replaceCrowdedMember();
+  if (replaced !== undefined || choice.survivesZoneLoss(members)) return replaced;
+  const fewer = choice.shrink(choice.chooseSize());
+  return choice.survivesZoneLoss(fewer) ? fewer : undefined;
+}
+
+/** Chooses members by the placement rules. Among equally ranked nodes, the highest weight wins. */
+class MemberChoice {
+  private readonly members: readonly NodeId[];
+  /** The connected nodes outside the group whose disks have room, highest weight first. */
+  private readonly candidates: readonly NodeId[];
+  /** The placement ignores disks, so that a full disk does not push an existing member out. */
+  private readonly placement: Placement;
+
+  constructor(
+    { topology, figures, isConnected }: Pick<MetadataFacts, 'topology' | 'figures' | 'isConnected'>,
+    members: readonly NodeId[],
+  ) {
+    const withDisks = Placement.fromTopology({ ...topology, shards: [] }, figures);
+    this.placement = Placement.fromTopology({ ...topology, shards: [] });
+    this.members = members;
+    this.candidates = topology.nodes
+      .toSorted((a, b) => b.weight - a.weight || a.id - b.id)
+      .map(({ id }) => id)
+      .filter((id) => !members.includes(id) && isConnected(id))
+      .filter((id) => withDisks.rank(id, { others: [], bytes: 0 }) < Infinity);
+  }
+
+  /** Returns the largest size that survives the loss of a zone, or else the largest possible, or 0. */
+  chooseSize(): number {
+    const [sizeMax = 0] = metadataGroupSizes;
+    const possible = metadataGroupSizes.filter((size) => size <= this.grow(sizeMax).length);
+    const best = this.extend([], [...this.members, ...this.candidates], sizeMax);
+    return possible.find((size) => this.survivesZoneLoss(best.slice(0, size))) ?? possible[0] ?? 0;
+  }
+
+  grow(size: number): readonly NodeId[] {
+    return this.extend(this.members, this.candidates, size);
+  }
+
+  /** The first members may share a host, so the placement alone may not find enough to keep. */
+  shrink(size: number): readonly NodeId[] {
+    return [...new Set([...this.extend([], this.members, size), ...this.members])].slice(0, size);
+  }
+
+  findSubstitute(preferred: NodeId | undefined): NodeId | undefined {
+    const { members, candidates } = this;
+    return (
+      this.findBest(
+        members,
+        candidates.filter((id) => id === preferred),
+      ) ?? this.findBest(members, candidates)
+    );
+  }
+
+  replaceCrowdedMember(): readonly NodeId[] | undefined {
+    const { members, candidates, placement } = this;
+    for (const from of members.toReversed()) {
+      const others = members.filter((id) => id !== from);
+      const to = this.findBest(others, candidates);
+      if (
+        to !== undefined &&
+        placement.countInZone(to, others) < placement.countInZone(from, others)
+      )
+        return [...others, to];
+    }
+    return undefined;
+  }
+
+  survivesZoneLoss(nodes: readonly NodeId[]): boolean {
+    return (
+      nodes.length > 0 &&
+      nodes.every((id) => 2 * this.placement.countInZone(id, nodes) < nodes.length)
+    );
+  }
+
+  private extend(
+    nodes: readonly NodeId[],
+    pool: readonly NodeId[],
+    size: number,
+  ): readonly NodeId[] {
+    const next = nodes.length < size ? this.findBest(nodes, pool) : undefined;
+    return next === undefined ? nodes : this.extend([...nodes, next], pool, size);
+  }
+
+  private findBest(others: readonly NodeId[], pool: readonly NodeId[]): NodeId | undefined {
+    const ranks = pool.map((id) => this.placement.rank(id, { others, bytes: 0 }));
+    const best = Math.min(...ranks);
+    return best === Infinity ? undefined : pool[ranks.indexOf(best)];
+  }
 }

@@ -7,7 +7,9 @@
 import type { Generation, LogIndex, NodeId, ReplicaId } from '../../raft/index.js';
 import type { Engine } from '../../storage/index.js';
 import type { Permissions } from '../auth/permissions.js';
-import { invalid, KvError } from '../errors.js';
+import { hasFeature, type Feature } from '../config/level.js';
+import { invalid, KvError, messageOf } from '../errors.js';
+import type { CommandOf } from '../meta/commands/schema.js';
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Host } from '../group/host.js';
 import {
@@ -23,6 +25,8 @@ import {
   type ReplicaRecord,
   type Topology,
 } from '../meta/topology/topology.js';
+import type { SlotWeights } from '../slots/slot-weights.js';
+import { needsShares, withShares } from './autopilot/new-shards.js';
 import type { LocalReplica, MetadataReplica } from './local-shards.js';
 import { prepareProposal, type LeaderState, type Proposal } from './proposal.js';
 import { findPreviousResult } from './repeated-commands.js';
@@ -55,6 +59,10 @@ const attemptsMax = 10;
 export class MetadataService implements MetadataReplica {
   /** Set by the node once it can reach the leaders of shards. */
   readShardUsage: ReadShardUsage = () => Promise.resolve(undefined);
+  /** Set by the node likewise. Rejects with KvError. */
+  readSlotSizes: (shard: number) => Promise<SlotWeights> = () => Promise.resolve(new Map());
+  /** Set by the node once it has a controller. */
+  getFigures: () => LeaderState['figures'] = () => undefined;
   private readonly options: MetadataServiceOptions;
   private group: Group<MetaResult> | undefined;
   private machine: MetaMachine | undefined;
@@ -122,19 +130,24 @@ export class MetadataService implements MetadataReplica {
 
   /**
    * Proposes a command and resolves once it is applied. A nonzero `ifVersion` makes the command
-   * conditional on that map version. Rejects with a KvError:
+   * conditional on that map version, and `manualAtMs` marks it as an operator's. Rejects with a KvError:
    * - KV_NOT_LEADER, with the leader's address.
    * - KV_INVALID if the command was rejected and changed nothing.
    * - KV_UNIMPLEMENTED if the cluster level is too low for the command.
    * - KV_UNKNOWN_OUTCOME if leadership was lost.
    */
-  async run(command: MetaCommand, ifVersion = 0): Promise<SuccessResult> {
+  async run(given: MetaCommand, ifVersion = 0, manualAtMs?: number): Promise<SuccessResult> {
+    const command = needsShares(this.topology, given) ? await this.addShares(given) : given;
     for (let attempt = 1; ; attempt++) {
       const checkedVersion =
         command.kind === 'removeShard'
           ? await checkShardRemoval(command, this.topology, this.readShardUsage)
           : 0;
-      const { result } = await this.propose(command, ifVersion || checkedVersion);
+      const { result } = await this.propose({
+        command,
+        ifVersion: ifVersion || checkedVersion,
+        manualAtMs,
+      });
       if (result.kind === 'done') return result;
       // A rejected command may be a retry of one that already succeeded, so look for the earlier
       // result. Skip this if the caller expects a future map version, which comes from another
@@ -155,7 +168,7 @@ export class MetadataService implements MetadataReplica {
    * Rejects with the same errors as `run`.
    */
   async proposeHash(): Promise<LogIndex> {
-    const { index } = await this.propose({ kind: 'hash' }, 0);
+    const { index } = await this.propose({ command: { kind: 'hash' }, ifVersion: 0 });
     return index;
   }
 
@@ -177,10 +190,33 @@ export class MetadataService implements MetadataReplica {
   /** Makes the checks that precede a proposal, which a preview needs too. Throws KvError. */
   prepare(proposal: Proposal, topology: Topology): Proposal {
     const { getNodeLevel, hasTls } = this.options;
-    return prepareProposal(proposal, { topology, getNodeLevel, hasTls });
+    return prepareProposal(proposal, {
+      topology,
+      getNodeLevel,
+      hasTls,
+      figures: this.getFigures(),
+    });
   }
 
-  private propose(command: MetaCommand, ifVersion: number): Promise<AppliedCommand> {
+  /** Returns false if one of the nodes is known to run a binary without the feature. */
+  isSupportedBy(nodes: readonly { readonly id: number }[], feature: Feature): boolean {
+    return nodes.every(({ id }) => hasFeature(this.options.getNodeLevel(id) ?? Infinity, feature));
+  }
+
+  private async addShares(split: CommandOf<'splitShard'>): Promise<MetaCommand> {
+    const sizes = await this.readSlotSizes(split.shard).catch((error: unknown) => {
+      const message = `shard ${split.shard} cannot be split until it reports its size: ${messageOf(error)}`;
+      throw new KvError(message, {
+        code: 'KV_UNAVAILABLE',
+        outcome: 'notApplied',
+        retryAfterMs: 200,
+      });
+    });
+    return withShares(this.topology, split, sizes);
+  }
+
+  private propose(given: Proposal): Promise<AppliedCommand> {
+    const { command } = given;
     return new Promise((resolve, reject) => {
       const { group } = this;
       if (group?.isLeader !== true) {
@@ -192,7 +228,7 @@ export class MetadataService implements MetadataReplica {
         reject(recoveryUnrecordedError());
         return;
       }
-      const proposal = this.prepare({ command, ifVersion }, this.topology);
+      const proposal = this.prepare(given, this.topology);
       const version = proposal.ifVersion === 0 ? undefined : proposal.ifVersion;
       const bytes = encodeMetaCommand(proposal.command, version);
       group.propose(bytes, (outcome) => {

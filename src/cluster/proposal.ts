@@ -12,19 +12,24 @@ import {
   supportedClusterLevel,
 } from '../config/level.js';
 import {
+  isLayoutChange,
   requiredCommandVersion,
   type CommandOf,
   type MetaCommand,
 } from '../meta/commands/schema.js';
 import { listOpenMigrations } from '../meta/topology/migrations.js';
 import { decodePinKey, describePin, findPinByKey } from '../meta/topology/pins.js';
+import type { SpaceFigures } from '../meta/topology/placement.js';
 import type { Topology } from '../meta/topology/topology.js';
 import { findDatabase, getDatabasePrefix } from '../slots/databases.js';
+import { completeInit, placeNewShards } from './autopilot/new-shards.js';
 
 export interface Proposal {
   readonly command: MetaCommand;
   /** The map version at which the command may be applied, or 0 for any version. */
   readonly ifVersion: number;
+  /** The time at which an operator sent the command. It is undefined if the controller did. */
+  readonly manualAtMs?: number | undefined;
 }
 
 /** What the metadata leader knows when it validates a command. */
@@ -37,6 +42,7 @@ export interface LeaderState {
   readonly getNodeLevel: (node: number) => number | undefined;
   /** True if this node uses TLS. The nodes connected to it must then use TLS too. */
   readonly hasTls: boolean;
+  readonly figures?: SpaceFigures | undefined;
 }
 
 /**
@@ -44,7 +50,7 @@ export interface LeaderState {
  * Throws KvError if it must not be proposed.
  */
 export function prepareProposal(
-  { command, ifVersion }: Proposal,
+  { command, ifVersion, manualAtMs }: Proposal,
   leaderState: LeaderState,
 ): Proposal {
   const { topology } = leaderState;
@@ -69,7 +75,12 @@ export function prepareProposal(
     checkUnpin(command, topology);
     return { command, ifVersion: ifVersion === 0 ? topology.version : ifVersion };
   }
-  return { command, ifVersion };
+  if (!isLayoutChange(command) || !hasFeature(topology.level, 'autopilot'))
+    return { command, ifVersion };
+  const createsShards = command.kind === 'createShard' || command.kind === 'splitShard';
+  const change = createsShards ? placeNewShards(topology, command, leaderState.figures) : command;
+  if (manualAtMs === undefined) return { command: change, ifVersion };
+  return { command: { kind: 'manualChange', change, nowMs: manualAtMs }, ifVersion };
 }
 
 /**
@@ -157,7 +168,7 @@ function withInitialLevel(
   command: CommandOf<'init'>,
   { topology, getNodeLevel }: LeaderState,
 ): MetaCommand {
-  const { level: _, ...plain } = command;
+  const { level: _, settings: __, ...plain } = command;
   if (topology.version > 0) return plain;
   const levels = command.nodes.map(({ id }) => {
     const level = getNodeLevel(id);
@@ -170,6 +181,7 @@ function withInitialLevel(
     needs: requiredCommandVersion(plain),
   });
   if (error !== undefined) throw error;
+  if (hasFeature(level, 'autopilot')) return completeInit({ ...command, level });
   return level > baseClusterLevel ? { ...plain, level } : plain;
 }
 

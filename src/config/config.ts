@@ -6,6 +6,7 @@
 import { readFileSync } from 'node:fs';
 import { parse as parseToml, TomlError } from 'smol-toml';
 import { z } from 'zod';
+import { defaultWeight } from './labels.js';
 import { MiB } from '../bytes.js';
 import { defaultPorts, formatAddress } from './address.js';
 import {
@@ -144,7 +145,9 @@ const configSchema = z
     bootstrapShards: integerOption(1, 1024).default(8).describe('shards that --bootstrap creates'),
     bootstrapReplicas: integerOption(1, 7)
       .optional()
-      .describe('replicas of each such shard (default: 3, or the number of seeds if that is less)'),
+      .describe(
+        'replicas of each such shard (default: 3; with fewer seeds, the rest are added when nodes join)',
+      ),
     bootstrapAdmin: patternOption(/./, 'must name a user')
       .optional()
       .describe('with --tls, the certificate user who gets all permissions (default: admin)'),
@@ -166,7 +169,7 @@ const configSchema = z
     labels: labelListOption
       .default([])
       .describe(
-        'node labels as NAME=VALUE,...; a shard has at most one replica per host label (default: none)',
+        'node labels as NAME=VALUE,...; a shard has at most one replica per host label, and spreads them over the zone labels (default: none)',
       ),
     zone: z.coerce
       .string()
@@ -174,7 +177,7 @@ const configSchema = z
       .optional()
       .describe('value of the label zone, unless --labels has one (default: none)'),
     weight: integerOption(1, 1000)
-      .default(100)
+      .default(defaultWeight)
       .describe('share of replicas and leaders that this node gets, relative to the other nodes'),
     engine: enumOption(['rocksdb', 'memory'])
       .default('rocksdb')

@@ -1,4 +1,6 @@
-/** The syntax of the labels of a node. */
+/** The labels and the weight of a node. */
+
+export const defaultWeight = 100;
 
 /** Returns true for a label of the form name=value, such as "zone=b". */
 export function isLabel(text: string): boolean {

@@ -22,7 +22,7 @@ export interface BootstrapOptions {
 
 /** The seeds are the first voters of the metadata group, which has at most this many. */
 export const seedsMax = 7;
-const defaultReplicas = 3;
+export const defaultReplicas = 3;
 
 /**
  * Returns the options for bootstrapping a new cluster, or undefined if this node must not bootstrap

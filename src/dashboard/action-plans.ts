@@ -5,6 +5,9 @@
  */
 import { z } from 'zod';
 import { buildRebalanceReply, buildRoutingReply } from '../api/services/admin-service.js';
+import { withShares } from '../cluster/autopilot/new-shards.js';
+import type { MeasuredSlots } from '../cluster/autopilot/slot-sizes.js';
+import { listSplitWarnings } from '../overview/large-slots.js';
 import type { Topology } from '../meta/topology/topology.js';
 import { parseSlots } from '../overview/slot-list.js';
 import { groupMovesByOwner, rebalanceThresholdPercent } from '../overview/slot-moves.js';
@@ -59,13 +62,23 @@ const migrationVerbs = {
   cancelMigration: 'cancel',
 } as const;
 
+/** Lists the shards whose slots must be measured before the action can be planned. */
+export function listShardsToMeasure(action: Action, { slots }: Topology): readonly number[] {
+  if (action.kind === 'splitShard') return [action.shard];
+  return action.kind === 'rebalance' ? [...new Set(slots.map(({ shard }) => shard))] : [];
+}
+
 /** Throws UsageError or KvError if the action's input is invalid. */
-export function planAction(action: Action, topology: Topology): ActionPlan {
+export function planAction(
+  action: Action,
+  topology: Topology,
+  measured: MeasuredSlots,
+): ActionPlan {
   switch (action.kind) {
     case 'migrateSlots':
       return planMigration(action, topology);
     case 'rebalance':
-      return planRebalance(topology);
+      return planRebalance(topology, measured);
     case 'pauseMigration':
     case 'resumeMigration':
     case 'cancelMigration': {
@@ -83,7 +96,12 @@ export function planAction(action: Action, topology: Topology): ActionPlan {
       return { command: { kind, replication }, cli: `shard create --replicas ${replication}` };
     }
     case 'splitShard':
-      return { command: action, cli: `shard split ${action.shard} --into ${action.into}` };
+      return {
+        // The node that receives the command sets its time.
+        command: withShares(topology, { ...action, nowMs: 0 }, measured.sizes),
+        cli: `shard split ${action.shard} --into ${action.into}`,
+        warnings: [...measured.warnings, ...listSplitWarnings(measured.sizes, action.into)],
+      };
     case 'mergeShard': {
       const cli = `shard merge ${action.shard} --into ${action.into.join(',')}`;
       return { command: action, cli, idToType: action.shard };
@@ -124,16 +142,15 @@ function planMigration(
   };
 }
 
-function planRebalance(topology: Topology): ActionPlan {
-  const { moves, leftOff } = buildRebalanceReply(topology, {
-    weights: [],
-    thresholdPercent: rebalanceThresholdPercent,
-  });
+function planRebalance(topology: Topology, measured: MeasuredSlots): ActionPlan {
+  const request = { weights: [], thresholdPercent: rebalanceThresholdPercent };
+  const { moves, leftOff, warnings = [] } = buildRebalanceReply(topology, request, measured);
+  const rest =
+    leftOff > 0 ? [`${leftOff} moves remain: rebalance again when these have ended.`] : [];
   return {
     command: startMigrations(moves),
     cli: 'cluster rebalance',
-    warnings:
-      leftOff > 0 ? [`${leftOff} moves remain: rebalance again when these have ended.`] : [],
+    warnings: [...warnings, ...rest],
   };
 }
 

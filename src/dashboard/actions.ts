@@ -10,6 +10,7 @@ import { createHash } from 'node:crypto';
 import { LRUCache } from 'lru-cache';
 import type { ChangeClusterReply, PlannedMove, PreviewChangeReply } from '../../proto/messages.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
+import { toMeasuredSlots, type MeasuredSlots } from '../cluster/autopilot/slot-sizes.js';
 import { messageOf } from '../errors.js';
 import { findShard } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
@@ -18,7 +19,7 @@ import { sumSlotFigures } from '../overview/slot-moves.js';
 import { countSlots } from '../slots/slot-spans.js';
 import { rpc } from '../wire/rpc.js';
 import { toKvError } from '../wire/status.js';
-import { planAction, type ActionPlan } from './action-plans.js';
+import { listShardsToMeasure, planAction, type ActionPlan } from './action-plans.js';
 import { ApiError, toApiError } from './api-error.js';
 import type { ClusterSource } from './cluster-source.js';
 import type { ClusterStatus, StatusSnapshot } from './cluster-status.js';
@@ -27,6 +28,7 @@ import { RequestLimit } from './request-limit.js';
 
 const listedItemsMax = 100;
 const rememberedOutcomesMax = 256;
+const rememberedMeasurementsMax = 8;
 /** How long a confirmation is repeated while only the map version keeps changing under it. */
 const confirmationMsMax = 5000;
 /** How long this node may take to learn of a newer map version that the metadata leader has. */
@@ -51,6 +53,10 @@ export class Actions {
   private readonly outcomes = new LRUCache<string, Promise<ActionResult>>({
     max: rememberedOutcomesMax,
   });
+  /** The slot sizes of recent previews, by digest. Writes change the sizes, but must not outdate a preview. */
+  private readonly measurements = new LRUCache<string, MeasuredSlots>({
+    max: rememberedMeasurementsMax,
+  });
 
   constructor(source: ClusterSource, status: ClusterStatus, clock: Clock) {
     this.source = source;
@@ -59,7 +65,9 @@ export class Actions {
   }
 
   async preview(action: Action): Promise<Preview> {
-    const { cli, idToType, warnings = [], effect, digest } = this.prepare(action);
+    const measured = await this.measureSlots(action);
+    const { cli, idToType, warnings = [], effect, digest } = this.prepare(action, measured);
+    if (measured.sizes.size > 0) this.measurements.set(digest, measured);
     const snapshot = await this.status.snapshot.get();
     const moves = await this.measureMoves(snapshot, effect.moves);
     const { groups, reply } = snapshot;
@@ -116,10 +124,20 @@ export class Actions {
     return { mapVersion: version, message, migrations, operation };
   }
 
+  private async measureSlots(action: Action): Promise<MeasuredSlots> {
+    const { source, status } = this;
+    const shards = listShardsToMeasure(action, source.topology());
+    if (shards.length === 0) return { sizes: new Map(), warnings: [] };
+    return toMeasuredSlots(
+      shards,
+      await status.fetchFigures(await status.snapshot.get(), shards, true),
+    );
+  }
+
   /** This method must not yield, so that the plan, the effect and the digest share one topology. */
-  private prepare(action: Action): PreparedAction {
+  private prepare(action: Action, measured: MeasuredSlots): PreparedAction {
     const topology = this.source.topology();
-    const plan = planAction(action, topology);
+    const plan = planAction(action, topology, measured);
     const effect =
       plan.command === undefined
         ? { version: topology.version, changed: false, changes: [], moves: [], warnings: [] }
@@ -131,10 +149,13 @@ export class Actions {
     return { ...plan, effect, digest };
   }
 
-  private prepareAgain({ action, digest, typedId }: Confirmation): PreparedAction {
+  private prepareAgain(
+    { action, digest, typedId }: Confirmation,
+    measured: MeasuredSlots,
+  ): PreparedAction {
     let prepared: PreparedAction;
     try {
-      prepared = this.prepare(action);
+      prepared = this.prepare(action, measured);
     } catch (error) {
       const { kind, message } = toApiError(error);
       throw kind === 'invalid' ? staleError(message) : error;
@@ -146,9 +167,11 @@ export class Actions {
   }
 
   private async submit(confirmation: Confirmation, audit: Audit): Promise<ChangeClusterReply> {
+    const measured =
+      this.measurements.get(confirmation.digest) ?? (await this.measureSlots(confirmation.action));
     const untilMs = this.clock.monotonicMs() + confirmationMsMax;
     for (;;) {
-      const { command, isSteering, effect } = this.prepareAgain(confirmation);
+      const { command, isSteering, effect } = this.prepareAgain(confirmation, measured);
       if (command === undefined) return { version: effect.version, changed: false, issued: '{}' };
       const ifVersion = isSteering === true ? 0 : effect.version;
       audit('ChangeCluster', { command: JSON.stringify(command), ifVersion });

@@ -1,5 +1,6 @@
 /**
- * Plans a slot rebalance, so that each shard owns slots in proportion to its weight. The plan moves
+ * Plans a slot rebalance, so that each shard holds data in proportion to its weight. Usually that
+ * means proportional numbers of slots, and otherwise rebalance-bytes.ts plans by size. The plan moves
  * as few slots as possible, in few ranges, and never a slot that is already migrating. For example,
  * adding a fourth shard to three equal ones moves a quarter of the slots. The functions are pure.
  */
@@ -8,9 +9,17 @@ import {
   countSlots,
   mergeSpans,
   intersectRanges,
+  iterateSlots,
   takeSlots,
   type SlotSpan,
 } from '../slots/slot-spans.js';
+import {
+  negligibleBytes,
+  sizeTolerance,
+  sumWeights,
+  type SlotWeights,
+} from '../slots/slot-weights.js';
+import { planMovesBySize } from './rebalance-bytes.js';
 import type { SlotMove } from './commands/migration-commands.js';
 import { listOpenMigrations } from './topology/migrations.js';
 import { hashSlotOfPin, isPinInTransition } from './topology/pins.js';
@@ -29,6 +38,8 @@ export interface RebalanceOptions {
    * this threshold or within one slot.
    */
   readonly thresholdPercent?: number;
+  /** The size of each slot. Without it, all slots count the same. */
+  readonly sizes?: SlotWeights;
 }
 
 export interface ShardShare {
@@ -36,22 +47,22 @@ export interface ShardShare {
   readonly weight: number;
   /** The number of slots that the shard will own once the open migrations have ended. */
   readonly slots: number;
-  /**
-   * The number of slots that the shard should own. Shards of equal weight differ by at most one
-   * slot.
-   */
+  /** The number of slots that the shard should own. */
   readonly share: number;
 }
 
 export interface RebalancePlan {
   readonly moves: readonly SlotMove[];
   readonly shares: readonly ShardShare[];
+  /** The slots that are larger than the share of a shard. */
+  readonly largeSlots: readonly number[];
 }
 
 interface ShardLoad {
   readonly shard: number;
   readonly weight: number;
   slots: number;
+  bytes: number;
   /** The shard's slot ranges that are free to migrate, longest first. */
   movable: readonly SlotSpan[];
 }
@@ -81,7 +92,44 @@ export function validateRebalanceOptions(
 /** Plans the slot moves of a rebalance. The options must have passed `validateRebalanceOptions`. */
 export function planRebalance(topology: Topology, options: RebalanceOptions = {}): RebalancePlan {
   const { weights = new Map<number, number>(), thresholdPercent = 2 } = options;
-  const loads = computeShardLoads(topology, weights);
+  const { sizes = new Map<number, number>() } = options;
+  const loads = computeShardLoads(topology, weights, sizes);
+  const byCount = planByCount(loads, thresholdPercent);
+  const tolerance = thresholdPercent / 100;
+  const addedBytes = sumByShard(byCount.moves, (slots) => sumWeights(iterateSlots(slots), sizes));
+  const bytesPerWeight =
+    loads.reduce((sum, { bytes }) => sum + bytes, 0) /
+    loads.reduce((sum, { weight }) => sum + weight, 0);
+  const isEven = loads.every(({ shard, bytes, weight }) => {
+    const share = weight * bytesPerWeight;
+    const off = Math.abs(bytes + (addedBytes.get(shard) ?? 0) - share);
+    return off <= Math.max(tolerance * share, sizeTolerance * share, negligibleBytes);
+  });
+  if (isEven) return byCount;
+  const bySize = planMovesBySize(loads, sizes, tolerance);
+  const addedSlots = sumByShard(bySize.moves, countSlots);
+  const shares = byCount.shares.map((each) => ({
+    ...each,
+    share: each.slots + (addedSlots.get(each.shard) ?? 0),
+  }));
+  return { ...bySize, shares };
+}
+
+/** Returns what each shard gains by the moves, which is negative for a shard that loses. */
+function sumByShard(
+  moves: readonly SlotMove[],
+  measure: (slots: readonly SlotSpan[]) => number,
+): ReadonlyMap<number, number> {
+  const gains = new Map<number, number>();
+  for (const { slots, source, target } of moves) {
+    const amount = measure(slots);
+    gains.set(source, (gains.get(source) ?? 0) - amount);
+    gains.set(target, (gains.get(target) ?? 0) + amount);
+  }
+  return gains;
+}
+
+function planByCount(loads: readonly ShardLoad[], thresholdPercent: number): RebalancePlan {
   const total = loads.reduce((sum, { weight }) => sum + weight, 0);
   const exactShare = ({ weight }: ShardLoad): number => (slotCount * weight) / total;
   const shares = roundShares(loads, exactShare);
@@ -97,6 +145,7 @@ export function planRebalance(topology: Topology, options: RebalanceOptions = {}
       slots: load.slots,
       share: isBalanced ? load.slots : (shares.get(load) ?? 0),
     })),
+    largeSlots: [],
   };
 }
 
@@ -122,28 +171,30 @@ function getShardWeight(
 function computeShardLoads(
   topology: Topology,
   weights: ReadonlyMap<number, number>,
+  sizes: SlotWeights,
 ): readonly ShardLoad[] {
   const loads = topology.shards.map((shard): ShardLoad => ({
     shard: shard.id,
     weight: getShardWeight(topology, shard, weights),
     slots: 0,
+    bytes: 0,
     movable: [],
   }));
   const byShard = new Map(loads.map((load) => [load.shard, load]));
-  for (const { shard, first, last } of topology.slots) {
+  const add = (shard: number, spans: readonly SlotSpan[], sign: 1 | -1): void => {
     const load = byShard.get(shard);
-    if (load !== undefined) load.slots += last - first + 1;
-  }
+    if (load === undefined) return;
+    load.slots += sign * countSlots(spans);
+    if (sizes.size > 0) load.bytes += sign * sumWeights(iterateSlots(spans), sizes);
+  };
+  for (const range of topology.slots) add(range.shard, [range], 1);
   const open = listOpenMigrations(topology);
   for (const { source, target, slots, state } of open) {
     // A cancelling or failing migration leaves its remaining slots at the source.
     if (state === 'cancelling' || state === 'failing') continue;
-    const left = countSlots(
-      intersectRanges(topology.slots, slots).filter(({ shard }) => shard === source),
-    );
-    const [from, to] = [byShard.get(source), byShard.get(target)];
-    if (from !== undefined) from.slots -= left;
-    if (to !== undefined) to.slots += left;
+    const left = intersectRanges(topology.slots, slots).filter(({ shard }) => shard === source);
+    add(source, left, -1);
+    add(target, left, 1);
   }
   const ranges = new Map<number, SlotSpan[]>();
   // A hash slot cannot migrate while some of its keys are being pinned or unpinned. Rebalancing

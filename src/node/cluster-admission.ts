@@ -6,6 +6,7 @@ import type { JoinRequest } from '../../proto/messages.js';
 import { admitNode } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
 import { invalid, KvError, messageOf } from '../errors.js';
+import { defaultWeight } from '../config/labels.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { digestInitCommand } from '../meta/commands/init-command.js';
 import { findNode, type Topology } from '../meta/topology/topology.js';
@@ -19,8 +20,6 @@ import { rpc } from '../wire/rpc.js';
 
 /** How long a Join waits for the status of other nodes. The joining node gives up after 2 s. */
 const statusTimeoutMs = 1000;
-/** The weight of an initial node whose release cannot report it. */
-const defaultWeight = 100;
 
 export class ClusterAdmission {
   private readonly components: NodeComponents;
@@ -44,16 +43,15 @@ export class ClusterAdmission {
   }
 
   async init(options: InitOptions, forwarded: boolean): Promise<Topology> {
-    const { config, view } = this.components;
+    const { config, view, metadata } = this.components;
     if (view.version === 0 && config.expectCluster !== undefined)
       throw invalid(
         `--expect-cluster forbids a new cluster: this node waits for ${config.expectCluster}`,
       );
-    const command = buildInitCommand(
-      config.clusterId,
-      await this.listInitialNodes(options),
-      options,
-    );
+    const nodes = await this.listInitialNodes(options);
+    // A metadata leader of an older release would reject a command with settings.
+    const settings = metadata.isSupportedBy(nodes, 'autopilot') ? options.settings : [];
+    const command = buildInitCommand(config.clusterId, nodes, { ...options, settings });
     await this.metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
     return view.topology;
   }

@@ -315,7 +315,7 @@ function openDiskSpace(
   { engine, raftLog, host, platform, transport }: NodeInfrastructure,
 ): Promise<DiskSpace> {
   return DiskSpace.open({
-    measure: () => platform.freeBytes(config.dataDirectory),
+    measure: () => platform.measureDisk(config.dataDirectory),
     reserveBytes: config.diskReserveMib * MiB,
     // This is the size of a memtable, so the cost of reclaiming stays in proportion to the gain.
     largeDeleteBytes: (config.engineMemoryMib * MiB) / 12,

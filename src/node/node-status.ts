@@ -19,6 +19,7 @@ import { collectPeerAddresses } from './infrastructure.js';
 import { findClockRange } from '../group/clock-range.js';
 import type { HostedGroup } from '../group/host.js';
 import { supportedClusterLevel } from '../config/level.js';
+import { getAutopilotMode } from '../meta/topology/settings.js';
 import { metadataGroup, findShard } from '../meta/topology/topology.js';
 import { runAsMicrotask } from '../observe/clock.js';
 import type { LockSample } from '../observe/lock-gauges.js';
@@ -40,7 +41,7 @@ export type MigrationStatsSource = (
   shard: GroupId,
 ) => Iterable<readonly [id: number, MigrationStats]>;
 
-/** The size above which a shard should be split. */
+/** The size above which an operator should split a shard, unless the autopilot is on. */
 export const shardGibMax = 16;
 
 const permissionsOffWarning =
@@ -50,6 +51,8 @@ const permissionsOffWarning =
 export class NodeStatus {
   /** Why a node with `--seeds` knows no cluster yet, unless it only waits for `cluster init`. */
   bootstrapReason: string | undefined;
+  /** Lists the options of this node that differ from the topology. The node sets this function. */
+  listOptionWarnings: () => readonly string[] = () => [];
   private readonly components: NodeComponents;
   private readonly listMigrationStats: MigrationStatsSource;
   private readonly startedMs: number;
@@ -257,6 +260,9 @@ export class NodeStatus {
       raftLogBytes: raftLog.statistics().bytes,
       diskFreeBytes: disk.freeBytes,
       diskFull: disk.full,
+      diskSizeBytes: disk.sizeBytes,
+      diskReserveBytes: disk.reserveBytes,
+      eventLoopBusyMs: infrastructure.platform.eventLoopBusyMs(),
       level: supportedClusterLevel,
       redisAddress: transport.redisAddress,
       identityConflict: infrastructure.clusterIdentity.conflict,
@@ -276,7 +282,10 @@ export class NodeStatus {
           this.components.config.memoryMib,
         ),
         ...this.listClockWarnings(),
-        ...listSplitAdvice(this.components.shards.all()),
+        ...this.listOptionWarnings(),
+        ...(getAutopilotMode(view.topology.settings) === 'on'
+          ? []
+          : listSplitAdvice(this.components.shards.all())),
       ],
     };
   }
@@ -310,6 +319,8 @@ export class NodeStatus {
       learners: toNodeIds(membership.learners),
       slots: shard?.slots ?? 0,
       keys: shard?.keys ?? 0,
+      bytes: local?.machine.bytes ?? 0,
+      operations: shard?.operations ?? 0,
       restoring: status.restoring,
       voterReplicas: [...new Set([...membership.incoming, ...membership.outgoing])],
       learnerReplicas: [...membership.learners],

@@ -19,11 +19,21 @@ import { createStepSender } from '../router/migration-steps.js';
 import type { AdminMethods } from '../api/grpc/method-table.js';
 import { HttpEndpoint } from '../api/grpc/http-endpoint.js';
 import { defaultLimits } from '../config/limits.js';
-import { MetadataCalls } from '../router/metadata-calls.js';
+import { MetadataCalls, parseJsonCommand } from '../router/metadata-calls.js';
 import { TopologyFeed } from '../api/services/topology-feed.js';
 import { TopologyService } from '../api/services/topology-service.js';
 import { ClientPort, type ClientPortOptions } from './client-port.js';
 import { ClientServices } from './client-services.js';
+import { needsShares, withShares } from '../cluster/autopilot/new-shards.js';
+import type { FigureSource } from '../cluster/autopilot/sampler.js';
+import { measureSlots } from '../cluster/autopilot/slot-sizes.js';
+import { LabelAnnouncer } from '../cluster/label-announcer.js';
+import { instanceLabel, isSecondaryInstance } from '../config/instance-label.js';
+import { defaultWeight } from '../config/labels.js';
+import { listSplitWarnings, toSlotSizes } from '../overview/large-slots.js';
+import { rpc } from '../wire/rpc.js';
+import { parseLabels } from './seeds/report.js';
+import type { PreviewChangeReply, StatusReply } from '../../proto/messages.js';
 import { Controller } from '../cluster/controller.js';
 import { MigrationDrivers } from '../cluster/migration/drivers.js';
 import { AddressAnnouncer } from '../cluster/address-announcer.js';
@@ -40,6 +50,8 @@ import { ReplicaAdmin } from './replica-admin.js';
 import { SeedWatcher } from './seeds/seed-watcher.js';
 
 const leadershipTransferTimeoutMs = 2000;
+/** A shard must report its slots within this time, which is below the timeout of an operator's call. */
+const slotFiguresTimeoutMs = 1500;
 
 /** The listeners through which clients reach a node. */
 export type ClientListeners = Pick<ClientPort, 'open' | 'onTopology' | 'markNotServing' | 'close'>;
@@ -65,6 +77,8 @@ export class QuorateNode {
   private readonly controller: Controller;
   private readonly recoveryReporter: RecoveryReporter;
   private readonly addressAnnouncer: AddressAnnouncer;
+  private readonly labelAnnouncer: LabelAnnouncer;
+  private readonly figureSource: FigureSource;
   private readonly leaderCalls: LeaderCalls;
   private readonly migrationDrivers: MigrationDrivers;
   private readonly pinDrivers: PinDrivers;
@@ -106,6 +120,10 @@ export class QuorateNode {
     });
     metadata.readShardUsage = async (shardId) =>
       (await this.leaderCalls.call('shardFigures', { shardId, withUsage: true })).usage;
+    this.figureSource = this.createFigureSource();
+    metadata.readSlotSizes = async (id) =>
+      toSlotSizes((await this.figureSource.fetchSlots(id)).slots);
+    metadata.getFigures = () => this.controller.figures;
     this.migrationDrivers = this.createMigrationDrivers();
     this.pinDrivers = this.createPinDrivers();
     this.backupService = new BackupService({
@@ -127,15 +145,10 @@ export class QuorateNode {
     this.history = new ActivityHistory(infrastructure.meters.activity, clock);
     this.adminMethods = this.buildAdminMethods();
     const { services, adminMethods } = this;
-    this.clientPort = createPort({
-      components,
-      status,
-      services,
-      adminMethods,
-      http,
-    });
+    this.clientPort = createPort({ components, status, services, adminMethods, http });
     this.controller = this.createController();
     this.addressAnnouncer = this.createAddressAnnouncer();
+    this.labelAnnouncer = this.createLabelAnnouncer();
     this.recoveryReporter = this.createRecoveryReporter();
   }
 
@@ -202,6 +215,7 @@ export class QuorateNode {
     this.topologyService.close();
     this.recoveryReporter.close();
     this.addressAnnouncer.close();
+    this.labelAnnouncer.close();
     this.seedWatcher.close();
     this.migrationDrivers.close();
     this.pinDrivers.close();
@@ -283,7 +297,69 @@ export class QuorateNode {
       isConnected: (other) =>
         transport.peers().some((peer) => peer.node === other && peer.connected),
       requestReport: (shard) => this.status.fetchMembershipReport(shard),
+      figureSource: this.figureSource,
     });
+  }
+
+  private createFigureSource(): FigureSource {
+    const { infrastructure, findClientAddress } = this.components;
+    return {
+      fetchStatus: (node) =>
+        node === infrastructure.node
+          ? Promise.resolve(this.readStatus())
+          : infrastructure.link.call(findClientAddress(node) ?? '', rpc.status, {}),
+      fetchSlots: (shardId) =>
+        this.leaderCalls.call(
+          'shardFigures',
+          { shardId, withSlots: true },
+          { timeoutMs: slotFiguresTimeoutMs },
+        ),
+    };
+  }
+
+  private readStatus(): StatusReply {
+    const { status, components } = this;
+    const groups = components.infrastructure.host
+      .allGroups()
+      .map((group) => status.groupStatus(group));
+    return { ...status.nodeStatus(), groups };
+  }
+
+  /** Previews a command. A split first gets the slots that the metadata leader would choose now. */
+  private async previewChange(text: string): Promise<PreviewChangeReply> {
+    const { components, figureSource } = this;
+    const { view, clock } = components;
+    const command = parseJsonCommand(text, clock);
+    if (!needsShares(view.topology, command)) return previewJsonCommand(components, text);
+    const { sizes, warnings } = await measureSlots(figureSource, clock, [command.shard]);
+    const reply = previewJsonCommand(
+      components,
+      JSON.stringify(withShares(view.topology, command, sizes)),
+    );
+    return {
+      ...reply,
+      warnings: [...reply.warnings, ...warnings, ...listSplitWarnings(sizes, command.into)],
+    };
+  }
+
+  private createLabelAnnouncer(): LabelAnnouncer {
+    const { config, clock, log, view, infrastructure } = this.components;
+    const given = parseLabels(config.labels);
+    // The supervisor of `--instances` maintains these two labels, and passes on the first instance's weight.
+    const { [instanceLabel]: instance, host: _, ...others } = given;
+    const hasOwnWeight = config.weight !== defaultWeight && !isSecondaryInstance(config.labels);
+    const announcer = new LabelAnnouncer({
+      clock,
+      log,
+      node: infrastructure.node,
+      labels: instance === undefined ? given : others,
+      weight: hasOwnWeight ? config.weight : undefined,
+      topology: () => view.topology,
+      propose: (command, ifVersion) =>
+        this.metadataCalls.submitJsonCommand(JSON.stringify(command), false, ifVersion),
+    });
+    this.status.listOptionWarnings = () => announcer.warnings;
+    return announcer;
   }
 
   private createAddressAnnouncer(): AddressAnnouncer {
@@ -341,23 +417,27 @@ export class QuorateNode {
   }
 
   private buildAdminMethods(): AdminMethods {
-    const { components, status, metadataCalls, admission } = this;
-    const { view, permissions, infrastructure } = components;
+    const { components, metadataCalls, admission } = this;
+    const { view, permissions, clock } = components;
     const topologies: TopologySource = {
       topology: () => view.topology,
       patchesSince: (version, digest) => this.topologyService.patchesSince(version, digest),
     };
     const handlers: AdminHandlers = {
       status: () => ({
-        ...status.nodeStatus(),
-        groups: infrastructure.host.allGroups().map((group) => status.groupStatus(group)),
+        ...this.readStatus(),
+        autopilot: this.controller.describeAutopilot() ?? null,
       }),
       stats: ({ afterMs }) => this.history.read(afterMs),
       replicaHash: (request) => this.replicaAdmin.replicaHash(request),
       getTopology: (request) => buildTopologyUpdate(topologies, request),
       getRights: () => ({ document: JSON.stringify(permissions.current) }),
-      planRebalance: (request) => buildRebalanceReply(view.topology, request),
-      previewChange: ({ command }) => previewJsonCommand(components, command),
+      planRebalance: async (request) => {
+        const owners = new Set(view.topology.slots.map(({ shard }) => shard));
+        const measured = await measureSlots(this.figureSource, clock, [...owners]);
+        return buildRebalanceReply(view.topology, request, measured);
+      },
+      previewChange: ({ command }) => this.previewChange(command),
       changeCluster: ({ command, ifVersion }, forwarded) =>
         metadataCalls.submitJsonCommand(command, forwarded, ifVersion),
       initCluster: async (request, forwarded) =>

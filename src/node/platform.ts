@@ -19,7 +19,8 @@ import type { Config } from '../config/config.js';
 import { tryLoadBinding } from '../config/host-platform.js';
 import { Identity, makeDataDirectory } from '../config/identity.js';
 import type { Topology } from '../meta/topology/topology.js';
-import type { Clock } from '../observe/clock.js';
+import { readEventLoopBusyMs, type Clock } from '../observe/clock.js';
+import type { DiskMeasurement } from '../observe/disk-space.js';
 import type { RoundLimits } from '../shard/transactions/round-limits.js';
 import { TcpTransport, type TcpTransportOptions } from '../transport/tcp-transport.js';
 import type { Transport } from '../transport/transport.js';
@@ -75,8 +76,10 @@ export interface Platform {
   /** Reads the permissions that an earlier run saved. */
   readPermissions(config: Config): Permissions | undefined;
   writePermissions(config: Config, rights: Permissions): void;
-  /** Returns the free space on the file system of `directory`. */
-  freeBytes(directory: string): Promise<number>;
+  /** Measures the file system of `directory`. */
+  measureDisk(directory: string): Promise<DiskMeasurement>;
+  /** Returns the time for which the event loop has been busy since the process started. */
+  eventLoopBusyMs(): number;
   /** Creates the RPC client that forwards requests to the client ports of other nodes. */
   openForwarder(clock: Clock, dial: Dial): RpcForwarder;
   watchTopology(options: TopologyWatchOptions): () => void;
@@ -140,10 +143,12 @@ export const realPlatform: Platform = {
   writePermissions: ({ dataDirectory }, rights) => {
     writePermissionsFile(dataDirectory, rights);
   },
-  async freeBytes(directory) {
-    const { bavail, bsize } = await statfs(directory);
-    return bavail * bsize;
+  async measureDisk(directory) {
+    const { blocks, bfree, bavail, bsize } = await statfs(directory);
+    // As in the percentage of `df`, the blocks that are reserved for root do not count.
+    return { freeBytes: bavail * bsize, sizeBytes: (blocks - bfree + bavail) * bsize };
   },
+  eventLoopBusyMs: readEventLoopBusyMs,
   openForwarder: (clock, dial) => new Forwarder(clock, dial),
   watchTopology,
   createTransport: (options) => new TcpTransport(options),

@@ -87,3 +87,8 @@ const resolvedPromise = Promise.resolve();
 export function runAsMicrotask(run: () => void): void {
   void resolvedPromise.then(run);
 }
+
+/** Returns the time for which the event loop has been busy since the process started. */
+export function readEventLoopBusyMs(): number {
+  return Math.floor(performance.eventLoopUtilization().active);
+}

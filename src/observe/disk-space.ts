@@ -46,9 +46,14 @@ export interface ReclaimRequest {
   readonly getValueBytesMax: (() => number) | undefined;
 }
 
+export interface DiskMeasurement {
+  readonly freeBytes: number;
+  readonly sizeBytes: number;
+}
+
 export interface DiskSpaceOptions {
-  /** Returns the free bytes on the file system of the data directory. */
-  readonly measure: () => Promise<number>;
+  /** Measures the file system of the data directory. */
+  readonly measure: () => Promise<DiskMeasurement>;
   /** The free space below which the disk counts as full. */
   readonly reserveBytes: number;
   /** Space is reclaimed once the stored data has shrunk by this many bytes. */
@@ -65,6 +70,7 @@ export interface DiskSpaceOptions {
 
 export class DiskSpace {
   freeBytes = Number.POSITIVE_INFINITY;
+  sizeBytes = 0;
   /** Whether the free space has fallen below the reserve and not yet recovered. */
   full = false;
   /** Returns the size of the data in this node's replicas. */
@@ -169,7 +175,7 @@ export class DiskSpace {
   }
 
   private async refreshFreeSpace(): Promise<void> {
-    this.freeBytes = await this.options.measure();
+    ({ freeBytes: this.freeBytes, sizeBytes: this.sizeBytes } = await this.options.measure());
     const { reserveBytes, clock } = this.options;
     const full = this.freeBytes < (this.full ? recoveryFactor * reserveBytes : reserveBytes);
     this.detectLargeDelete();

@@ -74,7 +74,11 @@ export class MetadataCalls {
   ): Promise<ChangeClusterReply> {
     const { metadata, link, clock } = this.options;
     const executeLocally = async (): Promise<ChangeClusterReply> => {
-      const { version, changed, issued } = await metadata.run(command, request.ifVersion);
+      const { version, changed, issued } = await metadata.run(
+        command,
+        request.ifVersion,
+        Math.floor(clock.wallMs()),
+      );
       return { version, changed, issued: JSON.stringify(issued) };
     };
     return runAtLeader(clock, {

@@ -10,6 +10,7 @@ import { extname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { StatusReply, TopologyReply } from '../../proto/messages.js';
 import { QuorateClient } from '../client/index.js';
+import { autopilotModes } from '../config/autopilot.js';
 import { checkPlatform } from '../config/host-platform.js';
 import { decodeClusterLevel, supportedClusterLevel } from '../config/level.js';
 import { allocatorVariables } from '../config/runtime.js';
@@ -37,6 +38,11 @@ export const defaultServerEntryPoint = join(
 );
 /** These variables configure the CLI in the user's shell. Nodes must not read them as server options. */
 const clearedCliVariables = { QUORATE_TLS: undefined, QUORATE_TLS_NAME: undefined };
+/** A local cluster keeps the layout that was asked for, however full the disk that its nodes share. */
+const fixedLayout = [
+  { name: 'autopilot', value: autopilotModes.indexOf('off') },
+  { name: 'diskPercentMax', value: 100 },
+];
 /** The number that pino writes for the level "error". */
 const pinoErrorLevel = 50;
 
@@ -367,7 +373,10 @@ export class LocalCluster {
     );
     const before = await this.admin.topology({ timeoutMs: 30_000 });
     if (before.version > 0) return;
-    await this.admin.initCluster({ shards, replicas }, { timeoutMs: 30_000 });
+    await this.admin.initCluster(
+      { shards, replicas, settings: fixedLayout },
+      { timeoutMs: 30_000 },
+    );
   }
 }
 

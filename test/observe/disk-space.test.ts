@@ -9,7 +9,7 @@ describe('the disk space monitor', () => {
     let freeBytes = 400 * MiB;
     const asked: number[] = [];
     const space = await DiskSpace.open({
-      measure: () => Promise.resolve(freeBytes),
+      measure: () => Promise.resolve({ freeBytes, sizeBytes: 1000 * MiB }),
       reserveBytes: 256 * MiB,
       largeDeleteBytes: 64 * MiB,
       clock,
@@ -46,7 +46,7 @@ describe('the disk space monitor', () => {
     let freeMib = 10_000;
     const limitsMib: (number | undefined)[] = [];
     const space = await DiskSpace.open({
-      measure: () => Promise.resolve(freeMib * MiB),
+      measure: () => Promise.resolve({ freeBytes: freeMib * MiB, sizeBytes: 1000 * MiB }),
       reserveBytes: 256 * MiB,
       largeDeleteBytes: 64 * MiB,
       clock,
@@ -72,7 +72,7 @@ describe('the disk space monitor', () => {
     const clock = new ManualClock();
     let reclaims = 0;
     const space = await DiskSpace.open({
-      measure: () => Promise.resolve(10_000 * MiB),
+      measure: () => Promise.resolve({ freeBytes: 10_000 * MiB, sizeBytes: 1000 * MiB }),
       reserveBytes: 256 * MiB,
       largeDeleteBytes: 64 * MiB,
       clock,

@@ -18,6 +18,8 @@ import { listOpenMigrations } from '../../meta/topology/migrations.js';
 import { decodePinKey } from '../../meta/topology/pins.js';
 import { planRebalance, validateRebalanceOptions } from '../../meta/rebalance.js';
 import { describeSettings, getSetting } from '../../meta/topology/settings.js';
+import type { MeasuredSlots } from '../../cluster/autopilot/slot-sizes.js';
+import { describeLargeSlot } from '../../overview/large-slots.js';
 import { slotOf } from '../../slots/slot.js';
 import { countSlots, type SlotSpan } from '../../slots/slot-spans.js';
 import type { MigrationRecord, PinRecord, Topology } from '../../meta/topology/topology.js';
@@ -76,15 +78,17 @@ export function createAdminMethods(
 export function buildRebalanceReply(
   topology: Topology,
   { weights, thresholdPercent }: PlanRebalanceRequest,
+  { sizes, warnings }: MeasuredSlots,
 ): PlanRebalanceReply {
   if (topology.version === 0) throw invalid(noClusterMessage);
   const options = {
     weights: new Map(weights.map(({ shardId, weight }) => [shardId, weight])),
     thresholdPercent,
+    sizes,
   };
   const problem = validateRebalanceOptions(topology, options);
   if (problem !== undefined) throw invalid(problem);
-  const { moves, shares } = planRebalance(topology, options);
+  const { moves, shares, largeSlots } = planRebalance(topology, options);
   const shown = moves.slice(0, migrationsOpenMax - listOpenMigrations(topology).length);
   return {
     version: topology.version,
@@ -95,6 +99,10 @@ export function buildRebalanceReply(
     })),
     shares: shares.map(({ shard, ...share }) => ({ shardId: shard, ...share })),
     leftOff: moves.length - shown.length,
+    warnings: [
+      ...warnings,
+      ...largeSlots.map((slot) => describeLargeSlot(slot, sizes.get(slot) ?? 0)),
+    ],
   };
 }
 
@@ -148,15 +156,18 @@ export function buildOperatorReply(topology: Topology): TopologyReply {
   const { operations, settings } = topology;
   return {
     ...buildRoutingReply(topology),
-    operations: operations.map(({ id, kind, what, state, progress, sinceMs, node }) => ({
-      operationId: id,
-      kind,
-      what,
-      state,
-      progress,
-      sinceMs,
-      node: node ?? 0,
-    })),
+    operations: operations.map(
+      ({ id, kind, what, state, progress, sinceMs, node, reason = '' }) => ({
+        operationId: id,
+        kind,
+        what,
+        state,
+        progress,
+        sinceMs,
+        node: node ?? 0,
+        reason,
+      }),
+    ),
     settings: describeSettings(settings).map(({ since: _, valueNames = [], ...setting }) => ({
       ...setting,
       valueNames: [...valueNames],

@@ -11,8 +11,6 @@ import type { MetaCommand } from '../../meta/commands/schema.js';
 import { describePin } from '../../meta/topology/pins.js';
 import { Placement } from '../../meta/topology/placement.js';
 import {
-  findNode,
-  getNodeHost,
   type MigrationRecord,
   type NodeRecord,
   type ShardRecord,
@@ -164,10 +162,9 @@ function forecastDrain(
   );
   let stuck = 0;
   for (const { id, replicas } of topology.shards) {
-    const others = replicas.filter(({ node }) => node !== leaving);
-    if (others.length === replicas.length) continue;
-    const hosts = others.flatMap(({ node }) => findNode(topology, node) ?? []).map(getNodeHost);
-    const target = to ?? placement.placeReplica(new Set(hosts));
+    if (!replicas.some(({ node }) => node === leaving)) continue;
+    const target =
+      to ?? placement.placeReplica(placement.describeReplica({ id, replicas }, leaving));
     if (target === undefined) stuck++;
     else changes.push(`Its replica of shard ${id} moves, probably to node ${target}.`);
   }

@@ -26,7 +26,7 @@ import { formatSlotRanges } from '../../overview/slot-list.js';
 
 export interface RebalanceFlags extends ClientFlags {
   readonly weights?: string;
-  /** The percentage by which a shard may differ from its share of the slots. */
+  /** The percentage by which a shard may differ from its share. */
   readonly threshold: string;
   readonly dryRun?: boolean;
   readonly wait?: boolean;
@@ -43,6 +43,7 @@ export async function runRebalance(client: QuorateClient, flags: RebalanceFlags)
     const rate = settings.find(({ name }) => name === 'migrationBytesPerSecond')?.value ?? 1;
     printPlan(plan, await fetchMoveSizes(client, plan.moves), rate);
   }
+  for (const warning of plan.warnings ?? []) console.error(warning);
   if (isDryRun && flags.output === 'json') printJson(plan);
   if (isDryRun) return;
   const { leftOff } = plan;
@@ -120,7 +121,7 @@ function estimateDuration(slots: number, bytes: number, rate: number): string {
 }
 
 function printPlan(
-  { moves, shares }: PlanRebalanceReply,
+  { moves, shares, warnings = [] }: PlanRebalanceReply,
   bytes: readonly (number | undefined)[],
   rate: number,
 ): void {
@@ -128,7 +129,7 @@ function printPlan(
   if (moves.length === 0) {
     console.log(
       changing.length === 0
-        ? 'nothing to move: every shard has its share'
+        ? `nothing to move${warnings.length === 0 ? ': every shard has its share' : ''}`
         : 'nothing can move now: other migrations hold the slots; try again when they have ended',
     );
     return;

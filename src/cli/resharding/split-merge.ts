@@ -6,6 +6,7 @@ import {
   applyMetadataChange,
   followOperation,
 } from '../cluster/metadata-change.js';
+import { listSplitWarnings, toSlotSizes } from '../../overview/large-slots.js';
 import { followMigrations } from './migration-progress.js';
 import {
   parseInteger,
@@ -32,7 +33,7 @@ const parseShardId = (text: string): number => parseInteger('shard', text, 1, 0x
 
 export function addSplitMergeCommands(shard: Command): void {
   withClientFlags(
-    shard.command('split <shard>').description('move equal shares of its slots to new shards'),
+    shard.command('split <shard>').description('move equal shares of its data to new shards'),
   )
     .option('--into <n>', 'number of shards after the split, including this one, 2 to 64', '2')
     .option('--replicas <n>', 'replicas of each new shard (default: as many as this shard has)')
@@ -46,7 +47,10 @@ export function addSplitMergeCommands(shard: Command): void {
           ? {}
           : { replication: parseNumber('--replicas', flags.replicas) }),
       };
-      return withClient(flags, (client) => submitAndWait(client, flags, command));
+      return withClient(flags, async (client) => {
+        await warnAboutLargeSlots(client, command);
+        await submitAndWait(client, flags, command);
+      });
     });
   withClientFlags(
     shard
@@ -69,6 +73,17 @@ export function addSplitMergeCommands(shard: Command): void {
       applyMetadataChange(client, flags, { kind: 'removeShard', shard: parseShardId(id) }),
     ),
   );
+}
+
+async function warnAboutLargeSlots(
+  client: QuorateClient,
+  { shard: shardId, into }: { readonly shard: number; readonly into: number },
+): Promise<void> {
+  const { shards } = await client.topology();
+  // The split itself reports what is wrong with its arguments.
+  if (into < 2 || !shards.some((each) => each.shardId === shardId)) return;
+  const { slots } = await client.shardFigures({ shardId, withSlots: true });
+  for (const warning of listSplitWarnings(toSlotSizes(slots), into)) console.error(warning);
 }
 
 async function submitAndWait(

@@ -9,6 +9,7 @@
  */
 import { emptyPermissions, type Permissions } from '../../auth/permissions.js';
 import { applyRecordBackup } from './backup-command.js';
+import { recordAutomaticChange, recordManualChange } from './change-origin.js';
 import { applyInit } from './init-command.js';
 import {
   commandVersion,
@@ -97,7 +98,7 @@ export function applyCommand(
     checkMapVersion(topology, ifVersion) ??
     (isPermissionCommand(command)
       ? applyPermissionCommand(topology, rights, command)
-      : applyTopologyCommand(topology, command, encodedVersion));
+      : applyWithOrigin(topology, command, encodedVersion));
   const { version } = topology;
   switch (effect.kind) {
     case 'refused':
@@ -149,13 +150,27 @@ const noClusterRejection = rejected(
   'no cluster exists yet: create one with `quorate cluster init`',
 );
 
+/** Applies a command, and records who changed the layout if the command says so. */
+function applyWithOrigin(
+  topology: Topology,
+  command: TopologyCommand,
+  encodedVersion: number,
+): CommandEffect {
+  if (command.kind !== 'manualChange' && command.kind !== 'automaticChange')
+    return applyTopologyCommand(topology, command, encodedVersion);
+  const effect = applyTopologyCommand(topology, command.change, encodedVersion);
+  return command.kind === 'manualChange'
+    ? recordManualChange(topology, effect, command)
+    : recordAutomaticChange(effect, command);
+}
+
 /**
  * Dispatches a command to its handler. `encodedVersion` is the format version that the command was
  * logged with (D16).
  */
 function applyTopologyCommand(
   topology: Topology,
-  command: TopologyCommand,
+  command: Exclude<TopologyCommand, CommandOf<'manualChange' | 'automaticChange'>>,
   encodedVersion: number,
 ): CommandEffect {
   if (command.kind === 'init') return applyInit(topology, command);

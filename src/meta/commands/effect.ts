@@ -81,7 +81,7 @@ export function requireUpNode(topology: Topology, id: number): NodeRecord | Reje
  */
 export function checkHostAntiAffinity(
   topology: Topology,
-  replicas: readonly ReplicaRecord[],
+  replicas: readonly Pick<ReplicaRecord, 'node'>[],
   node: NodeRecord,
   groupName: string,
 ): Rejection | undefined {
@@ -99,6 +99,31 @@ export function checkHostAntiAffinity(
       `node ${node.id} shares ${host} with node ${other.id}, which has a replica of ${groupName} ` +
         'already: choose a node on another host',
     );
+  }
+  return undefined;
+}
+
+/** Rejects the nodes that a command names for `count` new shards, unless they can hold them. */
+export function checkPlacement(
+  topology: Topology,
+  placement: readonly (readonly number[])[] | undefined,
+  { count, replication }: { readonly count: number; readonly replication: number },
+): Rejection | undefined {
+  if (placement === undefined) return undefined;
+  if (placement.length !== count || placement.some(({ length }) => length !== replication))
+    return rejected(
+      'badReplication',
+      `placement must name ${replication} nodes for each of ${count} new shards`,
+    );
+  for (const ids of placement) {
+    const replicas: Pick<ReplicaRecord, 'node'>[] = [];
+    for (const id of ids) {
+      const node = requireUpNode(topology, id);
+      if (isRejection(node)) return node;
+      const hostConflict = checkHostAntiAffinity(topology, replicas, node, 'the new shard');
+      if (hostConflict !== undefined) return hostConflict;
+      replicas.push({ node: node.id });
+    }
   }
   return undefined;
 }

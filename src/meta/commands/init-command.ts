@@ -8,12 +8,19 @@ import { adminRole, emptyPermissions } from '../../auth/permissions.js';
 import { baseClusterLevel } from '../../config/level.js';
 import type { SlotRange } from '../../slots/slot-map.js';
 import { slotCount } from '../../slots/slot.js';
-import type { CommandOf, Rejection } from './schema.js';
-import { changed, isRejection, rejected, unchanged, type CommandEffect } from './effect.js';
+import { commandVersion, type CommandOf, type Rejection } from './schema.js';
+import {
+  changed,
+  checkPlacement,
+  isRejection,
+  rejected,
+  unchanged,
+  type CommandEffect,
+} from './effect.js';
 import { checkAddressesFree, nodesMax, validateNode, sortedLabels } from './node-commands.js';
 import { changePermissions } from './permission-commands.js';
 import { Placement } from '../topology/placement.js';
-import { initialSettings } from '../topology/settings.js';
+import { initialSettings, validateSetting } from '../topology/settings.js';
 import type { ReplicaRecord, ShardRecord, Topology } from '../topology/topology.js';
 
 export const shardCountMax = 1024;
@@ -41,11 +48,23 @@ export function applyInit(topology: Topology, command: InitCommand): CommandEffe
   if (problem !== undefined) return problem;
   const nodes = withInitialNodes(topology, command);
   if (isRejection(nodes)) return nodes;
-  const placement = Placement.fromTopology(nodes);
+  const placement = Placement.ignoringZones(nodes);
   if (command.replication > placement.hostCount)
     return rejectTooFewHosts(command.replication, placement.hostCount);
+  const { shards: count, replication } = command;
+  const badChoice =
+    checkPlacement(nodes, command.placement, { count, replication }) ?? checkSettings(nodes);
+  if (badChoice !== undefined) return badChoice;
   const created = withInitialShards({ ...nodes, birth }, command, placement);
   return command.admin === undefined ? changed(created) : withAdmin(created, command.admin);
+}
+
+function checkSettings({ settings }: Topology): Rejection | undefined {
+  for (const [name, value] of Object.entries(settings)) {
+    const problem = validateSetting(settings, { name, value }, commandVersion);
+    if (problem !== undefined) return rejected('badSetting', problem);
+  }
+  return undefined;
 }
 
 /** Enables permissions in the entry that creates the cluster, so that it is never open (D96). */
@@ -123,7 +142,7 @@ function withInitialNodes(topology: Topology, command: InitCommand): Topology | 
     level: command.level ?? baseClusterLevel,
     nodes,
     metadata,
-    settings: initialSettings(),
+    settings: { ...initialSettings(), ...command.settings },
     next: {
       ...next.next,
       node: (nodes.at(-1)?.id ?? 0) + 1,
@@ -191,7 +210,10 @@ function withInitialShards(
     replica: replicaId(replica++),
     node,
   });
-  const shards = placement.placeShards(count, replication).map((nodes, at): ShardRecord => {
+  const placed =
+    command.placement?.map((nodes) => nodes.map(nodeId)) ??
+    placement.placeShards(count, replication);
+  const shards = placed.map((nodes, at): ShardRecord => {
     const replicas = nodes.map(allocateReplica);
     const first = Math.floor((at * slotCount) / count);
     const last = Math.floor(((at + 1) * slotCount) / count) - 1;
@@ -211,7 +233,7 @@ function isValidInitialId(id: number): boolean {
 /**
  * Hashes the operator's choices in `init`, to recognize a repeated command. Timestamp and cluster
  * level are left out, because they differ between attempts. So is the first user, whom
- * `cluster init` creates with later commands.
+ * `cluster init` creates with later commands, and so are the settings and the placement.
  */
 export function digestInitCommand({
   clusterId,

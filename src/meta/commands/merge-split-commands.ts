@@ -5,6 +5,7 @@ import type { CommandOf, Rejection } from './schema.js';
 import { listShardSpans } from '../../slots/slot-map.js';
 import {
   changed,
+  checkPlacement,
   isRejection,
   requireShard,
   rejected,
@@ -117,22 +118,32 @@ export function applySplitShard(
       `shard ${id} has ${countSlots(slots)} slots and cannot be split into ${into} shards: each ` +
         'needs at least one slot',
     );
-  const problem = checkNoMergeOrSplit(topology, id);
+  const { placement, replication = shard.replication } = command;
+  const shares = command.shares ?? splitSlotsEvenly(slots, into).slice(1);
+  if (shares.length !== into - 1)
+    return rejected('badSplit', `shares must name the slots of ${into - 1} new shards`);
+  const problem =
+    checkNoMergeOrSplit(topology, id) ??
+    checkPlacement(topology, placement, { count: into - 1, replication });
   if (problem !== undefined) return problem;
   const moves: SlotMove[] = [];
   let next = topology;
-  for (const share of splitSlotsEvenly(slots, into).slice(1)) {
-    const created = createShard(next, command.replication ?? shard.replication);
+  for (const [at, share] of shares.entries()) {
+    const created = createShard(next, replication, placement?.[at]);
     if (isRejection(created)) return created;
     next = created.topology;
     moves.push({ slots: share, source: id, target: created.id });
   }
   const targets = moves.map(({ target }) => target);
+  const moving =
+    command.shares === undefined
+      ? `${into - 1} of ${into} equal shares`
+      : countSlots(shares.flat());
   return startMergeOrSplit(next, moves, {
     kind: 'splitShard',
     shard: id,
     nowMs,
-    what: `shard ${id}: ${into - 1} of ${into} equal shares of its slots go to new ${formatShardList(targets)}`,
+    what: `shard ${id}: ${moving} of its slots go to new ${formatShardList(targets)}`,
   });
 }
 

@@ -22,7 +22,7 @@ const progressLengthMax = 512;
 
 type NewOperation = Pick<
   OperationRecord,
-  'kind' | 'what' | 'node' | 'to' | 'replacement' | 'shard' | 'migrations'
+  'kind' | 'what' | 'node' | 'to' | 'replacement' | 'shard' | 'migrations' | 'reason'
 >;
 
 /**
@@ -71,7 +71,8 @@ export function applyEndOperation(
   const progress = truncateProgress(command.progress);
   if (operation.state === state && operation.progress === progress)
     return unchanged({ operation: id });
-  const ended = withOperation(topology, { ...operation, state, progress });
+  const end = operation.reason === undefined || state === 'running' ? {} : { endedMs: nowMs };
+  const ended = withOperation(topology, { ...operation, state, progress, ...end });
   return changed(applyOperationOutcome(ended, { ...operation, progress }, state, nowMs), {
     operation: id,
   });

@@ -22,7 +22,8 @@ import { messageOf } from '../../errors.js';
  * Version 2 added migrations, their settings, and the members of a recovered group. Version 3 added
  * pins, and skips pin ids after a recovery of the metadata group. From version 4 on, a version
  * requires the cluster level with the same number. Version 5 added `replaceNode`, and `admin` in `init`.
- * Version 6 added `recordBackup` and the setting `transactionSlotsMax`.
+ * Version 6 added `recordBackup`, `manualChange`, `automaticChange`, more settings, and the fields
+ * with which the proposer chooses the nodes and slots of new shards.
  */
 export const commandVersion = 6;
 
@@ -40,6 +41,11 @@ const nodeFields = {
 };
 const initialNodeSchema = z.strictObject({ id: numberSchema, ...nodeFields }).readonly();
 const replicaSchema = z.strictObject({ replica: numberSchema, node: numberSchema }).readonly();
+/**
+ * The nodes of each new shard, preferred leader first. The proposer chooses them, because `apply`
+ * knows nothing about disks. Without this field, `apply` chooses by hosts and replica counts alone.
+ */
+const placementSchema = z.array(z.array(numberSchema).readonly()).readonly().exactOptional();
 
 const initCommandSchema = z.strictObject({
   kind: z.literal('init'),
@@ -61,6 +67,9 @@ const initCommandSchema = z.strictObject({
   restoring: stringSchema.exactOptional(),
   /** If set, permissions are enabled, and this user has all of them. */
   admin: stringSchema.exactOptional(),
+  /** The settings that differ from their defaults. */
+  settings: z.record(stringSchema, numberSchema).readonly().exactOptional(),
+  placement: placementSchema,
   nowMs: timestampSchema,
 });
 const addNodeCommandSchema = z.strictObject({
@@ -153,6 +162,7 @@ const setLeadersCommandSchema = z.strictObject({
 const createShardCommandSchema = z.strictObject({
   kind: z.literal('createShard'),
   replication: numberSchema,
+  placement: placementSchema,
 });
 const setSettingCommandSchema = z.strictObject({
   kind: z.literal('setSetting'),
@@ -268,7 +278,7 @@ const mergeShardCommandSchema = z.strictObject({
   into: z.array(numberSchema).readonly(),
   nowMs: timestampSchema,
 });
-/** Splits a shard by migrating equal shares of its slots to new shards. */
+/** Splits a shard by migrating shares of its slots to new shards. */
 const splitShardCommandSchema = z.strictObject({
   kind: z.literal('splitShard'),
   shard: numberSchema,
@@ -276,6 +286,9 @@ const splitShardCommandSchema = z.strictObject({
   into: numberSchema,
   /** The replication factor of the new shards. It defaults to that of the original shard. */
   replication: numberSchema.exactOptional(),
+  /** The slots of each new shard. By default, all shards get equal numbers of slots. */
+  shares: z.array(slotRangesSchema).readonly().exactOptional(),
+  placement: placementSchema,
   nowMs: timestampSchema,
 });
 
@@ -328,6 +341,43 @@ const recordBackupCommandSchema = z.strictObject({
   nowMs: timestampSchema,
 });
 
+const automaticSchemas = [
+  addReplicaCommandSchema,
+  replaceReplicaCommandSchema,
+  setLeadersCommandSchema,
+  setMetadataCommandSchema,
+  startMigrationsCommandSchema,
+  mergeShardCommandSchema,
+  splitShardCommandSchema,
+] as const;
+const manualSchemas = [
+  ...automaticSchemas,
+  removeReplicaCommandSchema,
+  setLeaderCommandSchema,
+  createShardCommandSchema,
+] as const;
+/** Applies an operator's change of the layout, and marks the shards that it touches. */
+const manualChangeCommandSchema = z.strictObject({
+  kind: z.literal('manualChange'),
+  change: z.discriminatedUnion('kind', manualSchemas).readonly(),
+  nowMs: timestampSchema,
+});
+/** Applies an action of the autopilot, and records it as an operation. */
+const automaticChangeCommandSchema = z.strictObject({
+  kind: z.literal('automaticChange'),
+  change: z.discriminatedUnion('kind', automaticSchemas).readonly(),
+  what: stringSchema.max(512),
+  reason: stringSchema.max(512),
+  nowMs: timestampSchema,
+});
+
+/** Returns true if the command places replicas, leaders or slots. */
+export function isLayoutChange(
+  command: MetaCommand,
+): command is CommandOf<'manualChange'>['change'] {
+  return manualSchemas.some(({ shape }) => shape.kind.value === command.kind);
+}
+
 const commandSchema = z
   .discriminatedUnion('kind', [
     initCommandSchema,
@@ -366,6 +416,8 @@ const commandSchema = z
     setLevelCommandSchema,
     setLeadersCommandSchema,
     recordBackupCommandSchema,
+    manualChangeCommandSchema,
+    automaticChangeCommandSchema,
     ...permissionCommandSchemas,
   ])
   .readonly();
@@ -531,7 +583,20 @@ export function requiredCommandVersion(command: MetaCommand): number {
 }
 
 function requiresVersion6(command: MetaCommand): boolean {
-  return command.kind === 'recordBackup';
+  switch (command.kind) {
+    case 'recordBackup':
+    case 'manualChange':
+    case 'automaticChange':
+      return true;
+    case 'init':
+      return (command.placement ?? command.settings) !== undefined;
+    case 'createShard':
+      return command.placement !== undefined;
+    case 'splitShard':
+      return (command.placement ?? command.shares) !== undefined;
+    default:
+      return false;
+  }
 }
 
 function requiresVersion5(command: MetaCommand): boolean {

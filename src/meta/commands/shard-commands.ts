@@ -2,12 +2,13 @@
  * Applies the metadata commands that create shards and change the desired replicas of a shard or of
  * the metadata group.
  */
-import { groupId, replicaId, type GroupId } from '../../../raft/index.js';
+import { groupId, nodeId, replicaId, type GroupId } from '../../../raft/index.js';
 import { rejectTooFewHosts, validateReplication, replicationMax } from './init-command.js';
 import type { CommandOf, Rejection } from './schema.js';
 import {
   changed,
   checkHostAntiAffinity,
+  checkPlacement,
   isRejection,
   requireShard,
   requireUpNode,
@@ -151,14 +152,18 @@ export function applyCreateShard(
   topology: Topology,
   command: CommandOf<'createShard'>,
 ): CommandEffect {
-  const created = createShard(topology, command.replication);
+  const { replication, placement } = command;
+  const created =
+    checkPlacement(topology, placement, { count: 1, replication }) ??
+    createShard(topology, replication, placement?.[0]);
   return isRejection(created) ? created : changed(created.topology, { shard: created.id });
 }
 
-/** Adds a shard that owns no slots yet, and places its replicas. */
+/** Adds a shard that owns no slots yet. If `nodes` are given, they must have passed `checkPlacement`. */
 export function createShard(
   topology: Topology,
   replication: number,
+  nodes: readonly number[] | undefined,
 ): { readonly topology: Topology; readonly id: GroupId } | Rejection {
   const problem = validateReplication(replication);
   if (problem !== undefined) return problem;
@@ -167,12 +172,12 @@ export function createShard(
       'tooManyShards',
       `the cluster has ${shardsMax} shards, one for each slot, which is the limit: merge some first`,
     );
-  const placement = Placement.fromTopology(topology);
+  const placement = Placement.ignoringZones(topology);
   if (replication > placement.hostCount) return rejectTooFewHosts(replication, placement.hostCount);
   let { replica } = topology.next;
-  const replicas = placement
-    .placeShard(replication)
-    .map((node): ReplicaRecord => ({ replica: replicaId(replica++), node }));
+  const replicas = (nodes?.map(nodeId) ?? placement.placeShard(replication)).map(
+    (node): ReplicaRecord => ({ replica: replicaId(replica++), node }),
+  );
   const id = groupId(topology.next.shard);
   const shard: ShardRecord = { id, replicas, replication, founders: replicas, birthSlots: [] };
   return {

@@ -63,8 +63,11 @@ function findTransferChain(
   const sources = [...nodes.values()].toSorted(
     (a, b) => leadersPerWeight(b, -0.5) - leadersPerWeight(a, -0.5),
   );
+  // A node that a busier node can reach has no better chain than that one, so it needs no search.
+  const reached = new Set<LeaderLoad>();
   for (const source of sources) {
-    const chain = findChainFrom(source, steps);
+    if (reached.has(source)) continue;
+    const chain = findChainFrom(source, steps, reached);
     if (chain.length > 0) return chain;
   }
   return [];
@@ -95,17 +98,19 @@ function buildTransferGraph(
 
 /**
  * Searches breadth first from `source` for the shortest chain to the reachable node with the fewest
- * leaders per weight.
+ * leaders per weight. Adds the nodes that it visits to `reached`.
  */
 function findChainFrom(
   source: LeaderLoad,
   steps: ReadonlyMap<LeaderLoad, ReadonlyMap<LeaderLoad, number>>,
+  reached: Set<LeaderLoad>,
 ): TransferChain {
   const chains = new Map<LeaderLoad, TransferChain>([[source, []]]);
   let target = source;
   for (const [from, chain] of chains) {
     for (const [to, shard] of steps.get(from) ?? []) {
       if (chains.has(to)) continue;
+      reached.add(to);
       chains.set(to, [...chain, { shard, to }]);
       if (target === source || leadersPerWeight(to, 0.5) < leadersPerWeight(target, 0.5))
         target = to;

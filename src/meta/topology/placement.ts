@@ -1,18 +1,52 @@
 /**
- * Replica placement: chooses the nodes for a shard's replicas. Two replicas of a shard never share
- * a host, and each node gets replicas and preferred leaders in proportion to its weight. The first
- * replica in a list is the preferred leader.
+ * Replica placement: chooses the nodes for the replicas of shards and of the metadata group. These
+ * rules rank the nodes for a replica, and an earlier rule outweighs all later ones (D370):
  *
- * Placement uses the Sainte-Laguë method: it picks the host, and then the node on it, with the
- * lowest `(replicas + 1/2) / weight`. For example, nodes of equal weight end up within one replica
- * of each other, as far as the host rule allows. The code is pure.
+ * 1. The host has no other replica of the group, and the disk keeps twice its reserve free. A node
+ *    that fails this rule is never chosen.
+ * 2. The zone has the fewest other replicas of the group.
+ * 3. The disk stays below the low watermark.
+ * 4. The host, and then the node on it, has the lowest `(replicas + 1/2) / weight`. This is the
+ *    Sainte-Laguë method, by which nodes of equal weight end up within one replica of each other.
+ *
+ * The first replica in a list is the preferred leader. The code is pure.
  */
 import type { NodeId } from '../../../raft/index.js';
+import { getDiskWatermarks, type DiskWatermarks } from '../../config/autopilot.js';
 import { balanceLeaders } from './leader-balancing.js';
-import { getNodeHost, listPossibleMembers, type NodeRecord, type Topology } from './topology.js';
+import { getSetting } from './settings.js';
+import {
+  findShard,
+  getNodeHost,
+  getNodeZone,
+  listPossibleMembers,
+  type ReplicaRecord,
+  type Topology,
+} from './topology.js';
+
+export interface DiskFigures {
+  readonly sizeBytes: number;
+  readonly freeBytes: number;
+  readonly reserveBytes: number;
+  /** The size of each replica that the node had at the time of the measurement, by shard id. */
+  readonly replicaBytes: ReadonlyMap<number, number>;
+}
+
+/** The measured disks and shards, by id. An unknown disk has room, and an unknown shard is empty. */
+export interface SpaceFigures {
+  readonly nodes: ReadonlyMap<number, DiskFigures>;
+  readonly shards: ReadonlyMap<number, { readonly bytes: number }>;
+}
+
+/** A replica that needs a node. */
+export interface NewReplica {
+  /** The nodes of the group's other replicas. */
+  readonly others: readonly NodeId[];
+  readonly bytes: number;
+}
 
 interface PlacementLoad {
-  readonly weight: number;
+  weight: number;
   replicas: number;
   /** The number of shards whose preferred leader is on this node or host. */
   leaders: number;
@@ -20,126 +54,207 @@ interface PlacementLoad {
 
 interface NodeLoad extends PlacementLoad {
   readonly id: NodeId;
+  readonly isUp: boolean;
+  readonly host: HostLoad;
+  readonly zone: string;
 }
 
+/** The totals of the nodes of a host that are up. */
 interface HostLoad extends PlacementLoad {
-  readonly name: string;
-  readonly nodes: readonly NodeLoad[];
+  readonly nodes: NodeLoad[];
+  /** The data that is still to be copied to the host, whose nodes are assumed to share a disk. */
+  incomingBytes: number;
 }
 
 export class Placement {
-  private readonly hosts: readonly HostLoad[];
+  readonly watermarks: DiskWatermarks;
+  private readonly nodes = new Map<NodeId, NodeLoad>();
+  private readonly hosts = new Set<HostLoad>();
+  private readonly figures: SpaceFigures | undefined;
 
-  private constructor(hosts: readonly HostLoad[]) {
-    this.hosts = hosts;
+  private constructor(topology: Topology, getZone: typeof getNodeZone, figures?: SpaceFigures) {
+    this.figures = figures;
+    this.watermarks = getDiskWatermarks(getSetting(topology.settings, 'diskPercentMax'));
+    const hosts = new Map<string, HostLoad>();
+    for (const record of topology.nodes) {
+      const { id, weight, state } = record;
+      const name = getNodeHost(record);
+      const host = hosts.get(name) ?? {
+        weight: 0,
+        replicas: 0,
+        leaders: 0,
+        incomingBytes: 0,
+        nodes: [],
+      };
+      const isUp = state === 'up';
+      const node = { id, isUp, host, zone: getZone(record), weight, replicas: 0, leaders: 0 };
+      hosts.set(name, host);
+      this.nodes.set(id, node);
+      if (!isUp) continue;
+      host.weight += weight;
+      host.nodes.push(node);
+      this.hosts.add(host);
+    }
+    for (const { id: shard, replicas } of topology.shards)
+      replicas.forEach(({ node: id }, at) => {
+        const node = this.nodes.get(id);
+        if (node?.isUp !== true) return;
+        const presentBytes = figures?.nodes.get(id)?.replicaBytes.get(shard) ?? 0;
+        addReplica(node, Math.max(0, this.getShardBytes(shard) - presentBytes));
+        if (at === 0) addLeader(node);
+      });
   }
 
-  /** Creates a placement over the nodes that are up, starting from their current replica counts. */
-  static fromTopology(topology: Topology): Placement {
-    const nodes = topology.nodes.filter(({ state }) => state === 'up').map(createEmptyNodeLoad);
-    const loads = new Map(nodes.map(({ load }) => [load.id, load]));
-    for (const { replicas } of topology.shards) {
-      replicas.forEach(({ node }, at) => {
-        const load = loads.get(node);
-        if (load === undefined) return;
-        load.replicas++;
-        if (at === 0) load.leaders++;
-      });
-    }
-    return new Placement(groupByHost(nodes));
+  /** Creates a placement over the nodes that are up, starting from their current replicas. */
+  static fromTopology(topology: Topology, figures?: SpaceFigures): Placement {
+    return new Placement(topology, getNodeZone, figures);
+  }
+
+  /** Creates the placement of commands that name no nodes. Its choices must never change (D16). */
+  static ignoringZones(topology: Topology): Placement {
+    return new Placement(topology, getNodeHost);
   }
 
   /** The number of hosts with a node that is up, which limits the replication factor. */
   get hostCount(): number {
-    return this.hosts.length;
+    return this.hosts.size;
+  }
+
+  /** Describes a new replica of a shard, which replaces the one on `leaving` if that is given. */
+  describeReplica(
+    { id, replicas }: { readonly id: number; readonly replicas: readonly ReplicaRecord[] },
+    leaving?: number,
+  ): NewReplica {
+    const others = replicas.map(({ node }) => node).filter((node) => node !== leaving);
+    return { others, bytes: this.getShardBytes(id) };
+  }
+
+  /** Ranks a node by rules 1 to 3. A lower rank is better, and Infinity excludes the node. */
+  rank(id: NodeId, { others, bytes }: NewReplica): number {
+    const node = this.nodes.get(id);
+    if (node?.isUp !== true || !this.keepsReserve(id, bytes)) return Infinity;
+    if (others.some((other) => this.nodes.get(other)?.host === node.host)) return Infinity;
+    return 2 * this.countInZone(id, others) + (this.hasRoom(id, bytes) ? 0 : 1);
+  }
+
+  /** Counts the nodes among `others` that are in the zone of a node. */
+  countInZone(id: NodeId, others: readonly NodeId[]): number {
+    const zone = this.nodes.get(id)?.zone;
+    return others.reduce((count, other) => count + Number(this.nodes.get(other)?.zone === zone), 0);
+  }
+
+  /** Returns true if a node can take more data, and still passes rule 3 and keeps its reserve. */
+  hasRoom(id: NodeId, bytes: number): boolean {
+    const sizeBytes = this.figures?.nodes.get(id)?.sizeBytes ?? 0;
+    const freeBytesMin = (1 - this.watermarks.low) * sizeBytes;
+    return this.keepsReserve(id, bytes) && this.getFreeBytes(id) - bytes >= freeBytesMin;
+  }
+
+  /** Returns true if a move passes rule 1, and does not concentrate the group in a zone. */
+  isSafeMove(replica: NewReplica, from: NodeId, to: NodeId): boolean {
+    const { others } = replica;
+    const keepsSpread = this.countInZone(to, others) <= this.countInZone(from, others);
+    return from !== to && keepsSpread && this.rank(to, replica) < Infinity;
+  }
+
+  /** Returns true if an optional move is allowed, which must be safe and pass rule 3 (D371). */
+  allowsMove(replica: NewReplica, from: NodeId, to: NodeId): boolean {
+    return this.isSafeMove(replica, from, to) && this.hasRoom(to, replica.bytes);
+  }
+
+  /** Returns the best node for a replica among the eligible ones, without counting the replica. */
+  chooseNode(
+    replica: NewReplica,
+    isEligible: (id: NodeId) => boolean = () => true,
+  ): NodeId | undefined {
+    let best: NodeLoad[] = [];
+    let bestRank = Number.MAX_VALUE;
+    for (const { nodes } of this.hosts)
+      for (const node of nodes) {
+        const rank = isEligible(node.id) ? this.rank(node.id, replica) : Infinity;
+        if (rank < bestRank) [best, bestRank] = [[], rank];
+        if (rank === bestRank) best.push(node);
+      }
+    const host = leastLoaded(best.map((node) => node.host));
+    return leastLoaded(best.filter((node) => node.host === host))?.id;
+  }
+
+  /** Chooses the best node for a replica, and counts the replica there. */
+  placeReplica(replica: NewReplica): NodeId | undefined {
+    const id = this.chooseNode(replica);
+    const node = id === undefined ? undefined : this.nodes.get(id);
+    if (node !== undefined) addReplica(node, replica.bytes);
+    return id;
   }
 
   /**
-   * Chooses the nodes for all shards of a new cluster, and balances the preferred leaders across
-   * the nodes.
+   * Chooses the nodes for a new shard, preferred leader first, and counts its replicas. The list is
+   * too short if too few nodes pass rule 1.
    */
+  placeShard(replication: number, bytes = 0): readonly NodeId[] {
+    const chosen: NodeId[] = [];
+    while (chosen.length < replication) {
+      const id = this.placeReplica({ others: chosen, bytes });
+      if (id === undefined) break;
+      chosen.push(id);
+    }
+    const nodes = chosen.flatMap((id) => this.nodes.get(id) ?? []);
+    if (nodes.length === 0) return [];
+    const leader = nodes.reduce((best, node) => (hasFewerLeaders(node, best) ? node : best));
+    addLeader(leader);
+    return [leader.id, ...chosen.filter((id) => id !== leader.id)];
+  }
+
+  /** Chooses the nodes for all shards of a new cluster, and balances the preferred leaders. */
   placeShards(count: number, replication: number): readonly (readonly NodeId[])[] {
     const placed = Array.from({ length: count }, () => this.placeShard(replication));
-    const nodes = this.hosts.flatMap((host) => host.nodes);
+    const nodes = [...this.hosts].flatMap((host) => host.nodes);
     return balanceLeaders(placed, new Map(nodes.map(({ id, weight }) => [id, weight])));
   }
 
-  /**
-   * Chooses the nodes for a new shard, preferred leader first, and adds the replicas to the load
-   * counts.
-   */
-  placeShard(replication: number): readonly NodeId[] {
-    const chosen: { host: HostLoad; node: NodeLoad }[] = [];
-    const free = new Set(this.hosts);
-    while (chosen.length < replication && free.size > 0) {
-      const host = leastLoaded([...free]);
-      if (host === undefined) break;
-      const node = leastLoaded(host.nodes);
-      if (node === undefined) break;
-      free.delete(host);
-      chosen.push({ host, node });
-      host.replicas++;
-      node.replicas++;
-    }
-    return orderLeaderFirst(chosen);
+  private keepsReserve(id: NodeId, bytes: number): boolean {
+    return this.getFreeBytes(id) - bytes >= 2 * (this.figures?.nodes.get(id)?.reserveBytes ?? 0);
   }
 
-  /** Chooses a node for one additional replica, avoiding the hosts in `taken`. */
-  placeReplica(taken: ReadonlySet<string>): NodeId | undefined {
-    const host = leastLoaded(this.hosts.filter(({ name }) => !taken.has(name)));
-    const node = host === undefined ? undefined : leastLoaded(host.nodes);
-    if (host === undefined || node === undefined) return undefined;
-    host.replicas++;
-    node.replicas++;
-    return node.id;
+  /** Returns the space that will be free once all running moves have ended. */
+  private getFreeBytes(id: NodeId): number {
+    const freeBytes = this.figures?.nodes.get(id)?.freeBytes ?? Infinity;
+    return freeBytes - (this.nodes.get(id)?.host.incomingBytes ?? 0);
+  }
+
+  private getShardBytes(id: number): number {
+    return this.figures?.shards.get(id)?.bytes ?? 0;
   }
 }
 
 /**
  * Chooses a node for a new replica of the shard, which replaces the one on `leaving` if that is
- * given. Returns undefined if every available host already has a replica of the shard.
+ * given. Returns undefined if no node passes rule 1.
  */
 export function placeReplacement(
   topology: Topology,
-  shardId: number,
+  id: number,
   leaving?: NodeId,
+  placement = Placement.fromTopology(topology),
 ): NodeId | undefined {
-  const shard = topology.shards.find(({ id }) => id === shardId);
+  const shard = findShard(topology, id);
   if (shard === undefined) return undefined;
-  const taken = new Set<string>();
-  for (const { node } of listPossibleMembers(topology, shard)) {
-    const record = topology.nodes.find(({ id }) => id === node);
-    if (record !== undefined && node !== leaving) taken.add(getNodeHost(record));
-  }
-  const others = topology.nodes.filter(({ id }) => id !== leaving);
-  return Placement.fromTopology({ ...topology, nodes: others }).placeReplica(taken);
+  const replicas = listPossibleMembers(topology, shard);
+  return placement.chooseNode(
+    placement.describeReplica({ id, replicas }, leaving),
+    (node) => node !== leaving,
+  );
 }
 
-function createEmptyNodeLoad(node: NodeRecord): { host: string; load: NodeLoad } {
-  return {
-    host: getNodeHost(node),
-    load: { id: node.id, weight: node.weight, replicas: 0, leaders: 0 },
-  };
+function addReplica(node: NodeLoad, bytes: number): void {
+  node.replicas++;
+  node.host.replicas++;
+  node.host.incomingBytes += bytes;
 }
 
-function groupByHost(nodes: readonly { host: string; load: NodeLoad }[]): readonly HostLoad[] {
-  const groups = new Map<string, NodeLoad[]>();
-  for (const { host, load } of nodes) {
-    const group = groups.get(host);
-    if (group === undefined) groups.set(host, [load]);
-    else group.push(load);
-  }
-  return [...groups].map(([name, members]) => ({
-    name,
-    nodes: members,
-    weight: sumLoadField(members, 'weight'),
-    replicas: sumLoadField(members, 'replicas'),
-    leaders: sumLoadField(members, 'leaders'),
-  }));
-}
-
-function sumLoadField(loads: readonly PlacementLoad[], field: keyof PlacementLoad): number {
-  return loads.reduce((total, load) => total + load[field], 0);
+function addLeader(node: NodeLoad): void {
+  node.leaders++;
+  node.host.leaders++;
 }
 
 /**
@@ -161,14 +276,4 @@ function leastLoaded<L extends PlacementLoad>(loads: readonly L[]): L | undefine
 
 function hasFewerLeaders(a: PlacementLoad, b: PlacementLoad): boolean {
   return (a.leaders + 0.5) / a.weight < (b.leaders + 0.5) / b.weight;
-}
-
-function orderLeaderFirst(chosen: { host: HostLoad; node: NodeLoad }[]): readonly NodeId[] {
-  let leader = chosen[0];
-  if (leader === undefined) return [];
-  for (const each of chosen) if (hasFewerLeaders(each.node, leader.node)) leader = each;
-  leader.node.leaders++;
-  leader.host.leaders++;
-  const first = leader;
-  return [first.node.id, ...chosen.filter((each) => each !== first).map(({ node }) => node.id)];
 }

@@ -22,6 +22,7 @@ import type { SlotRange } from '../../slots/slot-map.js';
 import { backupScheduleSchema } from './backup-schedule.js';
 import {
   emptyTopology,
+  operationKinds,
   type MigrationRecord,
   type NodeRecord,
   type OperationRecord,
@@ -86,7 +87,8 @@ const nodeSchema = z.strictObject({
 /**
  * A shard is stored as the tuple [id, replication, replicas, founders, initial slots, generation].
  * Replicas and founders (the initial voters) are flat [replica, node, ...] arrays. The founders are
- * stored as 0 if they equal the replicas, and a generation of 0 is omitted.
+ * stored as 0 if they equal the replicas, and a generation of 0 is omitted unless the times of the
+ * manual changes follow it, as [replicas, slots].
  */
 const foundersSchema = z.union([z.literal(0), uintListSchema]);
 const shardSchema = z.tuple([
@@ -96,10 +98,11 @@ const shardSchema = z.tuple([
   foundersSchema,
   uintListSchema,
   z.number().int().optional(),
+  z.tuple([uintSchema, uintSchema]).optional(),
 ]);
 const operationSchema = z.strictObject({
   id: uintSchema,
-  kind: z.enum(['replaceReplica', 'drainNode', 'removeNode', 'mergeShard', 'splitShard']),
+  kind: z.enum(operationKinds),
   what: z.string(),
   node: nodeIdSchema.exactOptional(),
   to: nodeIdSchema.exactOptional(),
@@ -111,6 +114,8 @@ const operationSchema = z.strictObject({
   state: z.enum(['running', 'done', 'failed', 'cancelled']),
   progress: z.string(),
   sinceMs: uintSchema,
+  reason: z.string().exactOptional(),
+  endedMs: uintSchema.exactOptional(),
 });
 const migrationSchema = z.strictObject({
   id: uintSchema,
@@ -320,17 +325,18 @@ function encodeNode(each: NodeRecord): string {
 }
 
 function encodeShard(shard: ShardRecord): string {
-  const { id, replication, replicas, founders, birthSlots, generation = 0 } = shard;
+  const { id, replication, replicas, founders, birthSlots, generation = 0, manual } = shard;
   const now = replicas.flatMap((each) => [each.replica, each.node]);
   const first = founders.flatMap((each) => [each.replica, each.node]);
   const same = JSON.stringify(now) === JSON.stringify(first);
   const slots = birthSlots.flatMap((range) => [range.first, range.last]);
-  const last = generation === 0 ? [] : [generation];
+  const times = manual === undefined ? [] : [[manual.replicasMs, manual.slotsMs]];
+  const last = generation === 0 && manual === undefined ? [] : [generation, ...times];
   return JSON.stringify([id, replication, now, same ? 0 : first, slots, ...last]);
 }
 
 function decodeShard(stored: z.output<typeof shardSchema>): ShardRecord {
-  const [id, replication, now, first, slots, generation] = stored;
+  const [id, replication, now, first, slots, generation = 0, times] = stored;
   const replicas = toPairs(now).map(decodeReplica);
   return {
     id,
@@ -338,13 +344,14 @@ function decodeShard(stored: z.output<typeof shardSchema>): ShardRecord {
     replication,
     founders: first === 0 ? replicas : toPairs(first).map(decodeReplica),
     birthSlots: toPairs(slots).map(([from, to]) => ({ first: from, last: to })),
-    ...(generation === undefined ? {} : { generation }),
+    ...(generation === 0 ? {} : { generation }),
+    ...(times === undefined ? {} : { manual: { replicasMs: times[0], slotsMs: times[1] } }),
   };
 }
 
 function encodeOperation(operation: OperationRecord): string {
   const { id, kind, what, node: from, to, replacement, state, progress, sinceMs } = operation;
-  const { shard, migrations } = operation;
+  const { shard, migrations, reason, endedMs } = operation;
   return JSON.stringify({
     id,
     kind,
@@ -365,6 +372,8 @@ function encodeOperation(operation: OperationRecord): string {
     state,
     progress,
     sinceMs,
+    ...(reason === undefined ? {} : { reason }),
+    ...(endedMs === undefined ? {} : { endedMs }),
   });
 }
 

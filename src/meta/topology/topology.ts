@@ -37,8 +37,8 @@ export interface NodeRecord {
   readonly peerAddress: string;
   readonly clientAddress: string;
   /**
-   * Labels set by operators. The `host` label names the failure domain: two replicas of a shard
-   * never share a host.
+   * Labels set by operators. `host` and `zone` name the failure domains: two replicas of a shard
+   * never share a host, and share a zone only if they must.
    */
   readonly labels: Readonly<Record<string, string>>;
   /** The node's relative share of replicas and leaders, from 1 to 1000. The usual weight is 100. */
@@ -79,7 +79,30 @@ export interface ShardRecord {
    * group's leader reports the actual members.
    */
   readonly generation?: Generation;
+  /** Absent until an operator changes the shard at cluster level 6 or above. */
+  readonly manual?: ManualChanges;
 }
+
+/** When an operator last changed a shard, in Unix milliseconds, or 0 for never. */
+export interface ManualChanges {
+  /** The last change of its replicas or its preferred leader. */
+  readonly replicasMs: number;
+  /** The last start of a migration from or to it. */
+  readonly slotsMs: number;
+}
+
+/** The last four kinds of operations are recorded only if the autopilot starts them. */
+export const operationKinds = [
+  'replaceReplica',
+  'drainNode',
+  'removeNode',
+  'mergeShard',
+  'splitShard',
+  'addReplica',
+  'setMetadata',
+  'setLeaders',
+  'startMigrations',
+] as const;
 
 /** The move of a shard's replica from one node to another. */
 export interface Replacement {
@@ -95,7 +118,7 @@ export interface Replacement {
  */
 export interface OperationRecord {
   readonly id: number;
-  readonly kind: 'replaceReplica' | 'drainNode' | 'removeNode' | 'mergeShard' | 'splitShard';
+  readonly kind: (typeof operationKinds)[number];
   /**
    * A description for operators, such as "shard 3: replica 12 on node 2 -> replica 31 on node 5".
    */
@@ -123,6 +146,10 @@ export interface OperationRecord {
   readonly progress: string;
   /** The start time in Unix milliseconds. */
   readonly sinceMs: number;
+  /** Why the autopilot or the balancer started the operation. It is absent if neither did. */
+  readonly reason?: string;
+  /** The time at which a running operation with a `reason` ended, in Unix milliseconds. */
+  readonly endedMs?: number;
 }
 
 /** The state of a migration. migrations.ts describes the transitions. */
@@ -321,12 +348,18 @@ export function getGroupGeneration(topology: Topology, group: GroupId): Generati
 }
 
 /**
- * Returns the name of a node's failure domain. A node without a `host` label counts as its own
+ * Returns the name of a node's host. A node without a `host` label counts as its own
  * host, so that several nodes can share a machine in tests.
  */
 export function getNodeHost(node: NodeRecord): string {
   const label = node.labels['host'];
   return label === undefined ? `node ${node.id}` : `host ${label}`;
+}
+
+/** Returns the name of a node's zone. Without a `zone` label, its host counts as a zone. */
+export function getNodeZone(node: NodeRecord): string {
+  const label = node.labels['zone'];
+  return label === undefined ? getNodeHost(node) : `zone ${label}`;
 }
 
 /** Returns the slot map used for routing, or undefined if the cluster is not initialized. */

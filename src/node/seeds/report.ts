@@ -94,12 +94,13 @@ export interface InitOptions {
   readonly replicas: number;
   readonly restoring?: string | undefined;
   readonly admin?: string | undefined;
+  readonly settings?: readonly { readonly name: string; readonly value: number }[] | undefined;
 }
 
 export function buildInitCommand(
   clusterId: string,
   nodes: readonly InitialNode[],
-  { shards, replicas, restoring = '', admin }: InitOptions,
+  { shards, replicas, restoring = '', admin, settings = [] }: InitOptions,
 ): Omit<CommandOf<'init'>, 'nowMs'> {
   return {
     kind: 'init',
@@ -117,6 +118,9 @@ export function buildInitCommand(
     replication: replicas,
     ...(restoring === '' ? {} : { restoring }),
     ...(admin === undefined ? {} : { admin }),
+    ...(settings.length === 0
+      ? {}
+      : { settings: Object.fromEntries(settings.map(({ name, value }) => [name, value])) }),
   };
 }
 

@@ -5,7 +5,7 @@
  */
 import { nodeId } from '../../../raft/index.js';
 import { parseAddress } from '../../config/address.js';
-import { resolveBootstrapOptions } from '../../config/seed-options.js';
+import { defaultReplicas, resolveBootstrapOptions } from '../../config/seed-options.js';
 import { messageOf } from '../../errors.js';
 import { findNode } from '../../meta/topology/topology.js';
 import type { Cancel } from '../../observe/clock.js';
@@ -80,7 +80,8 @@ export class SeedWatcher {
     const options = resolveBootstrapOptions(config);
     if (options === undefined) return undefined;
     try {
-      await this.admission.init(options, false);
+      const settings = [{ name: 'replicas', value: config.bootstrapReplicas ?? defaultReplicas }];
+      await this.admission.init({ ...options, settings }, false);
       return undefined;
     } catch (error) {
       return `cannot create the cluster yet: ${messageOf(error)}`;

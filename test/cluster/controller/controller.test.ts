@@ -13,6 +13,10 @@ interface LogLine {
   readonly message: string;
 }
 
+/** No node reports figures, which must not prevent a repair. */
+const refuse = (): Promise<never> =>
+  Promise.reject(new KvError('no answer', { code: 'KV_UNAVAILABLE', outcome: 'notApplied' }));
+
 /** A controller on node 1, with a fake metadata group that applies commands immediately. */
 class Stage {
   readonly clock = new ManualClock();
@@ -50,6 +54,7 @@ class Stage {
       log: (level, _, message) => this.lines.push({ level, message }),
       // A node has no connection to itself.
       isConnected: (node) => node !== 1 && !this.away.has(node),
+      figureSource: { fetchStatus: refuse, fetchSlots: refuse },
       requestReport: (shard) => {
         this.asked.push(shard);
         return this.report(shard);

@@ -9,6 +9,9 @@ import {
 import type { ConnectionState } from '../../../src/cluster/failure-detection.js';
 import type { CommandOf, MetaCommand } from '../../../src/meta/commands/schema.js';
 import { metadataGroup, findShard, type Topology } from '../../../src/meta/topology/topology.js';
+import type { ClusterFigures } from '../../../src/cluster/autopilot/figures.js';
+import { listShardSpans } from '../../../src/slots/slot-map.js';
+import { countSlots } from '../../../src/slots/slot-spans.js';
 import { after, clusterOf, joinOf } from '../../meta/clusters.js';
 
 export const nowMs = 10_000_000;
@@ -52,6 +55,31 @@ export function situationOf(world: World): DecisionInput {
     leadingSinceMs: nowMs - leadingMs,
     metadataNodes: world.metadataNodes?.map(nodeId) ?? topology.metadata.map(({ node }) => node),
     reports: reportsOf(world),
+    figures: measureEmptyCluster(topology),
+  };
+}
+
+function measureEmptyCluster({ nodes, shards, slots }: Topology): ClusterFigures {
+  const node = {
+    sizeBytes: 1e9,
+    freeBytes: 1e9,
+    reserveBytes: 0,
+    replicaBytes: new Map(),
+    utilization: 0,
+  };
+  return {
+    wallMs,
+    nodes: new Map(nodes.map(({ id }) => [id, node])),
+    shards: new Map(
+      shards.map(({ id }) => [
+        id,
+        { bytes: 0, operationsPerSecond: 0, slotCount: countSlots(listShardSpans(slots, id)) },
+      ]),
+    ),
+    slots: new Map(),
+    averagedMs: 0,
+    calmMs: 0,
+    flappingNodes: [],
   };
 }
 

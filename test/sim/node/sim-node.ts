@@ -299,7 +299,9 @@ export class SimNode {
       },
       readPermissions: () => undefined,
       writePermissions: () => undefined,
-      freeBytes: () => Promise.resolve(this.isNearlyFull ? MiB : 1000 * MiB),
+      measureDisk: () =>
+        Promise.resolve({ freeBytes: this.isNearlyFull ? MiB : 1000 * MiB, sizeBytes: 1000 * MiB }),
+      eventLoopBusyMs: () => 0,
       openForwarder: () => world.calls.of(this.place, life),
       watchTopology: (options) => world.calls.watch(this.place, life, options),
       createTransport: (options) => world.peers.transport(options, life),

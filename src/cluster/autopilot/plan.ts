@@ -1,0 +1,203 @@
+/**
+ * The autopilot chooses the cluster's next optional action: everything but repairs and drains. The
+ * first rule that has an action ready wins. The controller starts that action, and the status shows
+ * it, so the two cannot disagree. The plan is a pure function of the topology, the figures and the
+ * time, and with constant figures it reaches a fixed point.
+ */
+import type { AutopilotProblem, AutopilotStatus } from '../../../proto/messages.js';
+import { hasFeature } from '../../config/level.js';
+import type { MetaCommand } from '../../meta/commands/schema.js';
+import { listOpenMigrations } from '../../meta/topology/migrations.js';
+import { isPinInTransition } from '../../meta/topology/pins.js';
+import { Placement } from '../../meta/topology/placement.js';
+import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
+import type { ManualChanges, ShardRecord, Topology } from '../../meta/topology/topology.js';
+import { formatDuration } from '../../overview/format.js';
+import { findBalancingObstacle, getHoldLeftMs } from '../balancing.js';
+import { findMissingFigures, getWaitingTimes, type ClusterFigures } from './figures.js';
+import { listBusyShards, listBusySlotProblems, relieveBusyNodes } from './load-rule.js';
+import {
+  addReplicas,
+  balanceLeaderCounts,
+  balanceReplicaCounts,
+  relieveDisks,
+  spreadMetadata,
+  spreadOverZones,
+} from './replica-rules.js';
+import {
+  preferReady,
+  type Action,
+  type MeasuredCluster,
+  type ReadyAction,
+  type RuleInput,
+} from './rule.js';
+import {
+  listLargeSlotProblems,
+  listSplitCandidates,
+  mergeSmallShards,
+  splitForIdleNodes,
+  splitLargeShards,
+} from './size-rules.js';
+
+interface Rule {
+  readonly listActions: (input: RuleInput) => Iterable<Action>;
+  /** The manual changes that the rule could undo. Rules for slots also wait until nothing else runs. */
+  readonly undoes: keyof ManualChanges;
+  /** True for the balancer, which acts whatever the setting `autopilot` is. */
+  readonly isBalancer?: true;
+  /** True if the rule adds redundancy, and therefore does not wait for `spreadAfterMs`. */
+  readonly isUrgent?: true;
+}
+
+const rules: readonly Rule[] = [
+  { listActions: addReplicas, undoes: 'replicasMs', isUrgent: true },
+  { listActions: spreadMetadata, undoes: 'replicasMs' },
+  { listActions: spreadOverZones, undoes: 'replicasMs' },
+  { listActions: relieveDisks, undoes: 'replicasMs' },
+  { listActions: balanceReplicaCounts, undoes: 'replicasMs', isBalancer: true },
+  { listActions: balanceLeaderCounts, undoes: 'replicasMs', isBalancer: true },
+  { listActions: splitLargeShards, undoes: 'slotsMs' },
+  { listActions: splitForIdleNodes, undoes: 'slotsMs' },
+  { listActions: relieveBusyNodes, undoes: 'slotsMs' },
+  { listActions: mergeSmallShards, undoes: 'slotsMs' },
+];
+
+/** The next action, or what the autopilot needs before it can choose one. */
+export type Plan = Action | { readonly kind: 'idle'; readonly waitingFor: string };
+
+/** The controller asks every second, but the topology and the figures change far less often. */
+const planCache = new WeakMap<
+  Topology,
+  { readonly figures: ClusterFigures; readonly plan: Plan }
+>();
+
+/** Waiting times are compared with the time of the figures, so they end up to one sample late. */
+export function planNextAction(topology: Topology, figures: ClusterFigures | undefined): Plan {
+  if (figures === undefined)
+    return { kind: 'idle', waitingFor: findBalancingObstacle(topology) ?? 'the first figures' };
+  const cached = planCache.get(topology);
+  if (cached?.figures === figures) return cached.plan;
+  const missing = findMissingFigures(topology, figures);
+  const obstacle = findBalancingObstacle(topology) ?? (missing && `current figures of ${missing}`);
+  const action =
+    obstacle === undefined ? preferReady(listActions({ topology, figures })) : undefined;
+  const plan = action ?? { kind: 'idle', waitingFor: obstacle ?? findOpenWork(topology) ?? '' };
+  planCache.set(topology, { figures, plan });
+  return plan;
+}
+
+/** Yields the best action of each rule, in the order of the rules. */
+function* listActions(cluster: MeasuredCluster): Generator<Action> {
+  const { topology, figures } = cluster;
+  const mode = getAutopilotMode(topology.settings);
+  const placement = Placement.fromTopology(topology, figures);
+  for (const rule of rules) {
+    if (mode === 'off' && rule.isBalancer !== true) continue;
+    if (rule.undoes === 'slotsMs' && findOpenWork(topology) !== undefined) return;
+    const isHeld = (shard: ShardRecord): boolean =>
+      getHoldLeftMs(topology, shard.manual?.[rule.undoes], figures.wallMs) > 0;
+    const choose = (skips: typeof isHeld): Action | undefined =>
+      preferReady(rule.listActions({ ...cluster, placement, isHeld: skips }));
+    // An action on a held shard is announced now, and starts when the hold ends (D373).
+    const action =
+      choose(isHeld) ?? (topology.shards.some(isHeld) ? choose(() => false) : undefined);
+    if (action !== undefined) yield addConditions(cluster, rule, action);
+  }
+}
+
+/** Makes an action wait if it may not start yet, and says if it overrides a manual change. */
+function addConditions(cluster: MeasuredCluster, rule: Rule, action: Action): Action {
+  const { topology, figures } = cluster;
+  const getChangedMs = (shard?: ShardRecord): number => shard?.manual?.[rule.undoes] ?? 0;
+  const [changed] = action.shards
+    .filter((shard) => getChangedMs(shard) > 0)
+    .sort((a, b) => getChangedMs(b) - getChangedMs(a));
+  const age = formatDuration(figures.wallMs - getChangedMs(changed));
+  const reason =
+    changed === undefined
+      ? action.reason
+      : `${action.reason}; this overrides a manual change of shard ${changed.id}, made ${age} ago`;
+  if (action.kind === 'waiting') return { ...action, reason };
+  const holdMs = getHoldLeftMs(topology, getChangedMs(changed), figures.wallMs);
+  const waitingFor =
+    findMissingConsent(topology, rule) ??
+    (holdMs > 0
+      ? `the manual change to expire in ${formatDuration(holdMs)} (setting manualHoldMs)`
+      : undefined) ??
+    (rule.isUrgent ? undefined : findDelay(cluster));
+  const { what, shards } = action;
+  return waitingFor === undefined
+    ? { ...action, reason }
+    : { kind: 'waiting', what, reason, shards, waitingFor };
+}
+
+function findMissingConsent(
+  { level, settings }: Topology,
+  { isBalancer }: Rule,
+): string | undefined {
+  if (isBalancer || getAutopilotMode(settings) === 'on') return undefined;
+  const upgrade = hasFeature(level, 'autopilot') ? '' : '`quorate cluster upgrade` and ';
+  return `${upgrade}\`quorate cluster settings autopilot on\``;
+}
+
+function findDelay({ topology, figures }: MeasuredCluster): string | undefined {
+  const { nodes, operations, settings } = topology;
+  const { stableMs, backoffMs } = getWaitingTimes(topology);
+  const [newest] = nodes
+    .filter(({ state }) => state === 'up')
+    .sort((a, b) => b.stateSinceMs - a.stateSinceMs);
+  const unstableMs = (newest?.stateSinceMs ?? 0) + stableMs - figures.wallMs;
+  if (unstableMs > 0)
+    return `node ${newest?.id} to stay up for another ${formatDuration(unstableMs)} (setting spreadAfterMs)`;
+  const aborted = operations.findLast(
+    ({ state, endedMs }) => state !== 'done' && endedMs !== undefined,
+  );
+  const pauseMs = (aborted?.endedMs ?? -Infinity) + backoffMs - figures.wallMs;
+  if (pauseMs > 0)
+    return `${formatDuration(pauseMs)} to pass, because operation ${aborted?.id} ended as ${aborted?.state}`;
+  const running = operations.filter(({ state }) => state === 'running');
+  return running.length < getSetting(settings, 'spreadMax') ? undefined : findOpenWork(topology);
+}
+
+function findOpenWork(topology: Topology): string | undefined {
+  const operation = topology.operations.find(({ state }) => state === 'running');
+  if (operation !== undefined) return `operation ${operation.id} to end`;
+  const [migration] = listOpenMigrations(topology);
+  if (migration !== undefined) return `migration ${migration.id} to end`;
+  const pin = topology.pins.find(isPinInTransition);
+  return pin && `pin ${pin.slot} to finish ${pin.state}`;
+}
+
+/** Below cluster level 6, only the balancer acts, and its reasons cannot be recorded. */
+export function toCommand(
+  { level }: Topology,
+  { what, reason, createChange }: ReadyAction,
+  nowMs: number,
+): MetaCommand {
+  const change = createChange(nowMs);
+  return hasFeature(level, 'autopilot')
+    ? { kind: 'automaticChange', change, what, reason, nowMs }
+    : change;
+}
+
+/** Lists the shards of which the rules need the figures of each slot. */
+export function listShardsNeedingSlots(cluster: MeasuredCluster): readonly ShardRecord[] {
+  if (getAutopilotMode(cluster.topology.settings) === 'off') return [];
+  return [...new Set([...listSplitCandidates(cluster), ...listBusyShards(cluster)])];
+}
+
+export function describePlan(plan: Plan): Omit<AutopilotStatus, 'problems'> {
+  const { what: nextAction = '', reason = '' } = plan.kind === 'idle' ? {} : plan;
+  return { nextAction, reason, waitingFor: plan.kind === 'ready' ? '' : plan.waitingFor };
+}
+
+export function listAutopilotProblems(cluster: MeasuredCluster): AutopilotProblem[] {
+  if (getAutopilotMode(cluster.topology.settings) === 'off') return [];
+  const flapping = cluster.figures.flappingNodes.map((id) => ({
+    kind: 'node_flapping',
+    subject: id,
+    text: `node ${id} keeps disconnecting and returning, so balancing and resharding wait`,
+    remedy: `Check its log, memory and network, or remove it with \`quorate node decommission ${id}\`.`,
+  }));
+  return [...flapping, ...listLargeSlotProblems(cluster), ...listBusySlotProblems(cluster)];
+}

@@ -1,0 +1,211 @@
+/**
+ * The autopilot's rules for replicas and leaders. No rule undoes an earlier one: a move for space
+ * keeps the spread over zones, and a move for equal counts also stays below the low watermark, while
+ * only the high one causes a move. The functions are pure.
+ */
+import type { NodeId } from '../../../raft/index.js';
+import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
+import {
+  findNode,
+  findRunningReplacement,
+  findShard,
+  getNodeZone,
+  metadataGroup,
+  type ShardRecord,
+  type Topology,
+} from '../../meta/topology/topology.js';
+import { nextReplicaMove, planLeaderMoves } from '../balancing.js';
+import { spreadMetadataOverZones } from '../metadata-members.js';
+import { getWaitingTimes } from './figures.js';
+import {
+  describeMissingRoom,
+  formatPercent,
+  type Action,
+  type ReadyAction,
+  type RuleInput,
+} from './rule.js';
+
+/**
+ * Raises shards to the setting `replicas`, but only if they can reach it: two replicas are less
+ * available than one.
+ */
+export function* addReplicas(input: RuleInput): Generator<Action> {
+  const { topology, figures, placement } = input;
+  const wanted = getSetting(topology.settings, 'replicas');
+  const isStable = (node: NodeId): boolean => !figures.flappingNodes.includes(node);
+  for (const shard of topology.shards) {
+    if (shard.replication >= wanted || !isMovable(input, shard)) continue;
+    const { others, bytes } = placement.describeReplica(shard);
+    const nodes = [...others];
+    while (nodes.length < wanted) {
+      const next = placement.chooseNode({ others: nodes, bytes }, isStable);
+      if (next === undefined) break;
+      nodes.push(next);
+    }
+    const node = nodes[others.length];
+    const cause = {
+      reason: `shard ${shard.id} has ${others.length} of the ${wanted} replicas that the setting replicas asks for`,
+      shards: [shard],
+    };
+    if (node === undefined || nodes.length < wanted) {
+      const waitingFor = `${wanted} hosts with free disk space: add nodes, or lower the setting replicas`;
+      yield { kind: 'waiting', what: `add replicas to shard ${shard.id}`, ...cause, waitingFor };
+    } else
+      yield {
+        kind: 'ready',
+        what: `add a replica of shard ${shard.id} on node ${node}`,
+        ...cause,
+        group: shard.id,
+        createChange: () => ({ kind: 'addReplica', shard: shard.id, node }),
+      };
+  }
+}
+
+export function* spreadMetadata({ topology, figures }: RuleInput): Generator<Action> {
+  const nodes = spreadMetadataOverZones(topology, figures);
+  if (nodes === undefined) return;
+  yield {
+    kind: 'ready',
+    what: `move the metadata group to nodes ${nodes.join(', ')}`,
+    reason: 'too many of its replicas share a zone',
+    shards: [],
+    group: metadataGroup,
+    createChange: () => ({ kind: 'setMetadata', nodes }),
+  };
+}
+
+/** Moves a replica to a zone that has fewer replicas of its shard. */
+export function* spreadOverZones(input: RuleInput): Generator<Action> {
+  const { topology, placement } = input;
+  const up = topology.nodes.filter(({ state }) => state === 'up');
+  const onePerZone = [...new Map(up.map((node) => [getNodeZone(node), node.id])).values()];
+  for (const shard of topology.shards)
+    // The preferred leader comes last, so that it stays if another replica can go instead.
+    for (const { node: from } of shard.replicas.toReversed()) {
+      const replica = placement.describeReplica(shard, from);
+      const sharing = placement.countInZone(from, replica.others);
+      const isBetter = (to: NodeId): boolean => placement.countInZone(to, replica.others) < sharing;
+      if (sharing === 0 || !onePerZone.some(isBetter) || !isMovable(input, shard)) continue;
+      const to = placement.chooseNode(
+        replica,
+        (id) => isBetter(id) && placement.allowsMove(replica, from, id),
+      );
+      const zone = findNode(topology, from)?.labels['zone'] ?? '';
+      const reason = `${sharing + 1} of its ${shard.replicas.length} replicas are in zone ${zone}`;
+      yield to === undefined
+        ? awaitRoom(input, shard, from, reason)
+        : moveReplica(shard, { from, to }, reason);
+    }
+}
+
+/** Moves the largest replica that fits elsewhere off the fullest disk above the high watermark. */
+export function* relieveDisks(input: RuleInput): Generator<Action> {
+  const { topology, figures, placement } = input;
+  const getBytes = (shard: number): number => figures.shards.get(shard)?.bytes ?? 0;
+  const { high } = placement.watermarks;
+  const full = topology.nodes.flatMap(({ id }) => {
+    const { sizeBytes = 0, freeBytes = 0 } = figures.nodes.get(id) ?? {};
+    const excess = sizeBytes - freeBytes - high * sizeBytes;
+    if (excess <= 0) return [];
+    const leaving = listShardsLeaving(input, id).reduce((sum, shard) => sum + getBytes(shard), 0);
+    return excess > leaving ? [{ from: id, usage: 1 - freeBytes / sizeBytes }] : [];
+  });
+  const withRoom = topology.nodes.filter(({ id }) => placement.hasRoom(id, 0));
+  for (const { from, usage } of full.sort((a, b) => b.usage - a.usage)) {
+    const reason = `the disk of node ${from} is ${formatPercent(usage)} full, and the limit is ${formatPercent(high)}`;
+    const shards = listShardsOn(topology, from).filter((shard) => isMovable(input, shard));
+    for (const shard of shards.sort((a, b) => getBytes(b.id) - getBytes(a.id))) {
+      const replica = placement.describeReplica(shard, from);
+      const fits = (id: NodeId): boolean => placement.allowsMove(replica, from, id);
+      // This test is much cheaper than ranking all nodes if most disks are full.
+      const to = withRoom.some(({ id }) => fits(id))
+        ? placement.chooseNode(replica, fits)
+        : undefined;
+      yield to === undefined
+        ? awaitRoom(input, shard, from, reason)
+        : moveReplica(shard, { from, to }, reason);
+    }
+  }
+}
+
+/** Lists the shards that are leaving a node, or left so recently that their space may not be free yet. */
+function listShardsLeaving({ topology, figures }: RuleInput, node: NodeId): readonly number[] {
+  const sinceMs = figures.wallMs - getWaitingTimes(topology).stableMs;
+  return topology.operations.flatMap(({ state, replacement, endedMs = 0 }) => {
+    const isRecent = state === 'running' || (state === 'done' && endedMs > sinceMs);
+    return isRecent && replacement?.from.node === node ? [replacement.shard] : [];
+  });
+}
+
+export function* balanceReplicaCounts(input: RuleInput): Generator<Action> {
+  const { topology, placement } = input;
+  // Spreading shards that still await their copies would only add disks whose loss destroys data.
+  const replicationMin =
+    getAutopilotMode(topology.settings) === 'on' ? getSetting(topology.settings, 'replicas') : 0;
+  const mayMove = (shard: ShardRecord): boolean =>
+    !input.isHeld(shard) && (shard.replication > 1 || shard.replication >= replicationMin);
+  const move = nextReplicaMove(topology, placement, mayMove);
+  const shard = move && findShard(topology, move.shard);
+  if (move === undefined || shard === undefined) return;
+  const [more, fewer] = [move.from, move.to].map((node) => listShardsOn(topology, node).length);
+  yield moveReplica(
+    shard,
+    move,
+    `node ${move.from} has ${more} replicas, and node ${move.to} has ${fewer}`,
+  );
+}
+
+export function* balanceLeaderCounts({ topology, isHeld }: RuleInput): Generator<Action> {
+  const leaders = planLeaderMoves(topology, isHeld);
+  const [first] = leaders;
+  if (first === undefined) return;
+  yield {
+    kind: 'ready',
+    what:
+      leaders.length === 1
+        ? `let node ${first.node} lead shard ${first.shard}`
+        : `give ${leaders.length} shards another leader`,
+    reason: 'some nodes lead more than their share',
+    shards: leaders.flatMap(({ shard }) => findShard(topology, shard) ?? []),
+    createChange: () => ({ kind: 'setLeaders', leaders }),
+  };
+}
+
+function moveReplica(
+  shard: ShardRecord,
+  { from, to }: { readonly from: NodeId; readonly to: NodeId },
+  reason: string,
+): ReadyAction {
+  return {
+    kind: 'ready',
+    what: `move shard ${shard.id} from node ${from} to node ${to}`,
+    reason,
+    shards: [shard],
+    group: shard.id,
+    createChange: (nowMs) => ({ kind: 'replaceReplica', shard: shard.id, from, to, nowMs }),
+  };
+}
+
+function awaitRoom(
+  { placement }: RuleInput,
+  shard: ShardRecord,
+  from: NodeId,
+  reason: string,
+): Action {
+  const what = `move shard ${shard.id} off node ${from}`;
+  return {
+    kind: 'waiting',
+    what,
+    reason,
+    shards: [shard],
+    waitingFor: describeMissingRoom(placement),
+  };
+}
+
+function isMovable({ topology, isHeld }: RuleInput, shard: ShardRecord): boolean {
+  return !isHeld(shard) && findRunningReplacement(topology, shard.id) === undefined;
+}
+
+function listShardsOn({ shards }: Topology, id: NodeId): readonly ShardRecord[] {
+  return shards.filter(({ replicas }) => replicas.some(({ node }) => node === id));
+}

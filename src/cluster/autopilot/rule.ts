@@ -1,0 +1,58 @@
+/** What the rules of the autopilot receive and return. */
+import type { GroupId } from '../../../raft/index.js';
+import type { CommandOf } from '../../meta/commands/schema.js';
+import type { Placement } from '../../meta/topology/placement.js';
+import type { ShardRecord, Topology } from '../../meta/topology/topology.js';
+import type { ClusterFigures } from './figures.js';
+
+export interface MeasuredCluster {
+  readonly topology: Topology;
+  readonly figures: ClusterFigures;
+}
+
+export interface RuleInput extends MeasuredCluster {
+  /** All rules share this placement, so none may count a replica in it. */
+  readonly placement: Placement;
+  /** Returns true if the rule must leave a shard alone, because an operator has changed it recently. */
+  readonly isHeld: (shard: ShardRecord) => boolean;
+}
+
+interface ActionDescription {
+  /** What happens, such as 'split shard 3'. */
+  readonly what: string;
+  /** Why it happens, with the figures. */
+  readonly reason: string;
+  /** The shards of which the action may override a manual change. */
+  readonly shards: readonly ShardRecord[];
+}
+
+export interface ReadyAction extends ActionDescription {
+  readonly kind: 'ready';
+  /** The group whose members change. It must first have finished its previous change. */
+  readonly group?: GroupId;
+  readonly createChange: (nowMs: number) => CommandOf<'automaticChange'>['change'];
+}
+
+export interface WaitingAction extends ActionDescription {
+  readonly kind: 'waiting';
+  /** What must happen first, as words that follow 'waits for'. */
+  readonly waitingFor: string;
+}
+
+export type Action = ReadyAction | WaitingAction;
+
+export const formatPercent = (share: number): string => `${Math.round(100 * share)} %`;
+
+/** Returns the first action that is ready, or else the first that waits. Later ones are not computed. */
+export function preferReady(actions: Iterable<Action>): Action | undefined {
+  let waiting: Action | undefined;
+  for (const action of actions) {
+    if (action.kind === 'ready') return action;
+    waiting ??= action;
+  }
+  return waiting;
+}
+
+export function describeMissingRoom({ watermarks }: Placement): string {
+  return `disks that keep twice their reserve free and stay below ${formatPercent(watermarks.low)}: add nodes or disk space`;
+}

@@ -1,0 +1,224 @@
+/**
+ * The autopilot's rules for splits and merges. With S as the setting `shardMibMax`, both parts of a
+ * split for size get at least S/4, and the result of a merge stays below S/4. Splits raise the number
+ * of shards to that of the nodes, and merges lower it only to twice that. So the rules never undo
+ * each other (D372). Pins stay where the operator put them. The functions are pure.
+ */
+import type { AutopilotProblem } from '../../../proto/messages.js';
+import { MiB } from '../../bytes.js';
+import { Placement } from '../../meta/topology/placement.js';
+import { getSetting } from '../../meta/topology/settings.js';
+import type { ShardRecord, Topology } from '../../meta/topology/topology.js';
+import { formatBytes, formatDuration } from '../../overview/format.js';
+import { describeSlot } from '../../overview/large-slots.js';
+import { slotCount } from '../../slots/slot.js';
+import { listShardSpans } from '../../slots/slot-map.js';
+import { countSlots, iterateSlots, type SlotSpan } from '../../slots/slot-spans.js';
+import { divideSlots, sortHeaviestFirst, sumWeights } from '../../slots/slot-weights.js';
+import type { ShardFigures } from './figures.js';
+import { describeMissingRoom, type Action, type MeasuredCluster, type RuleInput } from './rule.js';
+
+export interface MeasuredShard extends ShardFigures {
+  readonly shard: ShardRecord;
+}
+
+/** The slots that a split moves. */
+interface Half {
+  readonly slots: readonly SlotSpan[];
+  readonly bytes: number;
+  /** The size of the whole shard, without the slots that it has handed over but not yet deleted. */
+  readonly shardBytes: number;
+}
+
+export function getShardBytesMax({ settings }: Topology): number {
+  return getSetting(settings, 'shardMibMax') * MiB;
+}
+
+export function listSmallestFirst({
+  topology,
+  figures,
+}: MeasuredCluster): readonly MeasuredShard[] {
+  return topology.shards
+    .flatMap((shard) => {
+      const measured = figures.shards.get(shard.id);
+      return measured === undefined ? [] : [{ shard, ...measured }];
+    })
+    .sort((a, b) => a.bytes - b.bytes || a.slotCount - b.slotCount);
+}
+
+/** Lists the shards that the rules may split, and whose slots must therefore be measured. */
+export function listSplitCandidates(cluster: MeasuredCluster): readonly ShardRecord[] {
+  const forCount = chooseShardForIdleNode(cluster);
+  return [...listOversized(cluster), ...(forCount === undefined ? [] : [forCount])];
+}
+
+function listOversized(cluster: MeasuredCluster): readonly ShardRecord[] {
+  const bytesMax = getShardBytesMax(cluster.topology);
+  return listSmallestFirst(cluster)
+    .filter(({ bytes }) => bytes > bytesMax)
+    .map(({ shard }) => shard)
+    .reverse();
+}
+
+export function* splitLargeShards(input: RuleInput): Generator<Action> {
+  const bytesMax = getShardBytesMax(input.topology);
+  let failedBytes = Infinity;
+  for (const shard of listOversized(input)) {
+    const half = input.isHeld(shard) ? undefined : chooseHalf(input, shard);
+    if (half === undefined || half.shardBytes <= bytesMax || half.bytes < bytesMax / 4) continue;
+    // Placing is costly, so after a shard has found no room, only much smaller ones are tried.
+    if (half.bytes > failedBytes / 2) continue;
+    failedBytes = half.bytes;
+    const reason = `it holds ${formatBytes(half.shardBytes)}, and the limit is ${formatBytes(bytesMax)}`;
+    yield splitShard(input, shard, half, { reason, shards: [shard] });
+  }
+}
+
+/** Splits shards until every node can lead one. This would undo a manual merge of any shard. */
+export function* splitForIdleNodes(input: RuleInput): Generator<Action> {
+  const { topology, isHeld } = input;
+  const shard = chooseShardForIdleNode(input);
+  const half = shard && chooseHalf(input, shard);
+  if (shard === undefined || half === undefined || topology.shards.some(isHeld)) return;
+  const reason = `there are fewer shards than the ${countUpNodes(topology)} nodes, so not every node can lead one`;
+  yield splitShard(input, shard, half, { reason, shards: topology.shards });
+}
+
+/** Chooses the largest shard among those with enough slots, because a few huge slots divide badly. */
+function chooseShardForIdleNode(cluster: MeasuredCluster): ShardRecord | undefined {
+  const serving = listSmallestFirst(cluster).filter((each) => each.slotCount > 0);
+  if (serving.length >= countUpNodes(cluster.topology)) return undefined;
+  return serving.findLast((each) => each.slotCount >= Math.floor(slotCount / serving.length))
+    ?.shard;
+}
+
+function chooseHalf({ topology, figures }: MeasuredCluster, { id }: ShardRecord): Half | undefined {
+  const sizes = figures.slots.get(id)?.sizes;
+  if (sizes === undefined) return undefined;
+  const spans = listShardSpans(topology.slots, id);
+  const [slots = []] = countSlots(spans) < 2 ? [] : divideSlots(spans, sizes, 2);
+  return {
+    slots,
+    bytes: sumWeights(iterateSlots(slots), sizes),
+    shardBytes: sumWeights(sizes.keys(), sizes),
+  };
+}
+
+/** Reuses a shard without slots if there is one, because a failed split leaves its new shard behind. */
+function splitShard(
+  input: RuleInput,
+  { id, replication }: ShardRecord,
+  { slots, bytes }: Half,
+  cause: Pick<Action, 'reason' | 'shards'>,
+): Action {
+  const { topology, figures, placement } = input;
+  const empty = topology.shards.find(
+    (shard) =>
+      figures.shards.get(shard.id)?.slotCount === 0 &&
+      shard.replication >= replication &&
+      isFree(input, shard) &&
+      hasRoom(input, shard, bytes),
+  );
+  const what = `split shard ${id}, and move ${formatBytes(bytes)} to shard ${empty?.id ?? topology.next.shard}`;
+  if (empty !== undefined) {
+    const moves = [{ slots, source: id, target: empty.id }];
+    return {
+      kind: 'ready',
+      what,
+      reason: cause.reason,
+      shards: [...cause.shards, empty],
+      createChange: (nowMs) => ({ kind: 'startMigrations', moves, nowMs }),
+    };
+  }
+  const nodes = Placement.fromTopology(topology, figures).placeShard(replication, bytes);
+  if (nodes.length < replication || !nodes.every((node) => placement.hasRoom(node, bytes)))
+    return {
+      kind: 'waiting',
+      what: `split shard ${id}`,
+      ...cause,
+      waitingFor: describeMissingRoom(placement),
+    };
+  const split = {
+    kind: 'splitShard',
+    shard: id,
+    into: 2,
+    shares: [slots],
+    placement: [nodes],
+  } as const;
+  return { kind: 'ready', what, ...cause, createChange: (nowMs) => ({ ...split, nowMs }) };
+}
+
+/** Merges the smallest shard into the next smallest that has room, and at least as many replicas. */
+export function* mergeSmallShards(input: RuleInput): Generator<Action> {
+  const { topology, figures } = input;
+  const { settings, shards } = topology;
+  // Nodes that are down count, because their return must not cause a split.
+  const nodeCount = topology.nodes.filter(({ state }) => state !== 'removed').length;
+  if (shards.length <= Math.max(getSetting(settings, 'shardsMin'), 2 * nodeCount)) return;
+  const bytesMax = getShardBytesMax(topology) / 4;
+  const small = listSmallestFirst(input).filter(
+    ({ shard, bytes }) => bytes < bytesMax && isFree(input, shard),
+  );
+  const replication = small.reduce(
+    (least, { shard }) => Math.min(least, shard.replication),
+    Infinity,
+  );
+  const source = small.find(({ shard }) => shard.replication === replication);
+  const target =
+    source && small.find((each) => each !== source && hasRoom(input, each.shard, source.bytes));
+  if (source === undefined || target === undefined || source.bytes + target.bytes >= bytesMax)
+    return;
+  const description = {
+    what: `merge shard ${source.shard.id} into shard ${target.shard.id}`,
+    reason: `together they hold ${formatBytes(source.bytes + target.bytes)}, which is less than ${formatBytes(bytesMax)}`,
+    shards: [source.shard, target.shard],
+  };
+  const leftMs = getSetting(settings, 'mergeAfterMs') - figures.calmMs;
+  const merge = { kind: 'mergeShard', shard: source.shard.id, into: [target.shard.id] } as const;
+  yield leftMs > 0
+    ? {
+        kind: 'waiting',
+        ...description,
+        waitingFor: `another ${formatDuration(leftMs)} without a busy node (setting mergeAfterMs)`,
+      }
+    : { kind: 'ready', ...description, createChange: (nowMs) => ({ ...merge, nowMs }) };
+}
+
+/** Reports each shard that is too large, and that no split would make much smaller. */
+export function listLargeSlotProblems(cluster: MeasuredCluster): AutopilotProblem[] {
+  const bytesMax = getShardBytesMax(cluster.topology);
+  return listOversized(cluster).flatMap((shard) => {
+    const sizes = cluster.figures.slots.get(shard.id)?.sizes ?? new Map<number, number>();
+    const half = chooseHalf(cluster, shard);
+    if (half === undefined || half.shardBytes <= bytesMax || half.bytes >= bytesMax / 4) return [];
+    const [slot = 0] = sortHeaviestFirst(sizes.keys(), sizes);
+    return {
+      kind: 'slot_too_large',
+      subject: shard.id,
+      text: `shard ${shard.id} exceeds ${formatBytes(bytesMax)} and cannot be split: ${describeSlot(slot)} holds ${formatBytes(sizes.get(slot) ?? 0)}`,
+      remedy:
+        'A slot cannot be divided. Spread its keys over more hash tags or databases, or accept larger shards with ' +
+        '`quorate cluster settings shardMibMax`.',
+    };
+  });
+}
+
+/** Returns true if a shard may be merged or receive slots: it has no pin and no recent manual change. */
+export function isFree({ topology, isHeld }: RuleInput, shard: ShardRecord): boolean {
+  return (
+    !isHeld(shard) &&
+    !topology.pins.some((pin) => pin.shard === shard.id || pin.target === shard.id)
+  );
+}
+
+export function hasRoom(
+  { placement }: RuleInput,
+  { replicas }: ShardRecord,
+  bytes: number,
+): boolean {
+  return replicas.every(({ node }) => placement.hasRoom(node, bytes));
+}
+
+function countUpNodes({ nodes }: Topology): number {
+  return nodes.filter(({ state }) => state === 'up').length;
+}

@@ -1,0 +1,58 @@
+/**
+ * Records who changed the layout. `manualChange` marks the shards that an operator has touched, so
+ * that the autopilot leaves them alone for a while. `automaticChange` lists an action of the
+ * autopilot among the operations, with its reason. Each wraps an ordinary command, whose effect the
+ * functions here receive.
+ */
+import type { ManualChanges, Topology } from '../topology/topology.js';
+import type { CommandEffect } from './effect.js';
+import { startOperation } from './operations.js';
+import type { CommandOf } from './schema.js';
+
+export function recordManualChange(
+  before: Topology,
+  effect: CommandEffect,
+  { nowMs }: CommandOf<'manualChange'>,
+): CommandEffect {
+  if (effect.kind !== 'changed') return effect;
+  const after = effect.topology;
+  const started = after.migrations.filter(({ id }) => id >= before.next.migration);
+  const migrating = new Set(started.flatMap(({ source, target }) => [source, target]));
+  const untouched = new Set(before.shards);
+  const shards = after.shards.map((shard) => {
+    const isNew = shard.id >= before.next.shard;
+    // The operator chooses the number of a new shard's replicas, but not their nodes.
+    const hasChosenReplicas = isNew
+      ? before.shards.every(({ replication }) => replication > shard.replication)
+      : !untouched.has(shard);
+    const hasChosenSlots = isNew || migrating.has(shard.id);
+    if (!hasChosenReplicas && !hasChosenSlots) return shard;
+    const manual: ManualChanges = {
+      replicasMs: hasChosenReplicas ? nowMs : (shard.manual?.replicasMs ?? 0),
+      slotsMs: hasChosenSlots ? nowMs : (shard.manual?.slotsMs ?? 0),
+    };
+    return { ...shard, manual };
+  });
+  return { ...effect, topology: { ...after, shards } };
+}
+
+export function recordAutomaticChange(
+  effect: CommandEffect,
+  { change, what, reason, nowMs }: CommandOf<'automaticChange'>,
+): CommandEffect {
+  if (effect.kind !== 'changed') return effect;
+  const { topology, issued } = effect;
+  const { operation, migrations } = issued;
+  if (operation !== undefined) {
+    const operations = topology.operations.map((each) =>
+      each.id === operation ? { ...each, what, reason } : each,
+    );
+    return { ...effect, topology: { ...topology, operations } };
+  }
+  const fields = { kind: change.kind, what, reason };
+  const started =
+    migrations === undefined
+      ? startOperation(topology, fields, nowMs, 'the topology has changed')
+      : startOperation(topology, { ...fields, migrations }, nowMs);
+  return { ...effect, topology: started.topology };
+}

@@ -1,0 +1,109 @@
+/**
+ * Chooses slots by their weight, which is their size or their rate of operations. Hashing gives
+ * most slots about the same weight, but a hash tag or a numbered database can make one slot heavier
+ * than all others together, and a slot cannot be divided. The functions are pure.
+ */
+import { KiB } from '../bytes.js';
+import type { Slot } from './slot.js';
+import { iterateSlots, slotsToSpans, splitSlotsEvenly, type SlotSpan } from './slot-spans.js';
+
+/** A weight for each slot. A missing slot weighs 0. */
+export type SlotWeights = ReadonlyMap<number, number>;
+
+/** A slot is heavy if it takes more than this share of a budget. */
+const heavyShare = 0.05;
+/** Equal numbers of slots count as equal in size if they differ by at most this share. */
+export const sizeTolerance = 0.1;
+/** A smaller difference says nothing about how the data will grow. */
+export const negligibleBytes = 128 * KiB;
+
+export function sumWeights(slots: Iterable<number>, weights: SlotWeights): number {
+  let sum = 0;
+  for (const slot of slots) sum += weights.get(slot) ?? 0;
+  return sum;
+}
+
+export function sortHeaviestFirst<S extends number>(slots: Iterable<S>, weights: SlotWeights): S[] {
+  return [...slots].sort((a, b) => (weights.get(b) ?? 0) - (weights.get(a) ?? 0));
+}
+
+export function toSortedSpans(slots: readonly Slot[]): readonly SlotSpan[] {
+  return slotsToSpans(slots.toSorted((a, b) => a - b));
+}
+
+export interface Budget {
+  readonly weights: SlotWeights;
+  readonly total: number;
+}
+
+interface PickOptions {
+  /** A second budget that the chosen slots must not exceed. */
+  readonly limit?: Budget;
+  /** Up to this many slots are chosen even if they weigh little or nothing. */
+  readonly count?: number;
+}
+
+/**
+ * Picks slots that fill the budget without exceeding it: first the heavy ones that fit, heaviest
+ * first, and then the light ones from the end of the list, so that they form few ranges.
+ */
+export function pickSlots(
+  slots: readonly Slot[],
+  budget: Budget,
+  { limit = budget, count = 0 }: PickOptions = {},
+): readonly Slot[] {
+  const weigh = (slot: number): number => budget.weights.get(slot) ?? 0;
+  let [budgetLeft, limitLeft] = [budget.total, limit.total];
+  const tryTake = (slot: Slot): boolean => {
+    const cost = limit.weights.get(slot) ?? 0;
+    if (weigh(slot) > budgetLeft || cost > limitLeft) return false;
+    budgetLeft -= weigh(slot);
+    limitLeft -= cost;
+    return true;
+  };
+  const isHeavy = (slot: Slot): boolean => weigh(slot) > heavyShare * budget.total;
+  const heavy = sortHeaviestFirst(slots.filter(isHeavy), budget.weights).filter(tryTake);
+  const light: Slot[] = [];
+  for (const slot of slots.toReversed()) {
+    if (isHeavy(slot)) continue;
+    if (!tryTake(slot)) break;
+    light.push(slot);
+  }
+  const isWorthMoving = sumWeights(light, budget.weights) >= heavyShare * budget.total;
+  const useful = isWorthMoving ? light.findLastIndex((slot) => weigh(slot) > 0) + 1 : 0;
+  return [...heavy, ...light.slice(0, Math.max(useful, count - heavy.length))];
+}
+
+/**
+ * Divides at least `parts` slots into that many parts of similar size, and returns all but the part
+ * that stays. Equal numbers of slots are preferred, because they also grow equally. Otherwise the
+ * largest slot stays, so that it is not copied.
+ */
+export function divideSlots(
+  spans: readonly SlotSpan[],
+  sizes: SlotWeights,
+  parts: number,
+): readonly (readonly SlotSpan[])[] {
+  const slots = [...iterateSlots(spans)];
+  const share = sumWeights(slots, sizes) / parts;
+  const even = splitSlotsEvenly(spans, parts);
+  const tolerance = Math.max(sizeTolerance * share, negligibleBytes);
+  if (even.every((part) => Math.abs(sumWeights(iterateSlots(part), sizes) - share) <= tolerance))
+    return even.slice(1);
+  const [largest = 0] = sortHeaviestFirst(slots, sizes);
+  let movable = slots.filter((slot) => slot !== largest);
+  const moved: (readonly SlotSpan[])[] = [];
+  for (let left = parts - 1; left > 0; left--) {
+    const bytes = sumWeights(movable, sizes);
+    const total = Math.min(bytes / left, (bytes + (sizes.get(largest) ?? 0)) / (left + 1));
+    const count = Math.floor(slots.length / parts);
+    const picked = pickSlots(movable, { weights: sizes, total }, { count });
+    // This part and each later one must get at least one slot.
+    const part = new Set(
+      picked.length === 0 ? movable.slice(-1) : picked.slice(0, movable.length - left + 1),
+    );
+    moved.unshift(toSortedSpans([...part]));
+    movable = movable.filter((slot) => !part.has(slot));
+  }
+  return moved;
+}

@@ -1,0 +1,158 @@
+import { expect } from 'chai';
+import {
+  GiB,
+  nodeCapacity,
+  type ModelCluster,
+} from '../../../scripts/bench/autopilot/model-cluster.js';
+import { listAutopilotProblems, planNextAction } from '../../../src/cluster/autopilot/plan.js';
+import { getDatabaseSlot } from '../../../src/slots/databases.js';
+import { slotCount } from '../../../src/slots/slot.js';
+import { createModel, describeNext, hourMs, minuteMs, takeActions } from './models.js';
+
+const listGib = (cluster: ModelCluster): number[] =>
+  Array.from(cluster.measure().shards.values(), ({ bytes }) => Math.round(bytes / GiB));
+
+const listProblems = (cluster: ModelCluster): string[] =>
+  listAutopilotProblems({ topology: cluster.topology, figures: cluster.measure() }).map(
+    ({ text }) => text,
+  );
+
+function createSingleShard(gib: number, settings = {}): ModelCluster {
+  const cluster = createModel('a', settings, 1);
+  cluster.slotBytes.fill((gib * GiB) / slotCount);
+  return cluster;
+}
+
+describe('automatic splits and merges', () => {
+  it('splits by size, and merges only shards that stay far from the limit', () => {
+    const cluster = createSingleShard(20);
+    cluster.settle();
+    expect(listGib(cluster)).to.deep.equal([5, 5, 5, 5]);
+    expect(takeActions(cluster)[0]).to.equal(
+      'split shard 1, and move 10.0 GiB to shard 2: it holds 20.0 GiB, and the limit is 8.0 GiB',
+    );
+    cluster.slotBytes.fill((5 * GiB) / slotCount);
+    cluster.settle();
+    expect(takeActions(cluster)).to.deep.equal([]);
+    cluster.slotBytes.fill(0);
+    cluster.settle();
+    expect(cluster.topology.shards, 'two for each node').to.have.length(2);
+  });
+
+  it('neither acts nor advises in the mode off', () => {
+    const cluster = createSingleShard(20, { autopilot: 0 });
+    cluster.settle();
+    expect(cluster.plan).to.deep.equal({ kind: 'idle', waitingFor: '' });
+    expect(listGib(cluster)).to.deep.equal([20]);
+  });
+
+  it('gives every node a shard to lead', () => {
+    const cluster = createModel('abcab', {}, 2);
+    cluster.settle();
+    expect(cluster.topology.shards.map(({ replicas }) => replicas[0]?.node)).to.have.members([
+      1, 2, 3, 4, 5,
+    ]);
+  });
+
+  it('keeps the initial number of shards', () => {
+    const cluster = createModel('a', {}, 16);
+    cluster.settle();
+    expect(cluster.actions).to.deep.equal([]);
+  });
+
+  it('moves the other slots away from a huge one, and then names it', () => {
+    const cluster = createSingleShard(3);
+    cluster.slotBytes[getDatabaseSlot(1)] = 20 * GiB;
+    cluster.settle();
+    expect(listGib(cluster)).to.deep.equal([20, 3]);
+    expect(listProblems(cluster)).to.deep.equal([
+      `shard 1 exceeds 8.0 GiB and cannot be split: slot ${getDatabaseSlot(1)} (Redis database 1) holds 20.0 GiB`,
+    ]);
+  });
+
+  it('separates two large slots, even if small ones come first', () => {
+    const cluster = createSingleShard(0.1);
+    cluster.slotBytes.fill(5 * GiB, 0, 2);
+    cluster.settle();
+    expect(listGib(cluster)).to.deep.equal([5, 5]);
+  });
+
+  it('waits an hour after a failed split, and then reuses the shard that it left behind', () => {
+    const cluster = createSingleShard(10);
+    cluster.step(hourMs);
+    cluster.submit({ kind: 'failMigration', id: 1, reason: 'no progress' });
+    cluster.step(1000);
+    expect(describeNext(cluster)).to.contain(
+      'waits for 60 min to pass, because operation 1 ended as failed',
+    );
+    expect(cluster.settle()).to.be.above(hourMs);
+    expect(listGib(cluster)).to.deep.equal([5, 5]);
+  });
+
+  it('does not split onto disks without room', () => {
+    const cluster = createSingleShard(10);
+    cluster.nodes.set(1, { diskBytes: 20 * GiB });
+    cluster.settle();
+    expect(describeNext(cluster)).to.match(
+      /^split shard 1: .* below 70 %: add nodes or disk space$/,
+    );
+  });
+
+  it('does not act on figures from before a migration, or during a restore', () => {
+    const cluster = createSingleShard(10);
+    const stale = cluster.measure();
+    cluster.settle();
+    const plan = planNextAction(cluster.topology, { ...stale, wallMs: cluster.nowMs });
+    expect(plan).to.deep.equal({ kind: 'idle', waitingFor: 'current figures of shard 1' });
+  });
+
+  it('holds a manual split, and never merges a shard with a pin', () => {
+    const cluster = createSingleShard(0);
+    const { nowMs } = cluster;
+    cluster.submit({ kind: 'splitShard', shard: 1, into: 4, nowMs });
+    cluster.settle(hourMs);
+    expect(describeNext(cluster)).to.match(/^merge .* overrides a manual change/);
+    for (const shard of [1, 2, 3]) {
+      cluster.submit({ kind: 'pinKeys', key: btoa(`hot${shard}`), isPrefix: false, shard, nowMs });
+      cluster.submit({ kind: 'pinFilled', slot: slotCount + shard - 1, nowMs });
+    }
+    cluster.settle();
+    expect(cluster.plan).to.deep.equal({ kind: 'idle', waitingFor: '' });
+    expect(cluster.topology.shards).to.have.length(4);
+  });
+});
+
+describe('automatic moves for load', () => {
+  it('moves half of the hot slots off a busy node, once the load has lasted', () => {
+    const cluster = createModel('abc', {}, 3);
+    cluster.slotRates.fill(nodeCapacity / 10, 0, 8);
+    cluster.step(20 * minuteMs);
+    expect(describeNext(cluster)).to.contain('waits for the load to last another 10 min');
+    cluster.settle();
+    expect(
+      Array.from(cluster.measure().nodes.values(), ({ utilization }) => utilization),
+    ).to.have.members([0.4, 0.4, 0]);
+    expect(cluster.topology.migrations.map(({ moved }) => moved)).to.deep.equal([4]);
+  });
+
+  it('names a single hot slot instead of passing it around, and merges nothing meanwhile', () => {
+    const cluster = createModel('abc', { shardsMin: 1 });
+    cluster.slotRates[7] = 0.9 * nodeCapacity;
+    cluster.settle();
+    expect(cluster.actions).to.deep.equal([]);
+    expect(listProblems(cluster)).to.deep.equal([
+      'shard 1: slot 7 keeps node 1 busy with 9,000 operations a second',
+    ]);
+    expect(describeNext(cluster)).to.match(/^merge .*without a busy node/);
+  });
+
+  it('follows a wandering hot spot at most 12 times a day', () => {
+    const cluster = createModel('abc', {}, 3);
+    for (let hour = 0; hour < 20; hour++) {
+      cluster.slotRates.fill(0).fill(nodeCapacity / 10, 8 * hour, 8 * hour + 8);
+      cluster.step(hourMs);
+      cluster.step(1000);
+    }
+    expect(takeActions(cluster)).to.have.length(12);
+  });
+});
