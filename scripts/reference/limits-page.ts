@@ -376,7 +376,11 @@ const cluster: readonly Row[] = [
     rejected,
   ],
   ['replicas per shard', count(replicationMax), rejected],
-  ['data per shard', `${shardGibMax} GiB, as advice`, '`cluster status` recommends a split'],
+  [
+    'data per shard',
+    'the setting `shardMibMax`',
+    `The autopilot splits the shard. Unless it is on, \`cluster status\` warns above ${shardGibMax} GiB`,
+  ],
   ['shards that one split produces', count(splitShardsMax), rejected],
   ['unfinished migrations', count(openMigrationsMax), rejected],
   ['changes that a paused migration records', count(pausedChangesMax), 'The migration fails'],

@@ -86,14 +86,18 @@ export function planNextAction(topology: Topology, figures: ClusterFigures | und
   return plan;
 }
 
-/** Yields the best action of each rule, in the order of the rules. */
+/**
+ * Yields the best action of each rule, in the order of the rules. Actions whose own rule makes them
+ * wait come last, because a lack of hosts or disks may last, and would hide all other advice.
+ */
 function* listActions(cluster: MeasuredCluster): Generator<Action> {
   const { topology, figures } = cluster;
   const mode = getAutopilotMode(topology.settings);
   const placement = Placement.fromTopology(topology, figures);
+  const blocked: Action[] = [];
   for (const rule of rules) {
     if (mode === 'off' && rule.isBalancer !== true) continue;
-    if (rule.undoes === 'slotsMs' && findOpenWork(topology) !== undefined) return;
+    if (rule.undoes === 'slotsMs' && findOpenWork(topology) !== undefined) break;
     const isHeld = (shard: ShardRecord): boolean =>
       getHoldLeftMs(topology, shard.manual?.[rule.undoes], figures.wallMs) > 0;
     const choose = (skips: typeof isHeld): Action | undefined =>
@@ -101,8 +105,10 @@ function* listActions(cluster: MeasuredCluster): Generator<Action> {
     // An action on a held shard is announced now, and starts when the hold ends (D373).
     const action =
       choose(isHeld) ?? (topology.shards.some(isHeld) ? choose(() => false) : undefined);
-    if (action !== undefined) yield addConditions(cluster, rule, action);
+    if (action?.kind === 'ready') yield addConditions(cluster, rule, action);
+    else if (action !== undefined) blocked.push(addConditions(cluster, rule, action));
   }
+  yield* blocked;
 }
 
 /** Makes an action wait if it may not start yet, and says if it overrides a manual change. */

@@ -4,6 +4,7 @@
  * only the high one causes a move. The functions are pure.
  */
 import type { NodeId } from '../../../raft/index.js';
+import { Placement } from '../../meta/topology/placement.js';
 import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
 import {
   findNode,
@@ -144,15 +145,15 @@ export function* balanceReplicaCounts(input: RuleInput): Generator<Action> {
     getAutopilotMode(topology.settings) === 'on' ? getSetting(topology.settings, 'replicas') : 0;
   const mayMove = (shard: ShardRecord): boolean =>
     !input.isHeld(shard) && (shard.replication > 1 || shard.replication >= replicationMin);
-  const move = nextReplicaMove(topology, placement, mayMove);
+  const fitting = nextReplicaMove(topology, placement, mayMove);
+  const move = fitting ?? nextReplicaMove(topology, Placement.fromTopology(topology), mayMove);
   const shard = move && findShard(topology, move.shard);
   if (move === undefined || shard === undefined) return;
   const [more, fewer] = [move.from, move.to].map((node) => listShardsOn(topology, node).length);
-  yield moveReplica(
-    shard,
-    move,
-    `node ${move.from} has ${more} replicas, and node ${move.to} has ${fewer}`,
-  );
+  const reason = `node ${move.from} has ${more} replicas, and node ${move.to} has ${fewer}`;
+  yield fitting === undefined
+    ? awaitRoom(input, shard, move.from, reason)
+    : moveReplica(shard, move, reason);
 }
 
 export function* balanceLeaderCounts({ topology, isHeld }: RuleInput): Generator<Action> {

@@ -133,6 +133,7 @@ describe('placement by disk space', () => {
     cluster.addNode({ diskBytes: 100 * GiB, foreignBytes: 62 * GiB });
     cluster.settle();
     expect(countReplicas(cluster)[4]).to.equal(1);
+    expect(describeNext(cluster)).to.match(/node 5 has 1; waits for disks/);
   });
 
   it('moves just enough replicas off a filling disk, and none back', () => {

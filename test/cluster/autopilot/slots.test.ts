@@ -46,6 +46,12 @@ describe('automatic splits and merges', () => {
     expect(listGib(cluster)).to.deep.equal([20]);
   });
 
+  it('advises a split, although an earlier rule waits for more hosts', () => {
+    expect(describeNext(createSingleShard(20, { autopilot: 1, replicas: 3 }))).to.match(
+      /^split shard 1/,
+    );
+  });
+
   it('gives every node a shard to lead', () => {
     const cluster = createModel('abcab', {}, 2);
     cluster.settle();
