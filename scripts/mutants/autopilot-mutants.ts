@@ -25,7 +25,7 @@ export const autopilotMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'balancer-ignores-zones',
     breaks: 'The balancer breaks a layout that survives the loss of a zone (D371)',
     file: 'src/meta/topology/placement.ts',
-    find: 'from !== to && keepsSpread && ',
+    find: 'from !== to && this.keepsSpread(replica, from, to) && ',
     replace: 'from !== to && ',
     checks: [replicaTests],
   },

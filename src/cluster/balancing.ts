@@ -13,7 +13,12 @@ import { balanceLeaders } from '../meta/topology/leader-balancing.js';
 import { listOpenMigrations } from '../meta/topology/migrations.js';
 import { Placement } from '../meta/topology/placement.js';
 import { getAutopilotMode, getSetting } from '../meta/topology/settings.js';
-import { type NodeRecord, type ShardRecord, type Topology } from '../meta/topology/topology.js';
+import {
+  type ManualChanges,
+  type NodeRecord,
+  type ShardRecord,
+  type Topology,
+} from '../meta/topology/topology.js';
 
 export interface ReplicaMove {
   readonly shard: GroupId;
@@ -59,16 +64,21 @@ export function findBalancingObstacle(topology: Topology): string | undefined {
   return undefined;
 }
 
+/** Returns when an operator last made one of these kinds of changes to a shard, or 0 for never. */
+export function getLastManualChangeMs(
+  shard: ShardRecord | undefined,
+  kinds: readonly (keyof ManualChanges)[],
+): number {
+  const manual = shard?.manual;
+  return manual === undefined ? 0 : Math.max(...kinds.map((kind) => manual[kind]));
+}
+
 /**
  * Returns how much longer a manual change at `changedMs` keeps optional moves away from its shard.
- * With the autopilot off, the balancer keeps its released behaviour, and knows no such hold.
+ * While the autopilot is off, the balancer ignores manual changes, as it does in release 0.3.0.
  */
-export function getHoldLeftMs(
-  { settings }: Topology,
-  changedMs: number | undefined,
-  wallMs: number,
-): number {
-  if (changedMs === undefined || changedMs === 0 || getAutopilotMode(settings) === 'off') return 0;
+export function getHoldLeftMs({ settings }: Topology, changedMs: number, wallMs: number): number {
+  if (changedMs === 0 || getAutopilotMode(settings) === 'off') return 0;
   return Math.max(0, changedMs + getSetting(settings, 'manualHoldMs') - wallMs);
 }
 
@@ -115,8 +125,16 @@ export function nextReplicaMove(
     const candidates = donor.shards
       .filter((shard) => !moving.has(shard.id) && mayMove(shard))
       .map((shard) => ({ shard, replica: placement.describeReplica(shard, from) }));
+    // Unequal zones leave many lighter nodes that can take nothing, so each zone is checked only once.
+    const closedZones = new Set<string>();
     for (const receiver of lighter) {
-      const to = receiver.node.id;
+      const {
+        id: to,
+        labels: { zone = '' },
+      } = receiver.node;
+      if (zone !== '' && closedZones.has(zone)) continue;
+      if (!candidates.some(({ replica }) => placement.keepsSpread(replica, from, to)))
+        closedZones.add(zone);
       const movable = candidates.filter(({ replica }) => placement.allowsMove(replica, from, to));
       const shard = chooseShardToMove(
         movable.map((each) => each.shard),

@@ -41,6 +41,8 @@ import {
 import { shouldBalanceInstances, listInstanceMoves } from './instance-balancing.js';
 import { isCostingTolerance, nextMetadataNodes, type MetadataFacts } from './metadata-members.js';
 import { decideMergesAndSplits } from './merge-split-decisions.js';
+import { getAutopilotMode } from '../meta/topology/settings.js';
+import { isDiskFull } from './autopilot/figures.js';
 import { planNextAction, toCommand } from './autopilot/plan.js';
 import { getHoldLeftMs, planLeaderMoves, type ReplicaMove } from './balancing.js';
 
@@ -69,6 +71,7 @@ export function decide(input: DecisionInput): readonly MetaCommand[] {
   for (const operation of plan.topology.operations)
     if (operation.state === 'running') decideReplacement(plan, operation);
   startReplacements(plan, 'lost');
+  startReplacements(plan, 'full');
   startReplicaAdditions(plan);
   startReplacements(plan, 'draining');
   decideMetadataMembership(plan);
@@ -107,7 +110,10 @@ function listShardsNeedingReports(facts: ClusterFacts, isAdding: boolean): reado
   if (running.length >= getRepairsMax(topology)) return [...moving];
   const leaving = new Set(
     topology.nodes
-      .filter((node) => node.state === 'draining' || isLost(facts, node))
+      .filter(
+        (node) =>
+          node.state === 'draining' || isLost(facts, node) || strandsNewReplicas(facts, node),
+      )
       .map(({ id }) => id),
   );
   const hasUnderReplicatedShard = isAdding || topology.shards.some(isUnderReplicated);
@@ -274,9 +280,8 @@ function findFullDisk(
   { reason }: OperationRecord,
   { from, to }: Replacement,
 ): string | undefined {
-  const disk = input.figures?.nodes.get(to.node);
   const isAutomatic = reason !== undefined || findNode(topology, from.node)?.state !== 'up';
-  const isFull = disk !== undefined && disk.freeBytes < disk.reserveBytes;
+  const isFull = isDiskFull(input.figures, to.node);
   return isAutomatic && isFull ? `the disk of node ${to.node} is nearly full` : undefined;
 }
 
@@ -301,7 +306,8 @@ function describeReplacementProgress(
  */
 const hostShutdownMsMax = 10_000;
 
-type ReplacementReason = 'lost' | 'draining';
+/** The reason `full` applies only to a new replica, which a full disk keeps from ever catching up. */
+type ReplacementReason = 'lost' | 'full' | 'draining';
 
 interface ReplacementCandidate {
   readonly shard: ShardRecord;
@@ -337,7 +343,12 @@ function startReplacements(plan: CommandPlan, reason: ReplacementReason): void {
   }
 }
 
+function strandsNewReplicas({ topology, figures }: ClusterFacts, { id }: NodeRecord): boolean {
+  return isDiskFull(figures, id) && getAutopilotMode(topology.settings) === 'on';
+}
+
 function isLeaving({ input }: CommandPlan, node: NodeRecord, reason: ReplacementReason): boolean {
+  if (reason === 'full') return strandsNewReplicas(input, node);
   const lost = isLost(input, node);
   if (!lost && mayHostBeStopping(input, node)) return false;
   return reason === 'lost' ? lost : node.state === 'draining' && !lost;
@@ -360,8 +371,11 @@ function findReplacementCandidate(
   leaving: ReadonlySet<NodeId>,
   reason: ReplacementReason,
 ): ReplacementCandidate | undefined {
-  const from = shard.replicas.find(({ node }) => leaving.has(node));
   const report = plan.input.reports.get(shard.id);
+  const from = shard.replicas.find(
+    ({ node, replica }) =>
+      leaving.has(node) && (reason !== 'full' || report?.voters.includes(replica) === false),
+  );
   if (from === undefined || report === undefined) return undefined;
   if (findRunningReplacement(plan.topology, shard.id) !== undefined) return undefined;
   const others = shard.replicas.filter((each) => each !== from);
@@ -508,7 +522,7 @@ function decideInstanceBalancing(plan: CommandPlan): void {
   if (!shouldBalanceInstances(plan.placementTopology)) return;
   const { wallMs: nowMs, figures } = plan.input;
   const isHeld = ({ manual }: ShardRecord): boolean =>
-    getHoldLeftMs(plan.topology, manual?.replicasMs, nowMs) > 0;
+    getHoldLeftMs(plan.topology, manual?.leaderMs ?? 0, nowMs) > 0;
   for (;;) {
     const moves = listInstanceMoves(plan.topology, figures);
     if (moves.length === 0 && runningReplacements(plan.topology).length === 0)

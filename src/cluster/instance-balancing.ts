@@ -18,6 +18,7 @@ import {
 import {
   findBalancingObstacle,
   getHoldLeftMs,
+  getLastManualChangeMs,
   computeNodeLoads,
   replicasPerWeight,
   type NodeLoad,
@@ -69,8 +70,11 @@ export function listInstanceMoves(
   const placement = Placement.fromTopology(topology, figures);
   // The data stays on its disk, so the low watermark does not apply.
   const mayMove: MovePredicate = (shard, from, to) =>
-    getHoldLeftMs(topology, shard.manual?.replicasMs, figures?.wallMs ?? 0) === 0 &&
-    placement.isSafeMove(placement.describeReplica(shard, from.id), from.id, to.id);
+    getHoldLeftMs(
+      topology,
+      getLastManualChangeMs(shard, ['replicasMs', 'leaderMs']),
+      figures?.wallMs ?? 0,
+    ) === 0 && placement.isSafeMove(placement.describeReplica(shard, from.id), from.id, to.id);
   return [...hosts].flatMap((host) => {
     const own = loads.filter(({ node }) => getNodeHost(node) === host);
     return listMovesWithinHost(topology, own, mayMove);

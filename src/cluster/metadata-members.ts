@@ -85,9 +85,9 @@ export function spreadMetadataOverZones(
   if (members.some((id) => findNode(topology, id)?.state !== 'up')) return undefined;
   const choice = new MemberChoice({ topology, figures, isConnected: () => true }, members);
   const replaced = choice.replaceCrowdedMember();
-  if (replaced !== undefined || choice.survivesZoneLoss(members)) return replaced;
+  if (replaced !== undefined || choice.placement.survivesZoneLoss(members)) return replaced;
   const fewer = choice.shrink(choice.chooseSize());
-  return choice.survivesZoneLoss(fewer) ? fewer : undefined;
+  return choice.placement.survivesZoneLoss(fewer) ? fewer : undefined;
 }
 
 /** Chooses members by the placement rules. Among equally ranked nodes, the highest weight wins. */
@@ -96,7 +96,7 @@ class MemberChoice {
   /** The connected nodes outside the group whose disks have room, highest weight first. */
   private readonly candidates: readonly NodeId[];
   /** The placement ignores disks, so that a full disk does not push an existing member out. */
-  private readonly placement: Placement;
+  readonly placement: Placement;
 
   constructor(
     { topology, figures, isConnected }: Pick<MetadataFacts, 'topology' | 'figures' | 'isConnected'>,
@@ -117,7 +117,11 @@ class MemberChoice {
     const [sizeMax = 0] = metadataGroupSizes;
     const possible = metadataGroupSizes.filter((size) => size <= this.grow(sizeMax).length);
     const best = this.extend([], [...this.members, ...this.candidates], sizeMax);
-    return possible.find((size) => this.survivesZoneLoss(best.slice(0, size))) ?? possible[0] ?? 0;
+    return (
+      possible.find((size) => this.placement.survivesZoneLoss(best.slice(0, size))) ??
+      possible[0] ??
+      0
+    );
   }
 
   grow(size: number): readonly NodeId[] {
@@ -151,13 +155,6 @@ class MemberChoice {
         return [...others, to];
     }
     return undefined;
-  }
-
-  survivesZoneLoss(nodes: readonly NodeId[]): boolean {
-    return (
-      nodes.length > 0 &&
-      nodes.every((id) => 2 * this.placement.countInZone(id, nodes) < nodes.length)
-    );
   }
 
   private extend(

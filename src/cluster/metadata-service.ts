@@ -59,9 +59,9 @@ const attemptsMax = 10;
 export class MetadataService implements MetadataReplica {
   /** Set by the node once it can reach the leaders of shards. */
   readShardUsage: ReadShardUsage = () => Promise.resolve(undefined);
-  /** Set by the node likewise. Rejects with KvError. */
+  /** Asks a shard's leader for the sizes of its slots, and rejects with KvError. The node sets this function. */
   readSlotSizes: (shard: number) => Promise<SlotWeights> = () => Promise.resolve(new Map());
-  /** Set by the node once it has a controller. */
+  /** Returns the controller's latest figures. The node sets this function. */
   getFigures: () => LeaderState['figures'] = () => undefined;
   private readonly options: MetadataServiceOptions;
   private group: Group<MetaResult> | undefined;

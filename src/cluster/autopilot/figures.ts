@@ -45,6 +45,12 @@ export interface ClusterFigures extends SpaceFigures {
 /** A node is busy if its event loop averages more than this utilization. */
 export const busyUtilization = 0.7;
 
+/** Returns true if a node is known to be below its reserve, where it refuses snapshots. */
+export function isDiskFull(figures: ClusterFigures | undefined, node: number): boolean {
+  const disk = figures?.nodes.get(node);
+  return disk !== undefined && disk.freeBytes < disk.reserveBytes;
+}
+
 export interface WaitingTimes {
   /** How long all nodes must be up, and how long a disk may take to reclaim space: 10 minutes. */
   readonly stableMs: number;

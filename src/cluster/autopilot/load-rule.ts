@@ -16,7 +16,9 @@ import { formatPercent, type Action, type MeasuredCluster, type RuleInput } from
 import {
   getShardBytesMax,
   hasRoom,
+  isAsSafe,
   isFree,
+  listNodes,
   listSmallestFirst,
   type MeasuredShard,
 } from './size-rules.js';
@@ -80,7 +82,11 @@ export function* relieveBusyNodes(input: RuleInput): Generator<Action> {
       (a, b) => b.operationsPerSecond - a.operationsPerSecond,
     )) {
       const measured = figures.slots.get(shard.id);
-      if (measured === undefined || isHeld(shard) || shard.replication > target.shard.replication)
+      if (
+        measured === undefined ||
+        isHeld(shard) ||
+        !isAsSafe(input, shard, listNodes(target.shard))
+      )
         continue;
       const { sizes, rates } = measured;
       const slots = pickSlots(

@@ -1,8 +1,8 @@
 /**
  * The autopilot chooses the cluster's next optional action: everything but repairs and drains. The
  * first rule that has an action ready wins. The controller starts that action, and the status shows
- * it, so the two cannot disagree. The plan is a pure function of the topology, the figures and the
- * time, and with constant figures it reaches a fixed point.
+ * it. The plan is a pure function of the topology and the figures, which include the time. With
+ * constant figures it reaches a fixed point.
  */
 import type { AutopilotProblem, AutopilotStatus } from '../../../proto/messages.js';
 import { hasFeature } from '../../config/level.js';
@@ -13,7 +13,7 @@ import { Placement } from '../../meta/topology/placement.js';
 import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
 import type { ManualChanges, ShardRecord, Topology } from '../../meta/topology/topology.js';
 import { formatDuration } from '../../overview/format.js';
-import { findBalancingObstacle, getHoldLeftMs } from '../balancing.js';
+import { findBalancingObstacle, getHoldLeftMs, getLastManualChangeMs } from '../balancing.js';
 import { findMissingFigures, getWaitingTimes, type ClusterFigures } from './figures.js';
 import { listBusyShards, listBusySlotProblems, relieveBusyNodes } from './load-rule.js';
 import {
@@ -42,7 +42,9 @@ import {
 interface Rule {
   readonly listActions: (input: RuleInput) => Iterable<Action>;
   /** The manual changes that the rule could undo. Rules for slots also wait until nothing else runs. */
-  readonly undoes: keyof ManualChanges;
+  readonly undoes: readonly (keyof ManualChanges)[];
+  /** True if the rule prevents an outage, and so overrides a recent manual change if nothing else helps. */
+  readonly overridesHolds?: true;
   /** True for the balancer, which acts whatever the setting `autopilot` is. */
   readonly isBalancer?: true;
   /** True if the rule adds redundancy, and therefore does not wait for `spreadAfterMs`. */
@@ -50,16 +52,16 @@ interface Rule {
 }
 
 const rules: readonly Rule[] = [
-  { listActions: addReplicas, undoes: 'replicasMs', isUrgent: true },
-  { listActions: spreadMetadata, undoes: 'replicasMs' },
-  { listActions: spreadOverZones, undoes: 'replicasMs' },
-  { listActions: relieveDisks, undoes: 'replicasMs' },
-  { listActions: balanceReplicaCounts, undoes: 'replicasMs', isBalancer: true },
-  { listActions: balanceLeaderCounts, undoes: 'replicasMs', isBalancer: true },
-  { listActions: splitLargeShards, undoes: 'slotsMs' },
-  { listActions: splitForIdleNodes, undoes: 'slotsMs' },
-  { listActions: relieveBusyNodes, undoes: 'slotsMs' },
-  { listActions: mergeSmallShards, undoes: 'slotsMs' },
+  { listActions: addReplicas, undoes: ['replicasMs'], isUrgent: true },
+  { listActions: spreadMetadata, undoes: ['replicasMs'] },
+  { listActions: spreadOverZones, undoes: ['replicasMs'] },
+  { listActions: relieveDisks, undoes: ['replicasMs', 'leaderMs'], overridesHolds: true },
+  { listActions: balanceReplicaCounts, undoes: ['replicasMs', 'leaderMs'], isBalancer: true },
+  { listActions: balanceLeaderCounts, undoes: ['leaderMs'], isBalancer: true },
+  { listActions: splitLargeShards, undoes: ['slotsMs'] },
+  { listActions: splitForIdleNodes, undoes: ['slotsMs'] },
+  { listActions: relieveBusyNodes, undoes: ['slotsMs'] },
+  { listActions: mergeSmallShards, undoes: ['slotsMs'] },
 ];
 
 /** The next action, or what the autopilot needs before it can choose one. */
@@ -97,9 +99,9 @@ function* listActions(cluster: MeasuredCluster): Generator<Action> {
   const blocked: Action[] = [];
   for (const rule of rules) {
     if (mode === 'off' && rule.isBalancer !== true) continue;
-    if (rule.undoes === 'slotsMs' && findOpenWork(topology) !== undefined) break;
+    if (rule.undoes.includes('slotsMs') && findOpenWork(topology) !== undefined) break;
     const isHeld = (shard: ShardRecord): boolean =>
-      getHoldLeftMs(topology, shard.manual?.[rule.undoes], figures.wallMs) > 0;
+      getHoldLeftMs(topology, getLastManualChangeMs(shard, rule.undoes), figures.wallMs) > 0;
     const choose = (skips: typeof isHeld): Action | undefined =>
       preferReady(rule.listActions({ ...cluster, placement, isHeld: skips }));
     // An action on a held shard is announced now, and starts when the hold ends (D373).
@@ -114,7 +116,7 @@ function* listActions(cluster: MeasuredCluster): Generator<Action> {
 /** Makes an action wait if it may not start yet, and says if it overrides a manual change. */
 function addConditions(cluster: MeasuredCluster, rule: Rule, action: Action): Action {
   const { topology, figures } = cluster;
-  const getChangedMs = (shard?: ShardRecord): number => shard?.manual?.[rule.undoes] ?? 0;
+  const getChangedMs = (shard?: ShardRecord): number => getLastManualChangeMs(shard, rule.undoes);
   const [changed] = action.shards
     .filter((shard) => getChangedMs(shard) > 0)
     .sort((a, b) => getChangedMs(b) - getChangedMs(a));
@@ -127,7 +129,10 @@ function addConditions(cluster: MeasuredCluster, rule: Rule, action: Action): Ac
   const holdMs = getHoldLeftMs(topology, getChangedMs(changed), figures.wallMs);
   const waitingFor =
     findMissingConsent(topology, rule) ??
-    (holdMs > 0
+    (action.group !== undefined && getSetting(topology.settings, 'repairsMax') === 0
+      ? 'the setting repairsMax to be above 0'
+      : undefined) ??
+    (holdMs > 0 && rule.overridesHolds !== true
       ? `the manual change to expire in ${formatDuration(holdMs)} (setting manualHoldMs)`
       : undefined) ??
     (rule.isUrgent ? undefined : findDelay(cluster));

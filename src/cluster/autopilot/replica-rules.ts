@@ -5,7 +5,7 @@
  */
 import type { NodeId } from '../../../raft/index.js';
 import { Placement } from '../../meta/topology/placement.js';
-import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
+import { getSetting } from '../../meta/topology/settings.js';
 import {
   findNode,
   findRunningReplacement,
@@ -19,6 +19,7 @@ import { nextReplicaMove, planLeaderMoves } from '../balancing.js';
 import { spreadMetadataOverZones } from '../metadata-members.js';
 import { getWaitingTimes } from './figures.js';
 import {
+  awaitsCopies,
   describeMissingRoom,
   formatPercent,
   type Action,
@@ -27,8 +28,8 @@ import {
 } from './rule.js';
 
 /**
- * Raises shards to the setting `replicas`, but only if they can reach it: two replicas are less
- * available than one.
+ * Raises shards to the setting `replicas`, or else to the largest odd number that there are hosts for.
+ * An even number survives no more failures than the one below it, and has more that can fail.
  */
 export function* addReplicas(input: RuleInput): Generator<Action> {
   const { topology, figures, placement } = input;
@@ -43,12 +44,13 @@ export function* addReplicas(input: RuleInput): Generator<Action> {
       if (next === undefined) break;
       nodes.push(next);
     }
+    if (nodes.length < wanted && nodes.length % 2 === 0) nodes.pop();
     const node = nodes[others.length];
     const cause = {
       reason: `shard ${shard.id} has ${others.length} of the ${wanted} replicas that the setting replicas asks for`,
       shards: [shard],
     };
-    if (node === undefined || nodes.length < wanted) {
+    if (node === undefined) {
       const waitingFor = `${wanted} hosts with free disk space: add nodes, or lower the setting replicas`;
       yield { kind: 'waiting', what: `add replicas to shard ${shard.id}`, ...cause, waitingFor };
     } else
@@ -140,11 +142,8 @@ function listShardsLeaving({ topology, figures }: RuleInput, node: NodeId): read
 
 export function* balanceReplicaCounts(input: RuleInput): Generator<Action> {
   const { topology, placement } = input;
-  // Spreading shards that still await their copies would only add disks whose loss destroys data.
-  const replicationMin =
-    getAutopilotMode(topology.settings) === 'on' ? getSetting(topology.settings, 'replicas') : 0;
   const mayMove = (shard: ShardRecord): boolean =>
-    !input.isHeld(shard) && (shard.replication > 1 || shard.replication >= replicationMin);
+    !input.isHeld(shard) && !awaitsCopies(topology, shard);
   const fitting = nextReplicaMove(topology, placement, mayMove);
   const move = fitting ?? nextReplicaMove(topology, Placement.fromTopology(topology), mayMove);
   const shard = move && findShard(topology, move.shard);

@@ -2,6 +2,7 @@
 import type { GroupId } from '../../../raft/index.js';
 import type { CommandOf } from '../../meta/commands/schema.js';
 import type { Placement } from '../../meta/topology/placement.js';
+import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
 import type { ShardRecord, Topology } from '../../meta/topology/topology.js';
 import type { ClusterFigures } from './figures.js';
 
@@ -11,7 +12,7 @@ export interface MeasuredCluster {
 }
 
 export interface RuleInput extends MeasuredCluster {
-  /** All rules share this placement, so none may count a replica in it. */
+  /** All rules share this placement, so they must not call the methods that change it, such as `placeShard`. */
   readonly placement: Placement;
   /** Returns true if the rule must leave a shard alone, because an operator has changed it recently. */
   readonly isHeld: (shard: ShardRecord) => boolean;
@@ -55,4 +56,14 @@ export function preferReady(actions: Iterable<Action>): Action | undefined {
 
 export function describeMissingRoom({ watermarks }: Placement): string {
   return `disks that keep twice their reserve free and stay below ${formatPercent(watermarks.low)}: add nodes or disk space`;
+}
+
+/**
+ * Returns true if a shard has a single replica, and is to get more. Its data then stays on its host,
+ * because spreading it would only add disks whose loss destroys data.
+ */
+export function awaitsCopies({ settings }: Topology, { replication }: ShardRecord): boolean {
+  return (
+    replication === 1 && getSetting(settings, 'replicas') > 1 && getAutopilotMode(settings) === 'on'
+  );
 }

@@ -5,10 +5,17 @@
  * each other (D372). Pins stay where the operator put them. The functions are pure.
  */
 import type { AutopilotProblem } from '../../../proto/messages.js';
+import type { NodeId } from '../../../raft/index.js';
 import { MiB } from '../../bytes.js';
 import { Placement } from '../../meta/topology/placement.js';
 import { getSetting } from '../../meta/topology/settings.js';
-import type { ShardRecord, Topology } from '../../meta/topology/topology.js';
+import {
+  findNode,
+  getNodeHost,
+  getNodeZone,
+  type ShardRecord,
+  type Topology,
+} from '../../meta/topology/topology.js';
 import { formatBytes, formatDuration } from '../../overview/format.js';
 import { describeSlot } from '../../overview/large-slots.js';
 import { slotCount } from '../../slots/slot.js';
@@ -16,7 +23,13 @@ import { listShardSpans } from '../../slots/slot-map.js';
 import { countSlots, iterateSlots, type SlotSpan } from '../../slots/slot-spans.js';
 import { divideSlots, sortHeaviestFirst, sumWeights } from '../../slots/slot-weights.js';
 import type { ShardFigures } from './figures.js';
-import { describeMissingRoom, type Action, type MeasuredCluster, type RuleInput } from './rule.js';
+import {
+  awaitsCopies,
+  describeMissingRoom,
+  type Action,
+  type MeasuredCluster,
+  type RuleInput,
+} from './rule.js';
 
 export interface MeasuredShard extends ShardFigures {
   readonly shard: ShardRecord;
@@ -107,15 +120,16 @@ function chooseHalf({ topology, figures }: MeasuredCluster, { id }: ShardRecord)
 /** Reuses a shard without slots if there is one, because a failed split leaves its new shard behind. */
 function splitShard(
   input: RuleInput,
-  { id, replication }: ShardRecord,
+  source: ShardRecord,
   { slots, bytes }: Half,
   cause: Pick<Action, 'reason' | 'shards'>,
 ): Action {
   const { topology, figures, placement } = input;
+  const { id, replication } = source;
   const empty = topology.shards.find(
     (shard) =>
       figures.shards.get(shard.id)?.slotCount === 0 &&
-      shard.replication >= replication &&
+      isAsSafe(input, source, listNodes(shard)) &&
       isFree(input, shard) &&
       hasRoom(input, shard, bytes),
   );
@@ -130,8 +144,14 @@ function splitShard(
       createChange: (nowMs) => ({ kind: 'startMigrations', moves, nowMs }),
     };
   }
-  const nodes = Placement.fromTopology(topology, figures).placeShard(replication, bytes);
-  if (nodes.length < replication || !nodes.every((node) => placement.hasRoom(node, bytes)))
+  const eligible = awaitsCopies(topology, source)
+    ? topology.nodes.filter((node) => isAsSafe(input, source, [node.id]))
+    : topology.nodes;
+  const nodes = Placement.fromTopology({ ...topology, nodes: eligible }, figures).placeShard(
+    replication,
+    bytes,
+  );
+  if (!isAsSafe(input, source, nodes) || !nodes.every((node) => placement.hasRoom(node, bytes)))
     return {
       kind: 'waiting',
       what: `split shard ${id}`,
@@ -148,13 +168,17 @@ function splitShard(
   return { kind: 'ready', what, ...cause, createChange: (nowMs) => ({ ...split, nowMs }) };
 }
 
-/** Merges the smallest shard into the next smallest that has room, and at least as many replicas. */
+/** Merges the smallest shard into the next smallest that can take it. This would undo a manual split of any shard. */
 export function* mergeSmallShards(input: RuleInput): Generator<Action> {
   const { topology, figures } = input;
   const { settings, shards } = topology;
   // Nodes that are down count, because their return must not cause a split.
   const nodeCount = topology.nodes.filter(({ state }) => state !== 'removed').length;
-  if (shards.length <= Math.max(getSetting(settings, 'shardsMin'), 2 * nodeCount)) return;
+  if (
+    shards.length <= Math.max(getSetting(settings, 'shardsMin'), 2 * nodeCount) ||
+    shards.some(input.isHeld)
+  )
+    return;
   const bytesMax = getShardBytesMax(topology) / 4;
   const small = listSmallestFirst(input).filter(
     ({ shard, bytes }) => bytes < bytesMax && isFree(input, shard),
@@ -165,13 +189,19 @@ export function* mergeSmallShards(input: RuleInput): Generator<Action> {
   );
   const source = small.find(({ shard }) => shard.replication === replication);
   const target =
-    source && small.find((each) => each !== source && hasRoom(input, each.shard, source.bytes));
+    source &&
+    small.find(
+      (each) =>
+        each !== source &&
+        isAsSafe(input, source.shard, listNodes(each.shard)) &&
+        hasRoom(input, each.shard, source.bytes),
+    );
   if (source === undefined || target === undefined || source.bytes + target.bytes >= bytesMax)
     return;
   const description = {
     what: `merge shard ${source.shard.id} into shard ${target.shard.id}`,
     reason: `together they hold ${formatBytes(source.bytes + target.bytes)}, which is less than ${formatBytes(bytesMax)}`,
-    shards: [source.shard, target.shard],
+    shards,
   };
   const leftMs = getSetting(settings, 'mergeAfterMs') - figures.calmMs;
   const merge = { kind: 'mergeShard', shard: source.shard.id, into: [target.shard.id] } as const;
@@ -210,6 +240,27 @@ export function isFree({ topology, isHeld }: RuleInput, shard: ShardRecord): boo
     !topology.pins.some((pin) => pin.shard === shard.id || pin.target === shard.id)
   );
 }
+
+/** Returns true if slots of `source` survive as many failures in a shard on these nodes (D371). */
+export function isAsSafe(
+  { topology, placement }: RuleInput,
+  source: ShardRecord,
+  nodes: readonly NodeId[],
+): boolean {
+  const present = listNodes(source);
+  const countDomains = (ids: readonly NodeId[], getDomain: typeof getNodeHost): number =>
+    new Set(ids.flatMap((id) => findNode(topology, id) ?? []).map(getDomain)).size;
+  if (nodes.length === 1 && awaitsCopies(topology, source))
+    return countDomains([...present, ...nodes], getNodeHost) === 1;
+  return (
+    nodes.length >= present.length &&
+    countDomains(nodes, getNodeZone) >= countDomains(present, getNodeZone) &&
+    (placement.survivesZoneLoss(nodes) || !placement.survivesZoneLoss(present))
+  );
+}
+
+export const listNodes = ({ replicas }: ShardRecord): readonly NodeId[] =>
+  replicas.map(({ node }) => node);
 
 export function hasRoom(
   { placement }: RuleInput,

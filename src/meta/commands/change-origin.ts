@@ -4,6 +4,7 @@
  * autopilot among the operations, with its reason. Each wraps an ordinary command, whose effect the
  * functions here receive.
  */
+import { getSetting } from '../topology/settings.js';
 import type { ManualChanges, Topology } from '../topology/topology.js';
 import type { CommandEffect } from './effect.js';
 import { startOperation } from './operations.js';
@@ -12,26 +13,33 @@ import type { CommandOf } from './schema.js';
 export function recordManualChange(
   before: Topology,
   effect: CommandEffect,
-  { nowMs }: CommandOf<'manualChange'>,
+  { change, nowMs }: CommandOf<'manualChange'>,
 ): CommandEffect {
   if (effect.kind !== 'changed') return effect;
   const after = effect.topology;
   const started = after.migrations.filter(({ id }) => id >= before.next.migration);
   const migrating = new Set(started.flatMap(({ source, target }) => [source, target]));
   const untouched = new Set(before.shards);
+  const choosesLeaders = change.kind === 'setLeader' || change.kind === 'setLeaders';
+  const choosesReplication =
+    (change.kind === 'createShard' || change.kind === 'splitShard') &&
+    change.replication !== undefined;
   const shards = after.shards.map((shard) => {
     const isNew = shard.id >= before.next.shard;
-    // The operator chooses the number of a new shard's replicas, but not their nodes.
-    const hasChosenReplicas = isNew
-      ? before.shards.every(({ replication }) => replication > shard.replication)
-      : !untouched.has(shard);
-    const hasChosenSlots = isNew || migrating.has(shard.id);
-    if (!hasChosenReplicas && !hasChosenSlots) return shard;
-    const manual: ManualChanges = {
-      replicasMs: hasChosenReplicas ? nowMs : (shard.manual?.replicasMs ?? 0),
-      slotsMs: hasChosenSlots ? nowMs : (shard.manual?.slotsMs ?? 0),
+    const isChanged = !isNew && !untouched.has(shard);
+    // The operator may choose the number of a new shard's replicas, but does not choose their nodes.
+    const hasFewReplicas =
+      isNew && choosesReplication && shard.replication < getSetting(after.settings, 'replicas');
+    const times: Partial<ManualChanges> = {
+      ...(isChanged && (choosesLeaders ? { leaderMs: nowMs } : { replicasMs: nowMs })),
+      ...(hasFewReplicas && { replicasMs: nowMs }),
+      ...((isNew || migrating.has(shard.id)) && { slotsMs: nowMs }),
     };
-    return { ...shard, manual };
+    if (Object.keys(times).length === 0) return shard;
+    return {
+      ...shard,
+      manual: { replicasMs: 0, leaderMs: 0, slotsMs: 0, ...shard.manual, ...times },
+    };
   });
   return { ...effect, topology: { ...after, shards } };
 }

@@ -150,11 +150,19 @@ export class Placement {
     return this.keepsReserve(id, bytes) && this.getFreeBytes(id) - bytes >= freeBytesMin;
   }
 
-  /** Returns true if a move passes rule 1, and does not concentrate the group in a zone. */
+  /** Returns true if a move does not concentrate the group in a zone. */
+  keepsSpread({ others }: NewReplica, from: NodeId, to: NodeId): boolean {
+    return this.countInZone(to, others) <= this.countInZone(from, others);
+  }
+
+  /** Returns true if a move passes rule 1, and keeps the spread over the zones. */
   isSafeMove(replica: NewReplica, from: NodeId, to: NodeId): boolean {
-    const { others } = replica;
-    const keepsSpread = this.countInZone(to, others) <= this.countInZone(from, others);
-    return from !== to && keepsSpread && this.rank(to, replica) < Infinity;
+    return from !== to && this.keepsSpread(replica, from, to) && this.rank(to, replica) < Infinity;
+  }
+
+  /** Returns true if a group on these nodes keeps its majority when any one zone fails. */
+  survivesZoneLoss(nodes: readonly NodeId[]): boolean {
+    return nodes.length > 0 && nodes.every((id) => 2 * this.countInZone(id, nodes) < nodes.length);
   }
 
   /** Returns true if an optional move is allowed, which must be safe and pass rule 3 (D371). */

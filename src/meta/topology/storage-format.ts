@@ -88,7 +88,7 @@ const nodeSchema = z.strictObject({
  * A shard is stored as the tuple [id, replication, replicas, founders, initial slots, generation].
  * Replicas and founders (the initial voters) are flat [replica, node, ...] arrays. The founders are
  * stored as 0 if they equal the replicas, and a generation of 0 is omitted unless the times of the
- * manual changes follow it, as [replicas, slots].
+ * manual changes follow it, as [replicas, leader, slots].
  */
 const foundersSchema = z.union([z.literal(0), uintListSchema]);
 const shardSchema = z.tuple([
@@ -98,7 +98,7 @@ const shardSchema = z.tuple([
   foundersSchema,
   uintListSchema,
   z.number().int().optional(),
-  z.tuple([uintSchema, uintSchema]).optional(),
+  z.tuple([uintSchema, uintSchema, uintSchema]).optional(),
 ]);
 const operationSchema = z.strictObject({
   id: uintSchema,
@@ -330,7 +330,7 @@ function encodeShard(shard: ShardRecord): string {
   const first = founders.flatMap((each) => [each.replica, each.node]);
   const same = JSON.stringify(now) === JSON.stringify(first);
   const slots = birthSlots.flatMap((range) => [range.first, range.last]);
-  const times = manual === undefined ? [] : [[manual.replicasMs, manual.slotsMs]];
+  const times = manual === undefined ? [] : [[manual.replicasMs, manual.leaderMs, manual.slotsMs]];
   const last = generation === 0 && manual === undefined ? [] : [generation, ...times];
   return JSON.stringify([id, replication, now, same ? 0 : first, slots, ...last]);
 }
@@ -345,7 +345,9 @@ function decodeShard(stored: z.output<typeof shardSchema>): ShardRecord {
     founders: first === 0 ? replicas : toPairs(first).map(decodeReplica),
     birthSlots: toPairs(slots).map(([from, to]) => ({ first: from, last: to })),
     ...(generation === 0 ? {} : { generation }),
-    ...(times === undefined ? {} : { manual: { replicasMs: times[0], slotsMs: times[1] } }),
+    ...(times === undefined
+      ? {}
+      : { manual: { replicasMs: times[0], leaderMs: times[1], slotsMs: times[2] } }),
   };
 }
 

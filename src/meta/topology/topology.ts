@@ -85,8 +85,10 @@ export interface ShardRecord {
 
 /** When an operator last changed a shard, in Unix milliseconds, or 0 for never. */
 export interface ManualChanges {
-  /** The last change of its replicas or its preferred leader. */
+  /** The last change of its replicas. */
   readonly replicasMs: number;
+  /** The last change of its preferred leader. */
+  readonly leaderMs: number;
   /** The last start of a migration from or to it. */
   readonly slotsMs: number;
 }

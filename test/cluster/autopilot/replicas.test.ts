@@ -107,16 +107,40 @@ describe('the setting replicas', () => {
     expect(countReplicas(cluster)).to.deep.equal([8, 8, 8]);
   });
 
-  it('replaces a second replica whose node is lost before it votes', () => {
-    const cluster = createModel('a', { replicas: 3 }, 1);
-    cluster.slotBytes.fill(GiB / slotCount);
-    for (const node of inZones('bcb')) cluster.addNode(node);
-    cluster.step(1000);
-    cluster.step(1000);
-    expect(cluster.topology.shards[0]?.replicas.map(({ node }) => node)).to.deep.equal([1, 2]);
-    cluster.setRunning(2, false);
+  for (const fault of ['is lost', 'runs full'])
+    it(`replaces a second replica whose node ${fault} before it votes`, () => {
+      const cluster = createModel('a', { replicas: 3 }, 1);
+      cluster.slotBytes.fill(GiB / slotCount);
+      for (const node of inZones('bcb')) cluster.addNode(node);
+      cluster.step(1000);
+      cluster.step(1000);
+      expect(cluster.topology.shards[0]?.replicas.map(({ node }) => node)).to.deep.equal([1, 2]);
+      if (fault === 'is lost') cluster.setRunning(2, false);
+      else occupy(cluster, 2, 100);
+      cluster.step(1000);
+      expect(cluster.topology.operations.at(-1)?.kind).to.equal(
+        fault === 'is lost' ? 'addReplica' : 'replaceReplica',
+      );
+      cluster.settle();
+      expect(cluster.topology.shards[0]?.replicas.map(({ node }) => node)).to.have.members([
+        1, 3, 4,
+      ]);
+    });
+
+  it('reaches three replicas if there are too few hosts for five', () => {
+    const cluster = createModel('a', { replicas: 5 });
+    for (const node of inZones('bcd')) cluster.addNode(node);
     cluster.settle();
-    expect(cluster.topology.shards[0]?.replicas.map(({ node }) => node)).to.have.members([1, 3, 4]);
+    expect(countReplicas(cluster)).to.deep.equal([6, 6, 6, 6]);
+  });
+
+  it('holds every shard that an operator creates with fewer replicas', () => {
+    const cluster = createModel('abc', {}, 3);
+    for (const replication of [1, 1]) cluster.submit({ kind: 'createShard', replication });
+    cluster.settle(hourMs);
+    expect(cluster.topology.shards.map(({ replication }) => replication)).to.deep.equal([
+      3, 3, 3, 1, 1,
+    ]);
   });
 
   it('never removes a replica', () => {
@@ -144,6 +168,15 @@ describe('placement by disk space', () => {
     expect(takeActions(cluster)[0]).to.contain(
       'the disk of node 1 is 88 % full, and the limit is 80 %',
     );
+  });
+
+  it('relieves a filling disk in spite of manual changes, and says so', () => {
+    const cluster = createFilled();
+    for (const { id: shard, replicas } of cluster.topology.shards)
+      cluster.submit({ kind: 'setLeader', shard, node: replicas[1]?.node ?? 0 });
+    occupy(cluster, 1, 58);
+    cluster.settle(hourMs);
+    expect(takeActions(cluster)[0]).to.match(/88 % full.*overrides a manual change/);
   });
 
   it('moves nothing if all disks are nearly full, and says what it needs', () => {

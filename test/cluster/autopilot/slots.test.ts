@@ -7,7 +7,14 @@ import {
 import { listAutopilotProblems, planNextAction } from '../../../src/cluster/autopilot/plan.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount } from '../../../src/slots/slot.js';
-import { createModel, describeNext, hourMs, minuteMs, takeActions } from './models.js';
+import {
+  countReplicas,
+  createModel,
+  describeNext,
+  hourMs,
+  minuteMs,
+  takeActions,
+} from './models.js';
 
 const listGib = (cluster: ModelCluster): number[] =>
   Array.from(cluster.measure().shards.values(), ({ bytes }) => Math.round(bytes / GiB));
@@ -102,6 +109,37 @@ describe('automatic splits and merges', () => {
     expect(describeNext(cluster)).to.match(
       /^split shard 1: .* below 70 %: add nodes or disk space$/,
     );
+  });
+
+  it('waits instead of splitting into fewer zones', () => {
+    const cluster = createModel('aabbc');
+    cluster.slotBytes.fill((80 * GiB) / slotCount);
+    cluster.nodes.set(5, { diskBytes: 82 * GiB });
+    cluster.settle();
+    expect(cluster.topology.shards).to.have.length(8);
+  });
+
+  it('keeps the parts of a single replica on its host until it can be copied', () => {
+    const cluster = createSingleShard(20, { replicas: 3 });
+    cluster.addNode({});
+    cluster.settle();
+    expect(countReplicas(cluster)).to.deep.equal([4, 0]);
+  });
+
+  it('splits while repairsMax stops the moves of replicas', () => {
+    const cluster = createModel('abc', { repairsMax: 0 });
+    cluster.addNode({});
+    cluster.slotBytes[0] = cluster.slotBytes[1] = 5 * GiB;
+    cluster.settle();
+    expect(cluster.topology.next.shard).to.equal(10);
+    expect(describeNext(cluster)).to.contain('waits for the setting repairsMax');
+  });
+
+  it('merges no other shards after a manual split', () => {
+    const cluster = createModel('abc');
+    cluster.submit({ kind: 'splitShard', shard: 1, into: 4, nowMs: cluster.nowMs });
+    cluster.settle(hourMs);
+    expect(cluster.topology.shards).to.have.length(11);
   });
 
   it('does not act on figures from before a migration, or during a restore', () => {
