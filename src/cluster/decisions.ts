@@ -12,9 +12,8 @@
  * A decision that depends on a shard's Raft membership waits until the shard's leader has reported
  * it.
  */
-import type { GroupId, NodeId, ReplicaId } from '../../raft/index.js';
+import type { GroupId, NodeId } from '../../raft/index.js';
 import { instanceLabel } from '../config/instance-label.js';
-import { applyCommand } from '../meta/commands/apply-command.js';
 import type { MetaCommand } from '../meta/commands/schema.js';
 import { findRunningDrain } from '../meta/commands/operations.js';
 import { Placement, placeReplacement } from '../meta/topology/placement.js';
@@ -38,27 +37,24 @@ import {
   nextNodeState,
   type ClusterFacts,
 } from './failure-detection.js';
-import { shouldBalanceInstances, listInstanceMoves } from './instance-balancing.js';
+import { listInstanceMoves } from './instance-balancing.js';
 import { isCostingTolerance, nextMetadataNodes, type MetadataFacts } from './metadata-members.js';
 import { decideMergesAndSplits } from './merge-split-decisions.js';
 import { getAutopilotMode } from '../meta/topology/settings.js';
 import { isDiskFull } from './autopilot/figures.js';
-import { planNextAction, toCommand } from './autopilot/plan.js';
-import { getHoldLeftMs, planLeaderMoves, type ReplicaMove } from './balancing.js';
+import { planNextAction } from './autopilot/plan.js';
+import { decideInstanceBalancing, decideOptionalActions } from './autopilot/start-actions.js';
+import {
+  CommandPlan,
+  getRepairsMax,
+  hasDesiredVoters,
+  hasUnlistedMembers,
+  runningReplacements,
+  type DecisionInput,
+  type MembershipReport,
+} from './command-plan.js';
 
-/** A group's latest committed Raft membership, as reported by its leader. */
-export interface MembershipReport {
-  /** The voting replicas. In a joint configuration this includes the outgoing voters. */
-  readonly voters: readonly ReplicaId[];
-  readonly learners: readonly ReplicaId[];
-}
-
-export interface DecisionInput extends ClusterFacts {
-  /** The membership reports of the groups whose leaders answered. */
-  readonly reports: ReadonlyMap<GroupId, MembershipReport>;
-  /** The timestamp to put into the commands, in Unix milliseconds. */
-  readonly wallMs: number;
-}
+export type { DecisionInput, MembershipReport };
 
 /**
  * Returns the metadata commands that the cluster needs now, in the order in which they must be
@@ -129,72 +125,6 @@ function listShardsNeedingReports(facts: ClusterFacts, isAdding: boolean): reado
       );
     })
     .map(({ id }) => id);
-}
-
-/** Accumulates the commands of one decision, and tracks the topology that they will produce. */
-class CommandPlan {
-  readonly input: DecisionInput;
-  readonly commands: MetaCommand[] = [];
-  /** The topology as it will be after the commands planned so far. */
-  topology: Topology;
-  private cachedPlacement: Placement | undefined;
-
-  constructor(input: DecisionInput) {
-    this.input = input;
-    this.topology = input.topology;
-  }
-
-  tryCommand(command: MetaCommand): boolean {
-    const { topology, result } = applyCommand(this.topology, { command });
-    if (result.kind === 'refused' || !result.changed) return false;
-    this.topology = topology;
-    this.cachedPlacement = undefined;
-    this.commands.push(command);
-    return true;
-  }
-
-  updateOperation(id: number, state: OperationRecord['state'], progress: string): void {
-    this.tryCommand({ kind: 'endOperation', id, state, progress, nowMs: this.input.wallMs });
-  }
-
-  isConnected(id: NodeId): boolean {
-    return this.input.connections.get(id)?.connected === true;
-  }
-
-  /** The topology to use for replica placement, in which disconnected nodes count as suspect. */
-  get placementTopology(): Topology {
-    const { nodes } = this.topology;
-    return {
-      ...this.topology,
-      nodes: nodes.map((node) =>
-        node.state === 'up' && !this.isConnected(node.id) ? { ...node, state: 'suspect' } : node,
-      ),
-    };
-  }
-
-  get placement(): Placement {
-    return (this.cachedPlacement ??= Placement.fromTopology(
-      this.placementTopology,
-      this.input.figures,
-    ));
-  }
-
-  /** The number of further repairs that may start under the `repairsMax` setting. */
-  get repairCapacity(): number {
-    const { reports } = this.input;
-    const building = this.topology.shards.filter((shard) => {
-      const report = reports.get(shard.id);
-      if (report === undefined || findRunningReplacement(this.topology, shard.id) !== undefined)
-        return false;
-      // A non-voting replica on a disconnected node is not catching up, so it does not count
-      // against the repair limit. Counting it would delay its own replacement.
-      return shard.replicas.some(
-        ({ replica, node }) => !report.voters.includes(replica) && this.isConnected(node),
-      );
-    });
-    const running = runningReplacements(this.topology).length + building.length;
-    return getRepairsMax(this.topology) - running;
-  }
 }
 
 // ---- nodes
@@ -512,85 +442,7 @@ function describeDrainProgress(
   return `${start}; no node on another host ${lacksRoom ? 'has enough disk space' : 'is up'}: add one`;
 }
 
-// ---- optional moves
-
-/**
- * Balances replicas across the instances (server processes) of each host, and then balances all
- * leaders. No move starts while a host is shutting down.
- */
-function decideInstanceBalancing(plan: CommandPlan): void {
-  if (!shouldBalanceInstances(plan.placementTopology)) return;
-  const { wallMs: nowMs, figures } = plan.input;
-  const isHeld = ({ manual }: ShardRecord): boolean =>
-    getHoldLeftMs(plan.topology, manual?.leaderMs ?? 0, nowMs) > 0;
-  for (;;) {
-    const moves = listInstanceMoves(plan.topology, figures);
-    if (moves.length === 0 && runningReplacements(plan.topology).length === 0)
-      plan.tryCommand({ kind: 'setLeaders', leaders: planLeaderMoves(plan.topology, isHeld) });
-    const move = moves.find((each) => each.hasCapacity && isReadyToMove(plan, each));
-    if (move === undefined) return;
-    const { shard, from, to } = move;
-    if (!plan.tryCommand({ kind: 'replaceReplica', shard, from, to, nowMs })) return;
-  }
-}
-
-/** Starts the actions of the balancer and the autopilot that are ready, unless a node has just disconnected. */
-function decideOptionalActions(plan: CommandPlan): void {
-  const { wallMs, figures, reports } = plan.input;
-  if (plan.topology.nodes.some(({ id, state }) => state === 'up' && !plan.isConnected(id))) return;
-  for (;;) {
-    const { topology } = plan;
-    const action = planNextAction(topology, figures);
-    if (action.kind !== 'ready') return;
-    if (action.group !== undefined) {
-      const replicas = findShard(topology, action.group)?.replicas ?? topology.metadata;
-      const report = reports.get(action.group);
-      if (
-        report === undefined ||
-        !hasDesiredVoters({ replicas }, report) ||
-        plan.repairCapacity <= 0
-      )
-        return;
-    }
-    if (!plan.tryCommand(toCommand(topology, action, wallMs))) return;
-  }
-}
-
-/**
- * Returns true if all replicas of the shard are connected voters, and the destination node is
- * connected too.
- */
-function isReadyToMove(plan: CommandPlan, { shard: id, to }: ReplicaMove): boolean {
-  const shard = findShard(plan.topology, id);
-  const report = plan.input.reports.get(id);
-  if (shard === undefined || report === undefined || !hasDesiredVoters(shard, report)) return false;
-  return [to, ...shard.replicas.map(({ node }) => node)].every((node) => plan.isConnected(node));
-}
-
 // ---- shard predicates
-
-/**
- * Returns true if the shard's Raft members are exactly the desired replicas, and all of them are
- * voters.
- */
-function hasDesiredVoters(shard: Pick<ShardRecord, 'replicas'>, report: MembershipReport): boolean {
-  return (
-    !hasUnlistedMembers(shard, report) &&
-    shard.replicas.every(({ replica }) => report.voters.includes(replica))
-  );
-}
-
-/**
- * Returns true if the Raft group has a member that the topology does not list. Either that member
- * is leaving, or the report is stale.
- */
-function hasUnlistedMembers(
-  { replicas }: Pick<ShardRecord, 'replicas'>,
-  { voters, learners }: MembershipReport,
-): boolean {
-  const isListed = (id: ReplicaId): boolean => replicas.some(({ replica }) => replica === id);
-  return !voters.every(isListed) || !learners.every(isListed);
-}
 
 function isUnderReplicated({ replicas, replication }: ShardRecord): boolean {
   return replicas.length < replication;
@@ -598,14 +450,4 @@ function isUnderReplicated({ replicas, replication }: ShardRecord): boolean {
 
 function isFoundingReplica({ founders }: ShardRecord, { replica }: ReplicaRecord): boolean {
   return founders.some((founder) => founder.replica === replica);
-}
-
-function runningReplacements({ operations }: Topology): readonly Replacement[] {
-  return operations.flatMap(({ state, replacement }) =>
-    state === 'running' && replacement !== undefined ? [replacement] : [],
-  );
-}
-
-function getRepairsMax({ settings }: Topology): number {
-  return settings['repairsMax'] ?? 0;
 }

@@ -2,7 +2,6 @@
  * The controller's policy for shard merges and splits: it records their progress, and ends them
  * when their migrations end.
  */
-import type { MetaCommand } from '../meta/commands/schema.js';
 import { isEnded, countRemainingSlots } from '../meta/topology/migrations.js';
 import { countSlots } from '../slots/slot-spans.js';
 import {
@@ -11,14 +10,7 @@ import {
   type OperationRecord,
   type Topology,
 } from '../meta/topology/topology.js';
-
-interface CommandPlan {
-  /** The topology as it will be after the commands planned so far. */
-  readonly topology: Topology;
-  /** Adds the command to the plan, or returns false if it would be rejected or change nothing. */
-  tryCommand(command: MetaCommand): boolean;
-  updateOperation(id: number, state: OperationRecord['state'], progress: string): void;
-}
+import type { CommandPlan } from './command-plan.js';
 
 export function decideMergesAndSplits(plan: CommandPlan): void {
   for (const operation of plan.topology.operations)
