@@ -40,7 +40,7 @@ function occupy(cluster: ModelCluster, node: number, gib: number): void {
   cluster.nodes.set(node, { diskBytes: 100 * GiB, foreignBytes: gib * GiB });
 }
 
-describe('placement by zones', () => {
+describe('D370 D371: placement by zones', () => {
   it('spreads the first shards, and those that an operator creates', () => {
     const cluster = createModel('aabbc');
     cluster.submit({ kind: 'createShard', replication: 3 });
@@ -150,7 +150,7 @@ describe('the setting replicas', () => {
   });
 });
 
-describe('placement by disk space', () => {
+describe('D370 D371: placement by disk space', () => {
   it('fills a new node only up to the low watermark, counting the running moves', () => {
     const cluster = createFilled();
     cluster.submit({ kind: 'setSetting', name: 'spreadMax', value: 4 });
@@ -232,7 +232,7 @@ describe('what optional moves wait for', () => {
     expect(takeActions(cluster)).to.deep.equal([]);
   });
 
-  it('keeps a manual change for a day, announces its end, and records that it overrode it', () => {
+  it('D373: keeps a manual change for a day, announces its end, and records that it overrode it', () => {
     const cluster = createModel('abc');
     cluster.submit({ kind: 'removeReplica', shard: 2, node: 1 });
     cluster.settle(12 * hourMs);

@@ -31,7 +31,7 @@ function createSingleShard(gib: number, settings = {}): ModelCluster {
 }
 
 describe('automatic splits and merges', () => {
-  it('splits by size, and merges only shards that stay far from the limit', () => {
+  it('D372: splits by size, and merges only shards that stay far from the limit', () => {
     const cluster = createSingleShard(20);
     cluster.settle();
     expect(listGib(cluster)).to.deep.equal([5, 5, 5, 5]);
