@@ -61,6 +61,8 @@ const backupSchema = z.object({
   cutEndMs: nonNegativeInt.exactOptional(),
   /** How far the rolling verification had got, if `backup run` took this backup (scrub.ts). */
   scrubbedUntilMs: nonNegativeInt.exactOptional(),
+  /** The earlier backups in which the rolling verification has found damage so far. */
+  damagedBackups: z.array(z.string()).readonly().exactOptional(),
   /** The settings and permissions. They are absent below cluster level 6. */
   configuration: configurationSchema.exactOptional(),
   isConsistent: z.boolean(),

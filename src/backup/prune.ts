@@ -52,6 +52,8 @@ interface ListedBackup {
   readonly hasIdentity: boolean;
   /** True if the latest backup is from another cluster than this one. */
   readonly isForeign: boolean;
+  /** True if the backup is a consistent cut, and no later one lists it as damaged. */
+  readonly isSound: boolean;
   readonly packs: readonly Pack[];
 }
 
@@ -108,10 +110,16 @@ function chooseOldBackups(
   keepDaily: number,
 ): readonly ListedBackup[] {
   const own = originals.filter(({ isForeign }) => !isForeign);
-  // Only days (in UTC) that have a backup count, so an outage expires nothing (D361).
-  const lastByDay = new Map(own.map((backup) => [Math.floor(backup.takenMs / dayMs), backup]));
-  const daily = new Set([...lastByDay.values()].reverse().slice(0, keepDaily));
-  const old = own.slice(0, -keep).filter((backup) => !daily.has(backup));
+  const listRetained = (backups: readonly ListedBackup[]): readonly ListedBackup[] => {
+    // Only days (in UTC) that have a backup count, so an outage expires nothing (D361).
+    const lastByDay = new Map(
+      backups.map((backup) => [Math.floor(backup.takenMs / dayMs), backup]),
+    );
+    return [...backups.slice(-keep), ...[...lastByDay.values()].reverse().slice(0, keepDaily)];
+  };
+  // A damaged or inconsistent backup must not displace a sound one.
+  const retained = new Set([own, own.filter(({ isSound }) => isSound)].flatMap(listRetained));
+  const old = own.filter((backup) => !retained.has(backup));
   // Change numbers cannot prove that two clusters are the same, so one such backup always stays.
   const unproven = own.findLast(({ hasIdentity }) => !hasIdentity);
   const warn = ({ name }: ListedBackup, reason: string): void => {
@@ -131,6 +139,7 @@ async function readBackups(
   names: readonly string[],
 ): Promise<readonly ListedBackup[]> {
   const backups: ListedBackup[] = [];
+  const damaged = new Set<string>();
   let latest: Manifest | undefined;
   // The latest manifest is read first, so that the slots of the others need not stay in memory.
   for (const name of names.toReversed()) {
@@ -139,7 +148,17 @@ async function readBackups(
     const isCopy = id !== name;
     if (!isCopy) latest ??= manifest;
     const isForeign = latest !== undefined && !isSameCluster(manifest, latest);
-    backups.push({ name, takenMs, isCopy, hasIdentity: identity !== undefined, isForeign, packs });
+    const isSound = manifest.isConsistent && !damaged.has(name);
+    for (const earlier of manifest.damagedBackups ?? []) damaged.add(earlier);
+    backups.push({
+      name,
+      takenMs,
+      isCopy,
+      isSound,
+      hasIdentity: identity !== undefined,
+      isForeign,
+      packs,
+    });
   }
   return backups.reverse();
 }

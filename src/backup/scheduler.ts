@@ -98,7 +98,7 @@ export class BackupScheduler {
     const newest = isEmpty ? undefined : await repository.read();
     // After another cluster's backup, a new one is due at once, and `writeBackup` refuses it (D220).
     this.latest = newest?.identity === cluster.identity ? newest : undefined;
-    if (this.computeWaitMs() === 0) await this.backUp(cluster, repository, newest?.id ?? '');
+    if (this.computeWaitMs() === 0) await this.backUp(cluster, repository, newest);
     // Only a new, verified backup permits deleting older ones (D361).
     if (!this.mayPrune) return;
     try {
@@ -112,7 +112,7 @@ export class BackupScheduler {
   private async backUp(
     cluster: ScheduledCluster,
     repository: BackupRepository,
-    base: string,
+    newest: Manifest | undefined,
   ): Promise<void> {
     const { wallMs, signal, onScrubbed } = this.options;
     if (this.scrub === undefined) {
@@ -120,9 +120,12 @@ export class BackupScheduler {
       onScrubbed(this.scrub);
     }
     const { damagedBackups, untilMs } = this.scrub;
+    const { id: base = '', damagedBackups: known = [] } = newest ?? {};
+    const existing = await repository.listCompleteBackups();
     const { manifest, unreadablePacks } = await cluster.takeBackup(repository, {
       since: damagedBackups.size > 0 ? undefined : 'latest',
       scrubbedUntilMs: untilMs,
+      damagedBackups: existing.filter((name) => damagedBackups.has(name) || known.includes(name)),
       signal,
     });
     const damaged = new Set([...damagedBackups, ...(unreadablePacks.length > 0 ? [base] : [])]);

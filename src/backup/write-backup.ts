@@ -48,6 +48,8 @@ export interface WriteOptions {
   readonly configuration?: Configuration | undefined;
   /** The progress of the rolling verification, to store in the manifest. */
   readonly scrubbedUntilMs?: number;
+  /** The earlier backups that are known to be damaged, to store in the manifest. */
+  readonly damagedBackups?: readonly string[];
   /** Overrides the default sizes of pack files and of their blocks. */
   readonly sizes?: PackSizes;
   /**
@@ -177,7 +179,7 @@ class BackupWriter {
 
   async run(): Promise<WrittenBackup> {
     const { base } = this;
-    const { configuration, scrubbedUntilMs } = this.options;
+    const { configuration, scrubbedUntilMs, damagedBackups = [] } = this.options;
     const { clusterId, identity, takenMs, cutEndMs, isConsistent, requestChanges } =
       this.clusterSnapshot;
     const baseSlots = await this.listAvailableBaseSlots();
@@ -200,6 +202,7 @@ class BackupWriter {
       takenMs,
       cutEndMs,
       ...(scrubbedUntilMs !== undefined && { scrubbedUntilMs }),
+      ...(damagedBackups.length > 0 && { damagedBackups }),
       ...(configuration !== undefined && { configuration }),
       isConsistent,
       // Below cluster level 5 the manifest names no base, which keeps it in format 1.

@@ -104,6 +104,25 @@ describe('the backup scheduler', () => {
     expect(await site.listHours()).to.eql([47, 50, 2401, 2402]);
   });
 
+  it('D361: lets neither a damaged nor an inconsistent backup displace a sound one', async () => {
+    await site.runAt([0]);
+    const cut = {
+      ...createFakeCut(slots.slice(1)),
+      identity: site.identity,
+      takenMs: startMs + 24 * hourMs,
+    };
+    const { manifest } = await writeBackup(site.repository, cut);
+    site.store.files.get(`data/${manifest.packs[0]?.sha256}`)?.fill(0, 0, 16);
+    await writeBackup(site.repository, {
+      ...createFakeCut([]),
+      identity: site.identity,
+      isConsistent: false,
+      takenMs: startMs + hourMs,
+    });
+    await site.runAt([240, 241, 242], { keep: 1, keepDaily: 2 });
+    expect(await site.listHours()).to.eql([0, 24, 242]);
+  });
+
   it('D361: prunes nothing before it has taken a backup', async () => {
     await site.runAt([0, 1]);
     await site.runAt([1.5], { keep: 1 });

@@ -13,7 +13,8 @@ import { SeedNodes } from '../support/seed-nodes.js';
 const zones = 'abcabc';
 const value = randomBytes(2048);
 const [fewKeys, manyKeys] = [550, 5500];
-const phaseMsMax = 240_000;
+/** A phase has many actions, so it fails only if the topology has not changed for this long. */
+const stallMsMax = 90_000;
 /** These settings only shrink sizes and waiting times, and ignore how full this machine's disk is. */
 const settings = {
   shardMibMax: 1,
@@ -74,8 +75,10 @@ describe('a cluster that runs itself', function () {
   async function waitUntil(
     isDone: (overview: ClusterOverview) => boolean,
   ): Promise<ClusterOverview> {
-    for (const deadline = Date.now() + phaseMsMax; ; await sleep(500)) {
+    for (let [version, deadline] = [0, 0]; ; await sleep(500)) {
       const overview = await fetchClusterOverview(client);
+      if (overview.topology.version > version)
+        [version, deadline] = [overview.topology.version, Date.now() + stallMsMax];
       if (isDone(overview)) return overview;
       if (Date.now() > deadline)
         expect.fail(
