@@ -2,6 +2,8 @@
 import { expect } from 'chai';
 import { Cluster, Redis } from 'ioredis';
 import type { TopologyReply } from '../../../proto/messages.js';
+import { BackupRepository } from '../../../src/backup/repository.js';
+import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { connect, QuorateClient } from '../../../src/client/index.js';
 import { bytes, text } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
@@ -73,9 +75,11 @@ describe('as processes', function () {
   }
 
   async function expectBackup(service: Workload): Promise<void> {
+    const repository = new BackupRepository(new DirectoryStore(platform.findVolume(service)));
     platform.start(service);
-    await platform.waitFor('a backup is complete', async () =>
-      platform.readLog(service).includes('is complete'),
+    await platform.waitFor(
+      'a backup is complete',
+      async () => (await repository.listCompleteBackups()).length > 0,
     );
     await platform.stop(service);
   }

@@ -174,7 +174,7 @@ export class Orchestrator {
     return [...this.addresses.keys()].indexOf(host);
   }
 
-  private findVolume({ host }: Pick<Workload, 'host'>): string {
+  findVolume({ host }: Pick<Workload, 'host'>): string {
     return join(this.directory, host);
   }
 
