@@ -28,7 +28,7 @@ async function takeScreenshot(cluster: LocalCluster): Promise<Buffer> {
   await sleep(loadMs);
   const browser = await launchChromium();
   try {
-    const viewport = { width: 1280, height: 790 };
+    const viewport = { width: 1280, height: 910 };
     const page = await browser.newPage({ viewport, deviceScaleFactor: 1.5 });
     await page.goto(`http://${cluster.node(1).httpAddress}/ui/`);
     await page.getByText('The cluster is healthy').waitFor();

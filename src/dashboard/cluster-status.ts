@@ -4,7 +4,7 @@ import { buildOperatorReply } from '../api/services/admin-service.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
-import { describePlan, summarizeAutopilot } from '../overview/autopilot.js';
+import { describePlan, findTarget, summarizeAutopilot } from '../overview/autopilot.js';
 import { findLabel } from '../overview/failure-domains.js';
 import { computeFaultTolerance } from '../overview/fault-tolerance.js';
 import {
@@ -111,6 +111,7 @@ export class ClusterStatus {
       openMigrations: topology.migrations.filter(isUnfinished).length,
       runningOperations: topology.operations.filter(({ state }) => state === 'running').length,
       faultTolerance: computeFaultTolerance(overview).text,
+      diskPercentMax: findTarget(topology, 'diskPercentMax') ?? 100,
       autopilot: autopilot && {
         mode: autopilot.mode,
         plan: describePlan(autopilot),

@@ -103,6 +103,8 @@ export interface Overview extends Gathered {
   readonly runningOperations: number;
   /** One sentence that says which failures the cluster survives now. */
   readonly faultTolerance: string;
+  /** A disk that is fuller than this is highlighted. */
+  readonly diskPercentMax: number;
   readonly autopilot: Autopilot | null;
 }
 

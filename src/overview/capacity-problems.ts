@@ -42,7 +42,7 @@ function findFillingDisks(
   );
   if (filling.length === 0) return undefined;
   const kind = 'disk_filling';
-  const text = `disk usage is above ${percentMax}% on ${nameNodes(filling)}`;
+  const text = `disk usage is above ${percentMax} % on ${nameNodes(filling)}`;
   const holders = new Set(overview.topology.shards.flatMap(({ nodes }) => nodes));
   const holding = filling.filter(({ node }) => holders.has(node.nodeId));
   if (holding.length === 0)

@@ -10,6 +10,7 @@ import {
   hasZone,
   type GetDomain,
 } from './failure-domains.js';
+import { formatNames } from './format.js';
 import type { ClusterOverview, GroupOverview } from './overview.js';
 
 /** The numbers of nodes, of hosts or of zones that may fail at once, whichever ones they are. */
@@ -38,8 +39,14 @@ export function computeFaultTolerance(overview: ClusterOverview): FaultTolerance
     hosts: countTolerated(getHost),
     zones: nodes.some(hasZone) ? countTolerated(getZone) : null,
   };
-  const hint = tolerated.zones === null ? noZonesHint : '';
+  const hint = tolerated.zones === null ? noZonesHint : describeSilentZones(overview);
   return { ...tolerated, text: `${describeTolerance(overview, tolerated)}${hint}.` };
+}
+
+function describeSilentZones({ nodes }: ClusterOverview): string {
+  const silent = new Set(nodes.flatMap(({ node }) => findLabel(node, 'zone') ?? []));
+  for (const { node, reply } of nodes) if (reply) silent.delete(findLabel(node, 'zone') ?? '');
+  return silent.size === 0 ? '' : `; no node answers in ${formatNames('zone', [...silent])}`;
 }
 
 /** Counts the available voters beyond a majority. The result is negative without a majority or a leader. */

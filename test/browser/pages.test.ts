@@ -203,7 +203,7 @@ describe("the dashboard's pages", function () {
       await tab.see('From 1 of 3 nodes');
       await tab.expectAccessible();
 
-      tab.allow(/ERR_CONNECTION_|ERR_EMPTY_RESPONSE/);
+      tab.allow(/ERR_CONNECTION_|ERR_EMPTY_RESPONSE|ERR_SOCKET_NOT_CONNECTED/);
       await cluster.kill(1);
       await tab.see(/This is the cluster as it was \d+ s ago/);
       await tab.row('Nodes', 'Node 2').waitFor();

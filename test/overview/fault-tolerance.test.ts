@@ -67,6 +67,12 @@ describe('the failures that a cluster survives', () => {
       'unavailable already',
     ],
     ['are none without a leader', { zones: 'abc', silent: [1] }, [0, 0, 0], 'unavailable already'],
+    [
+      'name a zone only if all its nodes are down',
+      { zones: 'abca', silent: [3, 4] },
+      [0, 0, 0],
+      '; no node answers in zone c.',
+    ],
   ];
   for (const [title, layout, counts, words] of cases)
     it(title, async () => {

@@ -69,7 +69,7 @@ describe('the warnings about disks', () => {
     await expectWarning({ zones: '----', replies: { 1: createDisk(80) } });
     await expectWarning(
       { zones: '----', replies: { 1: filling } },
-      /^disk_filling: .*80% on node 1\. Run/,
+      /^disk_filling: .*80 % on node 1\. Run/,
     );
     await expectWarning({ zones: '----', replies: { 1: { ...filling, diskFull: true } } });
   });

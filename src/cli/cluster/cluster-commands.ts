@@ -153,7 +153,9 @@ you cannot. Exit code 3 if nodes prevent the upgrade.`,
 
 function addRebalanceCommand(cluster: Command): void {
   withClientFlags(
-    cluster.command('rebalance').description('move slots until every shard has its share'),
+    cluster
+      .command('rebalance')
+      .description('move slots until every shard has its share of the data'),
   )
     .option(
       '--weights <list>',

@@ -138,7 +138,7 @@ function printNodes({ nodes, groups }: ClusterOverview): void {
       String(groups.filter(({ leader }) => leader?.node === node.nodeId).length),
       reply === undefined ? '' : formatBytes(reply.rssBytes),
       reply === undefined ? '' : formatBytes(reply.diskFreeBytes),
-      formatIfKnown(findDiskPercent(reply), (percent) => `${percent}%`),
+      formatIfKnown(findDiskPercent(reply), (percent) => `${percent} %`),
     ]),
   );
 }

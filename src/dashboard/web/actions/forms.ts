@@ -50,7 +50,7 @@ export const migrateSlots = (overview: Overview, initialSlots = ''): ActionForm 
 
 export const rebalance = (): ActionForm => ({
   title: 'Rebalance slots',
-  summary: 'Moves the fewest slots that give each shard its share.',
+  summary: 'Moves the fewest slots that give each shard its share of the data.',
   verb: 'Rebalance',
   build: () => ({ kind: 'rebalance' }),
 });
@@ -115,7 +115,7 @@ export const createShard = (overview: Overview): ActionForm => ({
 
 export const splitShard = (shard: number): ActionForm => ({
   title: `Split shard ${shard}`,
-  summary: 'Moves equal shares of its slots to new shards.',
+  summary: 'Moves equal shares of its data to new shards.',
   verb: 'Split shard',
   fields: [{ label: 'Shards after the split', hint: '2 to 64, including this one.', initial: '2' }],
   build: (into) =>

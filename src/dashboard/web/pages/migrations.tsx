@@ -51,6 +51,7 @@ export function listOperationColumns(title: string, nowMs: number): readonly Col
   );
   return [
     [title, describe, 'wrap'],
+    ['Id', ({ id }) => id],
     ['State', ({ state }) => <State state={state} />],
     ['Progress', ({ progress }) => escapeText(progress) || unknownFigure, 'wrap'],
     ['Started', ({ sinceMs }) => `${formatDuration(nowMs - sinceMs)} ago`, 'number secondary'],

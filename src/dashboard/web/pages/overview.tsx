@@ -7,7 +7,7 @@ import { createShard, rebalance } from '../actions/forms.js';
 import { Card } from '../components/card.js';
 import { Labels, listShards, NodeLink, NodeStatus } from '../components/cluster.js';
 import { PageHeader } from '../components/page-header.js';
-import { Notice, type Tone } from '../components/status.js';
+import { Badge, Notice, type Tone } from '../components/status.js';
 import { Table, type Column } from '../components/table.js';
 import { Sentence } from '../components/text.js';
 import { useDashboard } from '../state/context.js';
@@ -57,15 +57,19 @@ export function OverviewPage(): JSX.Element {
 }
 
 /** As in `cluster status`, a cluster that has only warnings is healthy. */
+const healthBySeverity = {
+  none: ['good', 'The cluster is healthy.'],
+  warning: ['neutral', 'The cluster is healthy, but needs attention.'],
+  degraded: ['warn', 'The cluster is not healthy.'],
+  critical: ['bad', 'The cluster is not healthy.'],
+} as const;
+
 function Health(): JSX.Element {
   const { problems, faultTolerance } = useDashboard().overview;
-  const isHealthy = problems.every(({ severity }) => severity === 'warning');
+  const [tone, title] = healthBySeverity[problems[0]?.severity ?? 'none'];
   return (
-    <Notice
-      tone={isHealthy ? 'good' : 'warn'}
-      title={isHealthy ? 'The cluster is healthy.' : 'The cluster is not healthy.'}
-    >
-      <Sentence text={faultTolerance} />
+    <Notice tone={tone} title={title}>
+      <Sentence text={faultTolerance.replace(/^The cluster /, 'It ')} />
     </Notice>
   );
 }
@@ -78,6 +82,17 @@ const renderProcess =
       {process === null ? unknownFigure : format(process)}
     </span>
   );
+
+function DiskUsage({ node }: { readonly node: NodeSummary }): JSX.Element {
+  const { diskPercentMax } = useDashboard().overview;
+  const percent = node.process?.diskUsedPercent;
+  const text = formatIfKnown(percent, formatPercent);
+  return (percent ?? 0) > diskPercentMax ? (
+    <Badge tone="warn">{text}</Badge>
+  ) : (
+    renderProcess(() => text)(node)
+  );
+}
 
 function Uptime({ node }: { readonly node: NodeSummary }): JSX.Element {
   const { gatheredAtMs } = useDashboard().overview;
@@ -108,11 +123,7 @@ const nodeColumns: readonly Column<NodeSummary>[] = [
     renderProcess(({ diskFreeBytes }) => formatBytes(diskFreeBytes)),
     'number secondary',
   ],
-  [
-    'Disk used',
-    renderProcess(({ diskUsedPercent }) => formatIfKnown(diskUsedPercent, formatPercent)),
-    'number',
-  ],
+  ['Disk used', (node) => <DiskUsage node={node} />, 'number'],
   ['Uptime', (node) => <Uptime node={node} />, 'number secondary'],
   ['Version', renderProcess(({ version }) => escapeText(version)), 'number secondary'],
 ];

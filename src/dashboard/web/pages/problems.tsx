@@ -71,7 +71,9 @@ export function Problems({ problems, omitted = 0 }: ProblemsProps): JSX.Element 
 }
 
 /** Names the groups of an entry. If the list of problems is partial, there may be more. */
-function nameGroups({ subjects }: Entry, isPartial: boolean): string {
+function nameGroups({ subjects, text }: Entry, isPartial: boolean): string {
+  const namesItsShard = /^shard \d+ /.test(text);
+  if (namesItsShard) return '';
   const ids = subjects.flatMap((subject) => (subject.kind === 'group' ? [subject.id] : []));
   if (ids.length <= 1) return ids.map((id) => `${nameGroup(id)}: `).join('');
   const shardCount = ids.filter((id) => id !== metadataGroupId).length;

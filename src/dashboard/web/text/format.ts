@@ -15,7 +15,7 @@ export const formatCount = (count: number): string => wholeNumbers.format(count)
 /** Formats a number with three significant digits, such as '0.25' or '12.3K'. */
 export const formatCompact = (value: number): string => compactNumbers.format(value);
 
-export const formatPercent = (percent: number): string => `${percent}%`;
+export const formatPercent = (percent: number): string => `${percent} %`;
 
 export const formatRate = (perSecond: number): string =>
   `${formatCompact(Math.round(perSecond * 100) / 100)}/s`;
