@@ -29,7 +29,7 @@ async function takeScreenshot(cluster: LocalCluster): Promise<Buffer> {
   const browser = await launchChromium();
   try {
     const viewport = { width: 1280, height: 910 };
-    const page = await browser.newPage({ viewport, deviceScaleFactor: 1.5 });
+    const page = await browser.newPage({ viewport, deviceScaleFactor: 1.25 });
     await page.goto(`http://${cluster.node(1).httpAddress}/ui/`);
     await page.getByText('The cluster is healthy').waitFor();
     await page.getByText('gRPC p99').waitFor();
