@@ -3,7 +3,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from './project-root.js';
 
-export type FileTier = 'quick' | 'full' | 'integration' | 'compat' | 'browser';
+export type FileTier = 'quick' | 'full' | 'integration' | 'compat' | 'browser' | 'arm64';
 
 /**
  * Names of test files, without `test/` and `.test.ts`; a name that ends with a slash is a directory. The first match
@@ -12,6 +12,7 @@ export type FileTier = 'quick' | 'full' | 'integration' | 'compat' | 'browser';
 const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
   ['quick', ['processes/cluster/smoke', 'release/codes']],
   ['browser', ['browser/']],
+  ['arm64', ['arm64/']],
   [
     'compat',
     [

@@ -14,7 +14,7 @@ import {
   type Config,
 } from './config/config.js';
 import { CertificateError } from './auth/credentials.js';
-import { requireBinding, UnsupportedPlatform } from './config/host-platform.js';
+import { readRocksDbVersion, requireBinding, UnsupportedPlatform } from './config/host-platform.js';
 import { IdentityMismatch } from './config/identity.js';
 import { KvError, messageOf } from './errors.js';
 import { serveSupervisor, exitWithSupervisor, readSupervisorOptions } from './instances/channel.js';
@@ -120,6 +120,8 @@ async function runInstance(config: Config): Promise<void> {
   const log = openLog({ level: config.logLevel, node: () => nodeId });
   exitOnUncaughtErrors(log);
   exitWithSupervisor(systemClock, log);
+  // The system's RocksDB may have been upgraded since the supervisor checked it.
+  if (config.engine === 'rocksdb') requireBinding();
   await serve(config, log, serveSupervisor, (id) => {
     nodeId = id;
   });
@@ -161,6 +163,8 @@ async function serve(
     exitOnFatalError(log, error);
     return;
   }
+  if (config.engine === 'rocksdb')
+    log('info', { version: readRocksDbVersion(), arch: process.arch }, 'running on RocksDB');
   const stopped = waitForStop(node, log);
   process.off('SIGTERM', exitWhileStarting).off('SIGINT', exitWhileStarting);
   await stopped;

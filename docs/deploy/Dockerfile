@@ -1,24 +1,38 @@
 # Builds the image of a packed release. In a clone, after `npm ci`:
 #
 #   npm pack --pack-destination docs/deploy
-#   docker build --platform linux/amd64 --tag quorate:0.4.0 docs/deploy
+#   docker build --tag quorate:0.4.0 docs/deploy
 #
-# The storage engine needs x64 and glibc 2.34, so the base cannot be Alpine or arm64.
-ARG BASE=docker.io/library/node:24-bookworm-slim
+# On x64, the image uses the prebuilt RocksDB binding. On arm64, it compiles the binding against the
+# RocksDB of Debian 13, which has been tested only under emulation. To compile it on x64 too, for
+# processors without AVX2, add `--build-arg COMPILE_BINDING=true`.
+ARG BASE=docker.io/library/node:24-trixie-slim
 
 FROM ${BASE} AS install
 ARG VERSION=0.4.0
 COPY quorate-${VERSION}.tgz /tmp/quorate.tgz
 WORKDIR /opt/quorate
-# npm silently omits an optional dependency that does not install, so load the engine once.
-RUN npm install --ignore-scripts --no-audit --no-fund /tmp/quorate.tgz \
-    && node --eval "require('rocksdb')"
+RUN npm install --ignore-scripts --no-audit --no-fund /tmp/quorate.tgz
+ARG COMPILE_BINDING=false
+RUN if [ "${COMPILE_BINDING}" = true ] || [ "$(node --print process.arch)" != x64 ]; then \
+      apt-get update \
+      && apt-get install --yes --no-install-recommends g++ librocksdb-dev \
+      && node_modules/.bin/quorate compile-binding; \
+    fi
 
 FROM ${BASE}
 LABEL org.opencontainers.image.title="Quorate" \
       org.opencontainers.image.description="Sharded, Raft-replicated, linearizable key-value service" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=install /opt/quorate/node_modules /opt/quorate/node_modules
+# A compiled binding needs the shared library. npm silently omits an optional dependency that does
+# not install, so load the binding once in either case.
+RUN if [ -d /opt/quorate/node_modules/rocksdb/build/Release ]; then \
+      apt-get update \
+      && apt-get install --yes --no-install-recommends librocksdb9.10 \
+      && rm -r /var/lib/apt/lists/*; \
+    fi \
+    && node --eval "require('/opt/quorate/node_modules/rocksdb')"
 # A new named volume inherits this owner. Group 0 serves platforms that assign a random user.
 RUN install -d -o 10001 -g 0 -m 0770 /data
 

@@ -249,6 +249,14 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/large-values')],
   },
   {
+    name: 'untested-rocksdb-accepted',
+    breaks: 'A node opens its data with an untested release of RocksDB (D357)',
+    file: 'src/config/host-platform.ts',
+    find: 'return findVersionProblem(readRocksDbVersion());',
+    replace: 'return undefined;',
+    checks: [tests('processes/cli/compile-binding', 'D357')],
+  },
+  {
     name: 'slow-machine-taken-for-stalled',
     breaks: 'A leader steps down while it applies one slow command',
     file: 'src/group/applier.ts',

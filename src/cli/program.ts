@@ -35,6 +35,11 @@ const commands: readonly LazyCommand[] = [
     load: async () => (await import('./probe-command.js')).probeCommand(),
   },
   {
+    name: 'compile-binding',
+    summary: 'compile the RocksDB binding, for Linux on arm64 and CPUs without AVX2',
+    load: async () => (await import('./compile-binding.js')).compileBindingCommand(),
+  },
+  {
     name: 'get',
     summary: 'print the value of a key',
     load: async () => (await import('./kv/kv-commands.js')).getCommand(),

@@ -1,10 +1,11 @@
 /**
- * Checks whether this machine can run the prebuilt RocksDB binding. The check comes before the
- * binding is loaded, because on a processor without its instructions the process would die of
- * SIGILL, without any message.
+ * Checks whether this machine can run the RocksDB binding: either the prebuilt one, or one from
+ * `quorate compile-binding`. The check comes before the binding is loaded, because on a processor
+ * without the prebuilt one's instructions the process would die of SIGILL, without any message.
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
+import { dirname, join } from 'node:path';
 
 /** Thrown if RocksDB is needed but cannot run here. Commands then exit with code 2. */
 export class UnsupportedPlatform extends Error {
@@ -26,8 +27,19 @@ export interface HostPlatform {
   /** The processor's feature flags, or undefined if the system does not list them. */
   readonly cpuFlags: readonly string[] | undefined;
   readonly isBindingInstalled: boolean;
+  /** True if `quorate compile-binding` has replaced the prebuilt binding. */
+  readonly isBindingCompiled: boolean;
 }
 
+/** The loader of the package "rocksdb" prefers a binding at this path to its prebuilt ones. */
+export const compiledBindingPath = 'build/Release/system-rocksdb.node';
+/** Where no prebuilt binding loads, the package's install script fails, and npm then removes it. */
+export const reinstallRemedy = 'install Quorate again with --include=optional --ignore-scripts';
+
+/** The version of RocksDB that the package includes. */
+const bundledVersion = '9.7.4';
+/** These releases read each other's files. Run `npm run test:arm64` with another before adding it. */
+const testedReleases = ['9.7', '9.10'];
 const glibcMin = '2.34';
 /** RHEL 9 has the required glibc, but the binding also needs the libstdc++ of GCC 12. */
 const distributionRemedy = 'use Debian 12, Ubuntu 22.04, RHEL 10 or newer';
@@ -48,22 +60,42 @@ export function requireBinding(): void {
 
 /** Checks the platform and loads the binding. Returns the problem if either fails. */
 export function tryLoadBinding(): string | undefined {
-  const problem = findPlatformProblem(detectHostPlatform());
+  const host = detectHostPlatform();
+  const problem = findPlatformProblem(host);
   if (problem !== undefined) return problem;
   try {
     require('rocksdb');
-    return undefined;
+    return findVersionProblem(readRocksDbVersion());
   } catch (error) {
     const reason = String(error).trim().split('\n', 1).join('');
-    const remedy = reason.includes('GLIBCXX') ? `: ${distributionRemedy}` : '';
-    return `its binding does not load (${reason})${remedy}`;
+    const failure = `its binding does not load (${reason})`;
+    if (host.isBindingCompiled)
+      return `${failure}: install the RocksDB library that it was compiled against, or run "quorate compile-binding" again`;
+    return reason.includes('GLIBCXX') ? `${failure}: ${distributionRemedy}` : failure;
   }
 }
 
+/** Loads the binding, and returns its version of RocksDB. The platform must have been checked. */
+export function readRocksDbVersion(): string {
+  // A compiled binding asks its shared library, which may have been upgraded since the compilation.
+  const binding = require('rocksdb/binding.js') as { readonly rocksdbVersion?: string };
+  return binding.rocksdbVersion ?? bundledVersion;
+}
+
+/** Rejects an untested version of RocksDB, because it may write files that the others cannot read (D357). */
+export function findVersionProblem(version: string): string | undefined {
+  if (testedReleases.some((release) => version.startsWith(`${release}.`))) return undefined;
+  return `this system has RocksDB ${version}, and Quorate accepts only ${testedReleases.join(' and ')}, whose files are known to be compatible: use Debian 13, or the image of Quorate's Dockerfile`;
+}
+
 export function findPlatformProblem(host: HostPlatform): string | undefined {
+  if (host.isBindingCompiled) return undefined;
   const { target, glibc, cpuFlags = requiredCpuFlags } = host;
-  if (target !== 'linux x64' && target !== 'darwin arm64')
-    return `it is built for Linux on x64 and macOS on arm64, and this Node.js is for ${target}`;
+  const compileRemedy = `${host.isBindingInstalled ? '' : `${reinstallRemedy}, and then `}run "quorate compile-binding"`;
+  if (target !== 'linux x64' && target !== 'darwin arm64') {
+    const remedy = target.startsWith('linux ') ? compileRemedy : 'use a Linux container';
+    return `its binding is prebuilt for Linux on x64 and macOS on arm64, and this Node.js is for ${target}: ${remedy}`;
+  }
   if (target === 'linux x64') {
     if (glibc === undefined)
       return `it needs glibc ${glibcMin}, and this system has another C library, such as Alpine's musl: ${distributionRemedy}`;
@@ -71,7 +103,7 @@ export function findPlatformProblem(host: HostPlatform): string | undefined {
       return `it needs glibc ${glibcMin}, and this system has ${glibc}: ${distributionRemedy}`;
     const missing = requiredCpuFlags.filter((flag) => !cpuFlags.includes(flag));
     if (missing.length > 0)
-      return `this processor lacks ${missing.map((flag) => flag.toUpperCase()).join(' and ')}: in a virtual machine, choose the CPU type "host" or x86-64-v3`;
+      return `this processor lacks ${missing.map((flag) => flag.toUpperCase()).join(' and ')}: in a virtual machine, choose the CPU type "host" or x86-64-v3; otherwise ${compileRemedy}`;
   }
   if (host.isBindingInstalled) return undefined;
   return 'the optional package "rocksdb" is not installed: install Quorate again with --include=optional';
@@ -84,11 +116,13 @@ function rankVersion(version: string): number {
 
 function detectHostPlatform(): HostPlatform {
   const cpuInfo = existsSync('/proc/cpuinfo') ? readFileSync('/proc/cpuinfo', 'latin1') : '';
+  const directory = findBindingPackage();
   return {
     target: `${process.platform} ${process.arch}`,
     glibc: readGlibcVersion(),
     cpuFlags: /^flags\s*:(.*)$/m.exec(cpuInfo)?.[1]?.split(' '),
-    isBindingInstalled: isInstalled('rocksdb'),
+    isBindingInstalled: directory !== undefined,
+    isBindingCompiled: directory !== undefined && existsSync(join(directory, compiledBindingPath)),
   };
 }
 
@@ -101,11 +135,11 @@ function readGlibcVersion(): string | undefined {
   return report.header.glibcVersionRuntime;
 }
 
-function isInstalled(name: string): boolean {
+/** Returns the directory of the package "rocksdb", or undefined if it is not installed. */
+export function findBindingPackage(): string | undefined {
   try {
-    require.resolve(name);
-    return true;
+    return dirname(require.resolve('rocksdb'));
   } catch {
-    return false;
+    return undefined;
   }
 }

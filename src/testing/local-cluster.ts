@@ -57,12 +57,15 @@ export class LocalCluster {
   readonly admin: QuorateClient;
   /** The server entry point for nodes that start from now on. Rolling-upgrade tests change it. */
   program: string;
+  /** The Node.js executable for nodes that start from now on. */
+  execPath: string;
   private readonly options: LocalClusterOptions;
   private readonly processes: NodeProcesses;
 
   private constructor(nodes: LocalNode[], options: LocalClusterOptions) {
     this.nodes = nodes;
     this.program = options.program ?? defaultServerEntryPoint;
+    this.execPath = options.execPath ?? process.execPath;
     this.options = options;
     this.processes = new NodeProcesses(options.isTemporary ? options.directory : undefined);
     this.admin = this.createClient(this.endpoints);
@@ -159,7 +162,7 @@ export class LocalCluster {
     const node = this.node(id);
     const variables = { ...this.options.nodeEnvironment?.(id), ...extraEnvironment };
     const args = buildServerArgs(node, this.nodes, { ...flags, ...extraFlags });
-    const server = [process.execPath, ...execArguments, this.program, ...args];
+    const server = [this.execPath, ...execArguments, this.program, ...args];
     const prefix = network?.commandPrefix(id) ?? [];
     // Variables such as LD_PRELOAD must affect only the server and not a wrapper such as `nsenter`,
     // so `env` sets them after the wrapper.

@@ -44,6 +44,8 @@ export interface LocalClusterOptions {
   readonly firstRedis?: Partial<Pick<LocalNode, 'redisAddress' | 'redisPlainAddress'>>;
   /** The timeout for each phase of the start. Default: 30 s, which may be too short for many shards. */
   readonly startMsMax?: number;
+  /** The Node.js executable. Default: that of this process. */
+  readonly execPath?: string;
   /** Options for Node.js itself, such as --cpu-prof. Default: those of this process. */
   readonly execArguments?: readonly string[];
   /** The path of the server's entry point. Default: the server of this package. */

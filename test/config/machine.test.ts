@@ -1,7 +1,11 @@
 import { expect } from 'chai';
 import { readCgroupMemoryLimit } from '../../src/config/cgroup.js';
 import { loadConfig, type Config } from '../../src/config/config.js';
-import { findPlatformProblem, type HostPlatform } from '../../src/config/host-platform.js';
+import {
+  findPlatformProblem,
+  findVersionProblem,
+  type HostPlatform,
+} from '../../src/config/host-platform.js';
 import { listMemoryWarnings, resolveInstanceCount } from '../../src/config/resources.js';
 
 describe('the memory limit of a cgroup', () => {
@@ -87,6 +91,7 @@ describe('the platform check', () => {
     glibc: '2.34',
     cpuFlags: ['sse2', 'avx2', 'bmi2'],
     isBindingInstalled: true,
+    isBindingCompiled: false,
   };
 
   it('accepts the platforms of the prebuilt binding', () => {
@@ -95,9 +100,25 @@ describe('the platform check', () => {
       expect(findPlatformProblem({ ...supported, ...change })).to.equal(undefined);
   });
 
+  it('accepts any platform with a compiled binding', () => {
+    for (const change of [{ target: 'linux arm64' }, { cpuFlags: [] }, { glibc: undefined }])
+      expect(findPlatformProblem({ ...supported, ...change, isBindingCompiled: true })).to.equal(
+        undefined,
+      );
+  });
+
+  it('D357: accepts only the tested releases of RocksDB, with any patch level', () => {
+    for (const version of ['9.7.4', '9.10.0', '9.10.2'])
+      expect(findVersionProblem(version)).to.equal(undefined);
+    for (const version of ['7.8.3', '9.1.0', '9.8.4', '9.11.1', '9.100.0', '10.7.0'])
+      expect(findVersionProblem(version)).to.contain(`has RocksDB ${version}`);
+  });
+
   for (const [change, words] of [
-    [{ target: 'linux arm64', isBindingInstalled: false }, 'is for linux arm64'],
-    [{ target: 'win32 x64' }, 'is for win32 x64'],
+    [{ target: 'linux arm64' }, 'is for linux arm64: run "quorate compile-binding"'],
+    [{ target: 'linux arm64', isBindingInstalled: false }, '--ignore-scripts, and then run'],
+    [{ cpuFlags: [] }, 'otherwise run "quorate compile-binding"'],
+    [{ target: 'win32 x64' }, 'is for win32 x64: use a Linux container'],
     [{ glibc: undefined }, 'musl'],
     [{ glibc: '2.4' }, 'this system has 2.4'],
     [{ cpuFlags: ['avx', 'bmi1'] }, 'lacks AVX2 and BMI2'],

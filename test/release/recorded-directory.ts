@@ -7,7 +7,7 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '../../scripts/project-root.js';
-import { LocalCluster } from '../../src/testing/local-cluster.js';
+import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import type { Recorded } from './recorded-state.js';
 
@@ -40,10 +40,10 @@ export function readRecord(release: string): Recorded {
 /** Runs the current build on a release's data. The node's wall clock starts at `wallMs`. */
 export async function withRecordedDirectory(
   release: string,
-  options: {
-    readonly wallMs: (recorded: Recorded) => number;
-    readonly flags?: Readonly<Record<string, string>>;
-  },
+  {
+    wallMs,
+    ...options
+  }: Partial<LocalClusterOptions> & { readonly wallMs: (recorded: Recorded) => number },
   run: (opened: Opened) => Promise<void>,
 ): Promise<void> {
   const file = join(projectRoot, recordsFolder, release);
@@ -58,8 +58,8 @@ export async function withRecordedDirectory(
       directory,
       basePort,
       redis: true,
-      execArguments: [...process.execArgv, '--import', clockFrom(options.wallMs(recorded))],
-      ...(options.flags === undefined ? {} : { flags: options.flags }),
+      execArguments: [...process.execArgv, '--import', clockFrom(wallMs(recorded))],
+      ...options,
     });
     client = new QuorateClient({ endpoints: cluster.endpoints });
     await run({ recorded, cluster, client, endpoint: cluster.endpoints[0] ?? '', directory });

@@ -1,13 +1,13 @@
 /** Tests what a container engine needs from the server: probes, signals and platform errors. */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { cpSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text as readText } from 'node:stream/consumers';
 import { pathToFileURL } from 'node:url';
 import { expect } from 'chai';
-import { projectRoot } from '../../../scripts/project-root.js';
+import { copyInstallation } from '../../../scripts/copy-installation.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { Certificates } from '../../auth/certificates.js';
@@ -110,22 +110,7 @@ describe('an installation without the RocksDB binding', function () {
   before(() => {
     root = mkdtempSync(join(tmpdir(), 'quorate-test-'));
     cli = join(root, 'dist/src/cli/quorate.js');
-    for (const path of [
-      'package.json',
-      'proto',
-      'dist/src',
-      'dist/raft',
-      'dist/storage',
-      'dist/proto',
-    ])
-      cpSync(join(projectRoot, path), join(root, path), {
-        recursive: true,
-        filter: (from) => !/\.(map|ts)$/.test(from),
-      });
-    mkdirSync(join(root, 'node_modules'));
-    for (const name of readdirSync(join(projectRoot, 'node_modules')))
-      if (name !== 'rocksdb')
-        symlinkSync(join(projectRoot, 'node_modules', name), join(root, 'node_modules', name));
+    copyInstallation(root);
   });
   after(() => {
     rmSync(root, { recursive: true, force: true });

@@ -2,10 +2,11 @@
 import { expect } from 'chai';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, readdirSync, rmSync, statSync } from 'node:fs';
+import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { extname, join } from 'node:path';
 import rocksdb, { type RocksLevel } from 'rocksdb';
+import { readRocksDbVersion } from '../../../src/config/host-platform.js';
 import { EngineFailure, EngineLocked, RocksEngine } from '../../../storage/index.js';
 import { collectGarbage } from '../../support/garbage-collection.js';
 import { bytes, everything, get, list, put } from './engine-contract.js';
@@ -70,6 +71,15 @@ describe('the RocksDB binding', function () {
       syncs: before.syncs + 3,
     });
     await engine.close();
+  });
+
+  it('has the version of RocksDB that the server checks and logs', async () => {
+    const path = directory();
+    await (await open(path)).close();
+    const options = readdirSync(path).find((name) => name.startsWith('OPTIONS-')) ?? '';
+    expect(readFileSync(join(path, options), 'utf8')).to.contain(
+      `rocksdb_version=${readRocksDbVersion()}\n`,
+    );
   });
 
   it('does not compress its WAL', async () => {
