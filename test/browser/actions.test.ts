@@ -97,8 +97,13 @@ describe("the dashboard's actions", function () {
       await setCopyRate(100_000_000);
     }));
 
-  it('rebalances the slots', () =>
+  it('rebalances the slots, or names the slot that prevents it', () =>
     withTab(url, async (tab) => {
+      await tab.click('Rebalance');
+      await tab.see(/Nothing to do.*slot 255 holds .* cannot be divided/, tab.dialog);
+      await tab.page.keyboard.press('Escape');
+      // With as much data in shard 1, only the numbers of slots differ.
+      await fill(running.client, { count: 256, size: 16_384, prefix: prefixOf(256) });
       await tab.click('Rebalance');
       await tab.see('from shard 2 to shard 1', tab.dialog);
       await tab.confirm('Rebalance', /quorate cluster rebalance/);

@@ -16,8 +16,8 @@ export function PreviewDetails({ preview }: { readonly preview: Preview }): JSX.
   const { changesAnything, changes, moves, totals, warnings, command } = preview;
   if (!changesAnything)
     return (
-      <Notice tone="good" title="Nothing to do.">
-        The cluster is already in this state.
+      <Notice tone={warnings.length === 0 ? 'good' : 'warn'} title="Nothing to do.">
+        <Sentence text={warnings.join(' ') || 'The cluster is already in this state.'} />
       </Notice>
     );
   return (
