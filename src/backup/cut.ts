@@ -10,6 +10,7 @@
 import type { RpcMethod } from '../../proto/definitions.js';
 import type { ReadViewReply, ReadViewRequest } from '../../proto/messages.js';
 import { hasFeature } from '../config/level.js';
+import { heavyRoundWaitMsMax } from '../config/job-budget.js';
 import { KvError, messageOf } from '../errors.js';
 import { rpc } from '../wire/rpc.js';
 import { Unhealthy } from '../command-errors.js';
@@ -62,8 +63,6 @@ const [roundPauseMsMin, roundPauseMsMax] = [2000, 30_000];
  * second.
  */
 const openTimeoutMs = 2000;
-/** A large transaction ends within this time unless one of its shards is down. */
-const drainMsMax = 60_000;
 const drainTimeoutMs = 4000;
 const releaseTimeoutMs = 10_000;
 /** A successful cut ends within this time after its `takenMs`. */
@@ -176,14 +175,14 @@ async function drainShards(
   cluster: ClusterAccess,
   leaders: ReadonlyMap<number, string>,
 ): Promise<void> {
-  const deadlineMs = cluster.wallMs() + drainMsMax;
+  const deadlineMs = cluster.wallMs() + heavyRoundWaitMsMax;
   do {
     const calls = Array.from(leaders, ([shardId, address]) =>
       cluster.callNode(address, rpc.drainShard, { shardId }, { timeoutMs: drainTimeoutMs }),
     );
     if ((await Promise.all(calls)).every(({ drained }) => drained)) return;
   } while (cluster.wallMs() < deadlineMs);
-  throw new Unhealthy(`a large transaction did not end within ${drainMsMax / 1000} s`);
+  throw new Unhealthy(`a large transaction did not end within ${heavyRoundWaitMsMax / 1000} s`);
 }
 
 /**
