@@ -107,8 +107,11 @@ function* listActions(cluster: MeasuredCluster): Generator<Action> {
     // An action on a held shard is announced now, and starts when the hold ends (D373).
     const action =
       choose(isHeld) ?? (topology.shards.some(isHeld) ? choose(() => false) : undefined);
-    if (action?.kind === 'ready') yield addConditions(cluster, rule, action);
-    else if (action !== undefined) blocked.push(addConditions(cluster, rule, action));
+    if (action?.kind === 'waiting') blocked.push(addConditions(cluster, rule, action));
+    if (action?.kind !== 'ready') continue;
+    yield addConditions(cluster, rule, action);
+    // A delay applies to all later rules too, so their planning would be wasted.
+    if (findDelay(cluster) !== undefined) return;
   }
   yield* blocked;
 }

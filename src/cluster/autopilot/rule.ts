@@ -55,7 +55,7 @@ export function preferReady(actions: Iterable<Action>): Action | undefined {
 }
 
 export function describeMissingRoom({ watermarks }: Placement): string {
-  return `disks that keep twice their reserve free and stay below ${formatPercent(watermarks.low)}: add nodes or disk space`;
+  return `disks in every zone that keep twice their reserve free and stay below ${formatPercent(watermarks.low)}: add nodes or disk space`;
 }
 
 /**
