@@ -16,6 +16,7 @@ const arm64 = { execPath: emulatedNode, program: join(installation, 'dist/src/ma
 const x64 = { execPath: process.execPath, program: defaultServerEntryPoint };
 const arm64LogLine = /"version":"9\.10\.\d+","arch":"arm64"/;
 const waitMsMax = 300_000;
+const check = 'cluster check --timeout 45s';
 /**
  * An emulated node stalls while its code is translated, so the election timeout is 5 s. The short log
  * requires a snapshot, and the small engine writes tables early.
@@ -74,6 +75,9 @@ describe('a node on arm64', function () {
   it('joins two x64 nodes, installs a snapshot, leads, passes `cluster check`, and leaves files that x64 reads', () =>
     withCluster({ nodes: 2, redis: true, flags }, async ({ cluster, client }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
+      // The emulated node connects many seconds after it has joined, and a suspect node gets no replica.
+      for (const name of ['downAfterMs', 'suspectAfterMs'])
+        await quorate.expect(`cluster settings ${name} ${waitMsMax}`, 0, /ok/);
       await new Ballast(client, 'before-', 16).fill();
 
       Object.assign(cluster, arm64);
@@ -86,12 +90,12 @@ describe('a node on arm64', function () {
         const groups = (await cluster.status(node))?.groups ?? [];
         return groups.some(({ groupId, voters }) => groupId === shard && voters.includes(node));
       });
-      await quorate.expect('cluster check', 0, /ok: 1 shard, 3 replicas, 512 keys/);
+      await quorate.expect(check, 0, /ok: 1 shard, 3 replicas, 512 keys/);
 
-      await quorate.expect(`shard transfer-leader ${shard} --to ${node}`, 0, /^ok/);
+      await quorate.expect(`shard transfer-leader ${shard} --to ${node} --timeout 45s`, 0, /^ok/);
       await writeRedisValues(redisPlainAddress);
       expect(await cluster.leader(shard)).to.equal(node);
-      await quorate.expect('cluster check', 0, /ok: 1 shard, 3 replicas, 515 keys/);
+      await quorate.expect(check, 0, /ok: 1 shard, 3 replicas, 515 keys/);
 
       await cluster.terminate(node);
       expect(readdirSync(join(directory, 'state')).join()).to.contain('.sst');
@@ -100,7 +104,7 @@ describe('a node on arm64', function () {
       cluster.startNode(node);
       await waitForLog(cluster, node, /"arch":"x64"/);
       await cluster.waitUntilReady(waitMsMax);
-      await quorate.expect('cluster check', 0, /ok: 1 shard, 3 replicas, 515 keys/);
+      await quorate.expect(check, 0, /ok: 1 shard, 3 replicas, 515 keys/);
       // A second snapshot would have replaced the files that the arm64 node wrote.
       expect(readLog(cluster, node).replace(arm64Log, '')).not.to.match(installed);
     }));
