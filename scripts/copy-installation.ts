@@ -12,10 +12,16 @@ const programPaths = [
   'dist/proto',
 ];
 
+/** Compiled files come from the running build, which for a mutant is not the project's `dist/`. */
+const locate = (path: string): string =>
+  path.startsWith('dist/')
+    ? join(import.meta.dirname, '..', path.slice('dist/'.length))
+    : join(projectRoot, path);
+
 /** Copies the program and `extraPaths` to `root`, and links every package except "rocksdb". */
 export function copyInstallation(root: string, extraPaths: readonly string[] = []): void {
   for (const path of [...programPaths, ...extraPaths])
-    cpSync(join(projectRoot, path), join(root, path), {
+    cpSync(locate(path), join(root, path), {
       recursive: true,
       filter: (from) => !/\.(map|ts)$/.test(from),
     });
