@@ -91,7 +91,12 @@ describe('a Lua script that shares the interpreter with other users', () => {
 
   it('lets the event loop turn while many short scripts run', async () => {
     let [finished, finishedAtTurn] = [0, 0];
-    setImmediate(() => (finishedAtTurn = finished));
+    // The time slice may end within the first script, and only a turn after it proves anything.
+    const observeTurn = (): void => {
+      if (finished === 0) setImmediate(observeTurn).unref();
+      finishedAtTurn = finished;
+    };
+    setImmediate(observeTurn);
     for (; finished < 100; finished++) await run('for _ = 1, 1e5 do end');
     expect(finishedAtTurn).to.be.within(1, 99);
   });
