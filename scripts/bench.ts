@@ -17,7 +17,6 @@ import { buildCommit } from './build-commit.js';
 import { projectRoot } from './project-root.js';
 import { measureBackups } from './bench/scenarios/backups.js';
 import { measureCatchUp } from './bench/scenarios/catch-up.js';
-import { measureBusyNode } from './bench/autopilot/busy-node.js';
 import { measureLifeCycle } from './bench/autopilot/life-cycle.js';
 import { measureDurability } from './bench/scenarios/durability.js';
 import { measureGrowth } from './bench/scenarios/growth.js';
@@ -141,7 +140,6 @@ const allBenchmarks: typeof defaultBenchmarks = {
   neighbours: measureNeighbours,
   overload: measureOverload,
   autopilot: () => Promise.resolve(measureLifeCycle()),
-  'busy-node': measureBusyNode,
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
 

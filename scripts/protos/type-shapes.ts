@@ -48,7 +48,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   FlushShardRequest: ['database'],
   GetRequest: ['level', 'maxStalenessMs', 'withoutValue'],
   GetTopologyRequest: 'all',
-  GroupStatus: ['bytes', 'operations'],
+  GroupStatus: ['bytes'],
   IncrementRequest: ['ttlMs'],
   InitClusterRequest: ['restoring', 'settings'],
   JoinRequest: ['level'],

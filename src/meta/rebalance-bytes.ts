@@ -57,7 +57,7 @@ export function planMovesBySize(
     for (const receiver of receivers) {
       const total = Math.min(getSurplus(donor), -getSurplus(receiver));
       if (total > 0 && (isOff(donor) || isOff(receiver)))
-        moveSlots(pickSlots(donor.movable, { weights: sizes, total }), donor, receiver, sizes);
+        moveSlots(pickSlots(donor.movable, sizes, total), donor, receiver, sizes);
     }
     if (donor.weight > 0) continue;
     const [emptiest] = receivers.toSorted((a, b) => getSurplus(a) - getSurplus(b));

@@ -320,7 +320,6 @@ export class NodeStatus {
       slots: shard?.slots ?? 0,
       keys: shard?.keys ?? 0,
       bytes: local?.machine.bytes ?? 0,
-      operations: shard?.operations ?? 0,
       restoring: status.restoring,
       voterReplicas: [...new Set([...membership.incoming, ...membership.outgoing])],
       learnerReplicas: [...membership.learners],

@@ -36,7 +36,6 @@ const severityByKind = {
   zone_capacity_low: 'warning',
   disk_filling: 'warning',
   slot_too_large: 'warning',
-  slot_too_busy: 'warning',
   node_flapping: 'warning',
   autopilot_warning: 'warning',
 } as const satisfies Record<string, Severity>;
@@ -147,7 +146,7 @@ function listNodeWarnings({ node: { nodeId: id }, reply }: NodeStatus): Problem[
 function convertAutopilotProblem({ kind, subject: id, text, remedy }: AutopilotProblem): Problem {
   if (kind === 'node_flapping')
     return { ...classify(kind), subject: { kind: 'node', id }, text, remedy };
-  if (kind === 'slot_too_large' || kind === 'slot_too_busy')
+  if (kind === 'slot_too_large')
     return { ...classify(kind), subject: { kind: 'group', id }, text, remedy };
   // The leader runs a later release, which knows more kinds.
   return { ...classify('autopilot_warning'), subject: { kind: 'cluster' }, text, remedy };

@@ -1,5 +1,5 @@
 /**
- * Chooses slots by their weight, which is their size or their rate of operations. Hashing gives
+ * Chooses slots by their weight, which is their size in bytes. Hashing gives
  * most slots about the same weight, but a hash tag or a numbered database can make one slot heavier
  * than all others together, and a slot cannot be divided. The functions are pure.
  */
@@ -31,45 +31,33 @@ export function toSortedSpans(slots: readonly Slot[]): readonly SlotSpan[] {
   return slotsToSpans(slots.toSorted((a, b) => a - b));
 }
 
-export interface Budget {
-  readonly weights: SlotWeights;
-  readonly total: number;
-}
-
-interface PickOptions {
-  /** A second budget that the chosen slots must not exceed. */
-  readonly limit?: Budget;
-  /** Up to this many slots are chosen even if they weigh little or nothing. */
-  readonly count?: number;
-}
-
 /**
  * Picks slots that fill the budget without exceeding it: first the heavy ones that fit, heaviest
  * first, and then the light ones from the end of the list, so that they form few ranges.
+ * Up to `count` slots are picked even if they weigh little or nothing.
  */
 export function pickSlots(
   slots: readonly Slot[],
-  budget: Budget,
-  { limit = budget, count = 0 }: PickOptions = {},
+  weights: SlotWeights,
+  budget: number,
+  count = 0,
 ): readonly Slot[] {
-  const weigh = (slot: number): number => budget.weights.get(slot) ?? 0;
-  let [budgetLeft, limitLeft] = [budget.total, limit.total];
+  const weigh = (slot: number): number => weights.get(slot) ?? 0;
+  let left = budget;
   const tryTake = (slot: Slot): boolean => {
-    const cost = limit.weights.get(slot) ?? 0;
-    if (weigh(slot) > budgetLeft || cost > limitLeft) return false;
-    budgetLeft -= weigh(slot);
-    limitLeft -= cost;
+    if (weigh(slot) > left) return false;
+    left -= weigh(slot);
     return true;
   };
-  const isHeavy = (slot: Slot): boolean => weigh(slot) > heavyShare * budget.total;
-  const heavy = sortHeaviestFirst(slots.filter(isHeavy), budget.weights).filter(tryTake);
+  const isHeavy = (slot: Slot): boolean => weigh(slot) > heavyShare * budget;
+  const heavy = sortHeaviestFirst(slots.filter(isHeavy), weights).filter(tryTake);
   const light: Slot[] = [];
   for (const slot of slots.toReversed()) {
     if (isHeavy(slot)) continue;
     if (!tryTake(slot)) break;
     light.push(slot);
   }
-  const isWorthMoving = sumWeights(light, budget.weights) >= heavyShare * budget.total;
+  const isWorthMoving = sumWeights(light, weights) >= heavyShare * budget;
   const useful = isWorthMoving ? light.findLastIndex((slot) => weigh(slot) > 0) + 1 : 0;
   return [...heavy, ...light.slice(0, Math.max(useful, count - heavy.length))];
 }
@@ -97,7 +85,7 @@ export function divideSlots(
     const bytes = sumWeights(movable, sizes);
     const total = Math.min(bytes / left, (bytes + (sizes.get(largest) ?? 0)) / (left + 1));
     const count = Math.floor(slots.length / parts);
-    const picked = pickSlots(movable, { weights: sizes, total }, { count });
+    const picked = pickSlots(movable, sizes, total, count);
     // This part and each later one must get at least one slot.
     const part = new Set(
       picked.length === 0 ? movable.slice(-1) : picked.slice(0, movable.length - left + 1),

@@ -20,7 +20,9 @@ describe('the test tiers', () => {
       .flatMap(({ command }) => command);
     const isRotated = (file: string): boolean =>
       process.env['ROTATE'] === '1' && slowIntegrationFiles.includes(file);
-    expect(words).to.include.members(files.filter((file) => !isRotated(file)).map(toCompiledPath));
+    // `npm run test:arm64` runs the tests that need an emulator.
+    const native = files.filter((file) => !file.startsWith('arm64/'));
+    expect(words).to.include.members(native.filter((file) => !isRotated(file)).map(toCompiledPath));
   });
 
   it('report a test file that belongs to no tier', () => {

@@ -1,15 +1,10 @@
 /**
  * A discrete-time simulation of a cluster's layout. The controller's decisions and the metadata
- * state machine are the real ones. Raft groups are modelled by their voters, slots by a size and a
- * rate, and a copy by its duration. Every step checks that each group still has a quorum.
+ * state machine are the real ones. Raft groups are modelled by their voters, slots by their sizes,
+ * and a copy by its duration. Every step checks that each group still has a quorum.
  */
 import type { NodeId } from '../../../raft/index.js';
-import type {
-  ClusterFigures,
-  NodeFigures,
-  ShardFigures,
-  SlotFigures,
-} from '../../../src/cluster/autopilot/figures.js';
+import type { ClusterFigures, ShardFigures } from '../../../src/cluster/autopilot/figures.js';
 import {
   listShardsNeedingSlots,
   planNextAction,
@@ -22,7 +17,7 @@ import { prepareProposal } from '../../../src/cluster/proposal.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { applyCommand } from '../../../src/meta/commands/apply-command.js';
 import type { CommandOf, MetaCommand } from '../../../src/meta/commands/schema.js';
-import { getSetting } from '../../../src/meta/topology/settings.js';
+import type { DiskFigures } from '../../../src/meta/topology/placement.js';
 import {
   emptyTopology,
   findNode,
@@ -38,8 +33,6 @@ import { iterateSlots, type SlotSpan } from '../../../src/slots/slot-spans.js';
 export const GiB = 2 ** 30;
 /** A split copies about this fast. */
 const copyMsPerGib = 40_000;
-/** The operations per second that keep a modelled event loop fully busy. */
-export const nodeCapacity = 10_000;
 
 export interface ModelNode {
   readonly labels?: Readonly<Record<string, string>>;
@@ -53,7 +46,6 @@ export class ModelCluster {
   topology: Topology = emptyTopology;
   nowMs = 1_000_000;
   readonly slotBytes = new Float64Array(slotCount);
-  readonly slotRates = new Float64Array(slotCount);
   /** The commands of the controller that start a change of the layout. */
   readonly actions: MetaCommand[] = [];
   readonly nodes = new Map<number, ModelNode>();
@@ -169,33 +161,29 @@ export class ModelCluster {
   }
 
   measure(): ClusterFigures {
-    const { topology, slotBytes, slotRates, nowMs } = this;
+    const { topology, slotBytes, nowMs } = this;
     const shards = new Map<number, { -readonly [K in keyof ShardFigures]: number }>(
-      topology.shards.map(({ id }) => [id, { bytes: 0, slotCount: 0, operationsPerSecond: 0 }]),
+      topology.shards.map(({ id }) => [id, { bytes: 0, slotCount: 0 }]),
     );
     for (const range of topology.slots) {
       const shard = shards.get(range.shard);
       if (shard === undefined) continue;
       shard.slotCount += range.last - range.first + 1;
       shard.bytes += sumSpans(slotBytes, [range]);
-      shard.operationsPerSecond += sumSpans(slotRates, [range]);
     }
     const nodes = this.measureNodes(shards);
-    const slots = new Map<number, SlotFigures>();
-    const isBusy = [...nodes.values()].some(({ utilization }) => utilization > 0.7);
-    const times = {
+    const slotSizes = new Map<number, Map<number, number>>();
+    const figures = {
       wallMs: nowMs,
-      averagedMs: nowMs - this.changedAtMs,
-      calmMs: isBusy ? 0 : getSetting(topology.settings, 'mergeAfterMs'),
+      calmMs: Infinity,
+      nodes,
+      shards,
+      slotSizes,
+      flappingNodes: [],
     };
-    const figures = { ...times, nodes, shards, slots, flappingNodes: [] };
     for (const { id } of listShardsNeedingSlots({ topology, figures })) {
       const owned = [...iterateSlots(listShardSpans(topology.slots, id))];
-      const read = (values: Float64Array): Map<number, number> =>
-        new Map(
-          owned.filter((slot) => values[slot] !== 0).map((slot) => [slot, values[slot] ?? 0]),
-        );
-      slots.set(id, { sizes: read(slotBytes), rates: read(slotRates) });
+      slotSizes.set(id, new Map(owned.map((slot) => [slot, slotBytes[slot] ?? 0])));
     }
     return figures;
   }
@@ -215,7 +203,7 @@ export class ModelCluster {
 
   private measureNodes(
     shards: ReadonlyMap<number, ShardFigures>,
-  ): ReadonlyMap<number, NodeFigures> {
+  ): ReadonlyMap<number, DiskFigures> {
     const nodes = new Map(
       Array.from(this.nodes, ([id, { diskBytes: sizeBytes = 1024 * GiB, foreignBytes = 0 }]) => [
         id,
@@ -224,18 +212,16 @@ export class ModelCluster {
           freeBytes: sizeBytes - foreignBytes,
           reserveBytes: GiB / 2,
           replicaBytes: new Map<number, number>(),
-          utilization: 0,
         },
       ]),
     );
     for (const id of this.stoppedAtMs.keys()) nodes.delete(id);
-    for (const [shard, { bytes, operationsPerSecond }] of shards)
-      this.getVoters(shard).forEach(({ node: id }, at) => {
+    for (const [shard, { bytes }] of shards)
+      this.getVoters(shard).forEach(({ node: id }) => {
         const node = nodes.get(id);
         if (node === undefined) return;
         node.freeBytes -= bytes;
         node.replicaBytes.set(shard, bytes);
-        if (at === 0) node.utilization += operationsPerSecond / nodeCapacity;
       });
     return nodes;
   }

@@ -3,47 +3,28 @@
  * leader, so a new leader starts its waiting times again. Missing figures prevent optional moves,
  * but never a repair.
  */
-import type { DiskFigures, SpaceFigures } from '../../meta/topology/placement.js';
+import type { SpaceFigures } from '../../meta/topology/placement.js';
 import { getSetting } from '../../meta/topology/settings.js';
 import type { Topology } from '../../meta/topology/topology.js';
 import type { SlotWeights } from '../../slots/slot-weights.js';
-
-export interface NodeFigures extends DiskFigures {
-  /** The moving average of the event loop's utilization, from 0 to 1. */
-  readonly utilization: number;
-}
 
 export interface ShardFigures {
   readonly bytes: number;
   /** The number of hash slots that the shard served, which shows whether the figures are current. */
   readonly slotCount: number;
-  /** The moving average of the reads and writes at the leader. */
-  readonly operationsPerSecond: number;
-}
-
-export interface SlotFigures {
-  readonly sizes: SlotWeights;
-  /** The moving averages of the operations per second. */
-  readonly rates: SlotWeights;
 }
 
 export interface ClusterFigures extends SpaceFigures {
   /** The time of the sample, in Unix milliseconds. */
   readonly wallMs: number;
-  readonly nodes: ReadonlyMap<number, NodeFigures>;
   readonly shards: ReadonlyMap<number, ShardFigures>;
-  /** The slots of the shards that `listShardsNeedingSlots` has named, by shard id. */
-  readonly slots: ReadonlyMap<number, SlotFigures>;
-  /** The time that the moving averages cover. They start again whenever the layout changes. */
-  readonly averagedMs: number;
+  /** The size of each slot of the shards that `listShardsNeedingSlots` has named, by shard id. */
+  readonly slotSizes: ReadonlyMap<number, SlotWeights>;
   /** The time for which no node has been busy. */
   readonly calmMs: number;
   /** The nodes that keep disconnecting and returning. */
   readonly flappingNodes: readonly number[];
 }
-
-/** A node is busy if its event loop averages more than this utilization. */
-export const busyUtilization = 0.7;
 
 /** Returns true if a node is known to be below its reserve, where it refuses snapshots. */
 export function isDiskFull(figures: ClusterFigures | undefined, node: number): boolean {
@@ -54,7 +35,7 @@ export function isDiskFull(figures: ClusterFigures | undefined, node: number): b
 export interface WaitingTimes {
   /** How long all nodes must be up, and how long a disk may take to reclaim space: 10 minutes. */
   readonly stableMs: number;
-  /** The window of the moving averages: 30 minutes. */
+  /** The window of the moving average of a node's load: 30 minutes. */
   readonly averageMs: number;
   /** The pause after a failed action, and the window in which flapping is counted: an hour. */
   readonly backoffMs: number;

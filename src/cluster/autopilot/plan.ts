@@ -15,7 +15,6 @@ import type { ManualChanges, ShardRecord, Topology } from '../../meta/topology/t
 import { formatDuration } from '../../overview/format.js';
 import { findBalancingObstacle, getHoldLeftMs, getLastManualChangeMs } from '../balancing.js';
 import { findMissingFigures, getWaitingTimes, type ClusterFigures } from './figures.js';
-import { listBusyShards, listBusySlotProblems, relieveBusyNodes } from './load-rule.js';
 import {
   addReplicas,
   balanceLeaderCounts,
@@ -60,7 +59,6 @@ const rules: readonly Rule[] = [
   { listActions: balanceLeaderCounts, undoes: ['leaderMs'], isBalancer: true },
   { listActions: splitLargeShards, undoes: ['slotsMs'] },
   { listActions: splitForIdleNodes, undoes: ['slotsMs'] },
-  { listActions: relieveBusyNodes, undoes: ['slotsMs'] },
   { listActions: mergeSmallShards, undoes: ['slotsMs'] },
 ];
 
@@ -197,7 +195,7 @@ export function toCommand(
 /** Lists the shards of which the rules need the figures of each slot. */
 export function listShardsNeedingSlots(cluster: MeasuredCluster): readonly ShardRecord[] {
   if (getAutopilotMode(cluster.topology.settings) === 'off') return [];
-  return [...new Set([...listSplitCandidates(cluster), ...listBusyShards(cluster)])];
+  return [...new Set(listSplitCandidates(cluster))];
 }
 
 export function describePlan(plan: Plan): Omit<AutopilotStatus, 'problems'> {
@@ -213,5 +211,5 @@ export function listAutopilotProblems(cluster: MeasuredCluster): AutopilotProble
     text: `node ${id} keeps disconnecting and returning, so balancing and resharding wait`,
     remedy: `Check its log, memory and network, or remove it with \`quorate node decommission ${id}\`.`,
   }));
-  return [...flapping, ...listLargeSlotProblems(cluster), ...listBusySlotProblems(cluster)];
+  return [...flapping, ...listLargeSlotProblems(cluster)];
 }

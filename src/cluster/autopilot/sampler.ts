@@ -1,6 +1,6 @@
 /**
  * Collects the autopilot's figures on the metadata leader. It asks every connected node for its
- * status, and turns the counters into moving averages. A sample runs outside the controller's round,
+ * status, and the shards that may be split for their slots. A sample runs outside the controller's round,
  * because a slow round would restart failure detection.
  */
 import type {
@@ -11,17 +11,12 @@ import type {
 } from '../../../proto/messages.js';
 import type { NodeId } from '../../../raft/index.js';
 import { KvError } from '../../errors.js';
+import type { DiskFigures } from '../../meta/topology/placement.js';
+import type { SlotWeights } from '../../slots/slot-weights.js';
 import { metadataGroup, type Topology } from '../../meta/topology/topology.js';
 import type { Clock } from '../../observe/clock.js';
 import { toSlotSizes } from '../../overview/large-slots.js';
-import {
-  busyUtilization,
-  getWaitingTimes,
-  type ClusterFigures,
-  type NodeFigures,
-  type ShardFigures,
-  type SlotFigures,
-} from './figures.js';
+import { getWaitingTimes, type ClusterFigures, type ShardFigures } from './figures.js';
 import {
   describePlan,
   listAutopilotProblems,
@@ -30,6 +25,8 @@ import {
 } from './plan.js';
 
 const parallelCallsMax = 16;
+/** A node is busy if its event loop averages more than this utilization. */
+const busyUtilization = 0.7;
 /** A node flaps once it has returned this often within `backoffMs`. */
 const flappingReturns = 3;
 
@@ -39,17 +36,21 @@ export interface FigureSource {
   readonly fetchSlots: (shard: number) => Promise<ShardFiguresReply>;
 }
 
+/** The counters of a node's last status, and the moving average of its event loop's utilization. */
+interface NodeLoad {
+  readonly uptimeMs: number;
+  readonly busyMs: number;
+  readonly utilization: number;
+}
+
 /** A sampler lives as long as its node leads the metadata group. */
 export class Sampler {
   figures: ClusterFigures | undefined;
   private problems: AutopilotProblem[] = [];
   private readonly source: FigureSource;
   private readonly clock: Clock;
-  private replies: ReadonlyMap<NodeId, StatusReply> = new Map();
-  /** The topology of the last sample. */
-  private sampled: Topology | undefined;
+  private readonly loads = new Map<NodeId, NodeLoad>();
   private sampledAtMs = -Infinity;
-  private averagingSinceMs = 0;
   private calmSinceMs: number;
   private isSampling = false;
   /** The last times at which each node has come up, in Unix milliseconds. */
@@ -94,57 +95,30 @@ export class Sampler {
     const { source, clock } = this;
     const [nowMs, wallMs] = [clock.monotonicMs(), clock.wallMs()];
     const { averageMs } = getWaitingTimes(topology);
-    if (topology.shards !== this.sampled?.shards || topology.slots !== this.sampled.slots)
-      this.averagingSinceMs = nowMs;
-    const averagedMs = nowMs - this.averagingSinceMs;
-    // This is the plain mean until the window is full, and then an exponential moving average.
-    const weight = Math.min(1, (nowMs - this.sampledAtMs) / Math.min(averagedMs, averageMs));
-    [this.sampled, this.sampledAtMs] = [topology, nowMs];
-    const replies = await fetchEach(ids, source.fetchStatus);
-    for (const [id, { nodeId }] of replies) if (nodeId !== id) replies.delete(id);
-    const { nodes, shards } = this.digestReplies(replies, weight);
-    this.replies = replies;
-    const isBusy = [...nodes.values()].some(({ utilization }) => utilization > busyUtilization);
-    if (isBusy && averagedMs >= averageMs) this.calmSinceMs = nowMs;
-    const slots = new Map<number, SlotFigures>();
+    this.sampledAtMs = nowMs;
+    const nodes = new Map<number, DiskFigures>();
+    const shards = new Map<number, ShardFigures>();
+    for (const [id, reply] of await fetchEach(ids, source.fetchStatus)) {
+      if (reply.nodeId !== id) continue;
+      nodes.set(id, readDisk(reply));
+      const load = averageLoad(this.loads.get(id), reply, averageMs);
+      this.loads.set(id, load);
+      if (load.utilization > busyUtilization) this.calmSinceMs = nowMs;
+      for (const { groupId, role, slots: slotCount, bytes = 0 } of reply.groups)
+        if (groupId !== metadataGroup && (role === 'leader' || !shards.has(groupId)))
+          shards.set(groupId, { bytes, slotCount });
+    }
+    const slotSizes = new Map<number, SlotWeights>();
     const calmMs = nowMs - this.calmSinceMs;
     const flappingNodes = this.listFlappingNodes(topology, wallMs);
-    const figures = { wallMs, nodes, shards, slots, averagedMs, calmMs, flappingNodes };
+    const figures = { wallMs, nodes, shards, slotSizes, calmMs, flappingNodes };
     const wanted = listShardsNeedingSlots({ topology, figures }).map(({ id }) => id);
-    for (const [id, reply] of await fetchEach(wanted, source.fetchSlots))
-      slots.set(id, digestSlots(reply, shards.get(id), this.figures?.slots.get(id), weight));
+    for (const [id, { slots }] of await fetchEach(wanted, source.fetchSlots))
+      slotSizes.set(id, toSlotSizes(slots));
     this.figures = figures;
     // While slots move, their figures and the slot map may be from different moments.
     if (!topology.migrations.some(({ state }) => state === 'running'))
       this.problems = listAutopilotProblems({ topology, figures });
-  }
-
-  private digestReplies(
-    replies: ReadonlyMap<NodeId, StatusReply>,
-    weight: number,
-  ): Pick<ClusterFigures, 'nodes' | 'shards'> {
-    const nodes = new Map<number, NodeFigures>();
-    const shards = new Map<number, ShardFigures>();
-    for (const [id, reply] of replies) {
-      const before = this.replies.get(id);
-      const elapsedMs = reply.uptimeMs - (before?.uptimeMs ?? Infinity);
-      // The first sample of a node, and the first after its restart, have no earlier counters.
-      const average = (previous: number, increase: number): number =>
-        elapsedMs > 0 && increase >= 0 ? blend(previous, increase / elapsedMs, weight) : previous;
-      const busyMs = (reply.eventLoopBusyMs ?? 0) - (before?.eventLoopBusyMs ?? 0);
-      const utilization = average(this.figures?.nodes.get(id)?.utilization ?? 0, busyMs);
-      nodes.set(id, { ...readDisk(reply), utilization });
-      const counters = new Map(before?.groups.map((group) => [group.groupId, group.operations]));
-      for (const { groupId, role, slots, bytes = 0, operations = 0 } of reply.groups) {
-        if (groupId === metadataGroup || (role !== 'leader' && shards.has(groupId))) continue;
-        const operationsPerSecond = average(
-          this.figures?.shards.get(groupId)?.operationsPerSecond ?? 0,
-          1000 * (operations - (counters.get(groupId) ?? 0)),
-        );
-        shards.set(groupId, { bytes, slotCount: slots, operationsPerSecond });
-      }
-    }
-    return { nodes, shards };
   }
 
   private listFlappingNodes(topology: Topology, wallMs: number): readonly NodeId[] {
@@ -165,36 +139,33 @@ export function getSampleIntervalMs(topology: Topology): number {
   return Math.min(intervalMs, 60_000, getWaitingTimes(topology).stableMs);
 }
 
-const blend = (average: number, sample: number, weight: number): number =>
-  average + weight * (sample - average);
+/** Updates an exponential moving average that starts at 0. */
+function averageLoad(
+  before: NodeLoad | undefined,
+  reply: StatusReply,
+  averageMs: number,
+): NodeLoad {
+  const { uptimeMs, eventLoopBusyMs: busyMs = 0 } = reply;
+  // The first sample of a node, and the first after its restart, have no earlier counters.
+  if (before === undefined || uptimeMs <= before.uptimeMs || busyMs < before.busyMs)
+    return { uptimeMs, busyMs, utilization: before?.utilization ?? 0 };
+  const elapsedMs = uptimeMs - before.uptimeMs;
+  const change = (busyMs - before.busyMs) / elapsedMs - before.utilization;
+  return {
+    uptimeMs,
+    busyMs,
+    utilization: before.utilization + Math.min(1, elapsedMs / averageMs) * change,
+  };
+}
 
 /** A node of an older release reports only its free space, and whether that is below its reserve. */
-function readDisk(reply: StatusReply): Omit<NodeFigures, 'utilization'> {
+function readDisk(reply: StatusReply): DiskFigures {
   const { diskFreeBytes: freeBytes, diskSizeBytes = 0, diskReserveBytes = 0, diskFull } = reply;
   return {
     freeBytes,
     sizeBytes: Math.max(diskSizeBytes, freeBytes),
     reserveBytes: diskSizeBytes === 0 && diskFull ? Infinity : diskReserveBytes,
     replicaBytes: new Map(reply.groups.map(({ groupId, bytes = 0 }) => [groupId, bytes])),
-  };
-}
-
-/** The slots' rates cover a shorter time than the shard's, so they are scaled to add up to it. */
-function digestSlots(
-  reply: ShardFiguresReply,
-  shard: ShardFigures | undefined,
-  before: SlotFigures | undefined,
-  weight: number,
-): SlotFigures {
-  const rates = reply.slots.map(({ slot, operationsPerSecond: rate }) => ({
-    slot,
-    rate: blend(before?.rates.get(slot) ?? rate, rate, weight),
-  }));
-  const total = rates.reduce((sum, { rate }) => sum + rate, 0);
-  const scale = total === 0 ? 0 : (shard?.operationsPerSecond ?? 0) / total;
-  return {
-    sizes: toSlotSizes(reply.slots),
-    rates: new Map(rates.map(({ slot, rate }) => [slot, rate * scale])),
   };
 }
 

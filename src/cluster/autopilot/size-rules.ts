@@ -31,7 +31,7 @@ import {
   type RuleInput,
 } from './rule.js';
 
-export interface MeasuredShard extends ShardFigures {
+interface MeasuredShard extends ShardFigures {
   readonly shard: ShardRecord;
 }
 
@@ -43,14 +43,11 @@ interface Half {
   readonly shardBytes: number;
 }
 
-export function getShardBytesMax({ settings }: Topology): number {
+function getShardBytesMax({ settings }: Topology): number {
   return getSetting(settings, 'shardMibMax') * MiB;
 }
 
-export function listSmallestFirst({
-  topology,
-  figures,
-}: MeasuredCluster): readonly MeasuredShard[] {
+function listSmallestFirst({ topology, figures }: MeasuredCluster): readonly MeasuredShard[] {
   return topology.shards
     .flatMap((shard) => {
       const measured = figures.shards.get(shard.id);
@@ -106,7 +103,7 @@ function chooseShardForIdleNode(cluster: MeasuredCluster): ShardRecord | undefin
 }
 
 function chooseHalf({ topology, figures }: MeasuredCluster, { id }: ShardRecord): Half | undefined {
-  const sizes = figures.slots.get(id)?.sizes;
+  const sizes = figures.slotSizes.get(id);
   if (sizes === undefined) return undefined;
   const spans = listShardSpans(topology.slots, id);
   const [slots = []] = countSlots(spans) < 2 ? [] : divideSlots(spans, sizes, 2);
@@ -218,7 +215,7 @@ export function* mergeSmallShards(input: RuleInput): Generator<Action> {
 export function listLargeSlotProblems(cluster: MeasuredCluster): AutopilotProblem[] {
   const bytesMax = getShardBytesMax(cluster.topology);
   return listOversized(cluster).flatMap((shard) => {
-    const sizes = cluster.figures.slots.get(shard.id)?.sizes ?? new Map<number, number>();
+    const sizes = cluster.figures.slotSizes.get(shard.id) ?? new Map<number, number>();
     const half = chooseHalf(cluster, shard);
     if (half === undefined || half.shardBytes <= bytesMax || half.bytes >= bytesMax / 4) return [];
     const [slot = 0] = sortHeaviestFirst(sizes.keys(), sizes);
@@ -234,7 +231,7 @@ export function listLargeSlotProblems(cluster: MeasuredCluster): AutopilotProble
 }
 
 /** Returns true if a shard may be merged or receive slots: it has no pin and no recent manual change. */
-export function isFree({ topology, isHeld }: RuleInput, shard: ShardRecord): boolean {
+function isFree({ topology, isHeld }: RuleInput, shard: ShardRecord): boolean {
   return (
     !isHeld(shard) &&
     !topology.pins.some((pin) => pin.shard === shard.id || pin.target === shard.id)
@@ -242,7 +239,7 @@ export function isFree({ topology, isHeld }: RuleInput, shard: ShardRecord): boo
 }
 
 /** Returns true if slots of `source` survive as many failures in a shard on these nodes (D371). */
-export function isAsSafe(
+function isAsSafe(
   { topology, placement }: RuleInput,
   source: ShardRecord,
   nodes: readonly NodeId[],
@@ -259,14 +256,10 @@ export function isAsSafe(
   );
 }
 
-export const listNodes = ({ replicas }: ShardRecord): readonly NodeId[] =>
+const listNodes = ({ replicas }: ShardRecord): readonly NodeId[] =>
   replicas.map(({ node }) => node);
 
-export function hasRoom(
-  { placement }: RuleInput,
-  { replicas }: ShardRecord,
-  bytes: number,
-): boolean {
+function hasRoom({ placement }: RuleInput, { replicas }: ShardRecord, bytes: number): boolean {
   return replicas.every(({ node }) => placement.hasRoom(node, bytes));
 }
 

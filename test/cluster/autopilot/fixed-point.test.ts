@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { simulateLifeCycle } from '../../../scripts/bench/autopilot/life-cycle.js';
-import { GiB, ModelCluster, nodeCapacity } from '../../../scripts/bench/autopilot/model-cluster.js';
+import { GiB, ModelCluster } from '../../../scripts/bench/autopilot/model-cluster.js';
 import { listAutopilotProblems } from '../../../src/cluster/autopilot/plan.js';
 import { slotCount } from '../../../src/slots/slot.js';
 import { TopologyCheck } from '../../meta/topology-check.js';
@@ -20,14 +20,14 @@ const clusters = fc.record({
   shards: fc.integer({ min: 1, max: 24 }),
   replicas: fc.constantFrom(1, 3, 3, 5),
   gib: fc.nat(80),
-  /** Slots with a size in GiB, and a load in tenths of a node's capacity. */
-  heavySlots: fc.array(fc.tuple(fc.nat(slotCount - 1), fc.nat(12), fc.nat(8)), { maxLength: 6 }),
+  /** Slots with a size in GiB. */
+  heavySlots: fc.array(fc.tuple(fc.nat(slotCount - 1), fc.nat(12)), { maxLength: 6 }),
 });
 
 describe('the autopilot as a whole', function () {
   this.timeout(300_000);
 
-  it('reaches a fixed point for any zones, disks, sizes and loads', () => {
+  it('reaches a fixed point for any zones, disks and sizes', () => {
     const property = fc.property(
       clusters,
       ({ machines, isRoomy, shards, replicas, gib, heavySlots }) => {
@@ -55,10 +55,7 @@ describe('the autopilot as a whole', function () {
         cluster.settle();
         for (const node of nodes.slice(4)) cluster.addNode(node);
         cluster.slotBytes.fill((gib * GiB) / slotCount);
-        for (const [slot, size, load] of heavySlots) {
-          cluster.slotBytes[slot] = size * GiB;
-          cluster.slotRates[slot] = (load * nodeCapacity) / 10;
-        }
+        for (const [slot, size] of heavySlots) cluster.slotBytes[slot] = size * GiB;
         cluster.settle();
         const [topology, figures] = [cluster.topology, cluster.measure()];
         new TopologyCheck().check(topology);

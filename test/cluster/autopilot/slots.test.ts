@@ -1,20 +1,9 @@
 import { expect } from 'chai';
-import {
-  GiB,
-  nodeCapacity,
-  type ModelCluster,
-} from '../../../scripts/bench/autopilot/model-cluster.js';
+import { GiB, type ModelCluster } from '../../../scripts/bench/autopilot/model-cluster.js';
 import { listAutopilotProblems, planNextAction } from '../../../src/cluster/autopilot/plan.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount } from '../../../src/slots/slot.js';
-import {
-  countReplicas,
-  createModel,
-  describeNext,
-  hourMs,
-  minuteMs,
-  takeActions,
-} from './models.js';
+import { countReplicas, createModel, describeNext, hourMs, takeActions } from './models.js';
 
 const listGib = (cluster: ModelCluster): number[] =>
   Array.from(cluster.measure().shards.values(), ({ bytes }) => Math.round(bytes / GiB));
@@ -164,39 +153,12 @@ describe('automatic splits and merges', () => {
     expect(cluster.plan).to.deep.equal({ kind: 'idle', waitingFor: '' });
     expect(cluster.topology.shards).to.have.length(4);
   });
-});
 
-describe('automatic moves for load', () => {
-  it('moves half of the hot slots off a busy node, once the load has lasted', () => {
-    const cluster = createModel('abc', {}, 3);
-    cluster.slotRates.fill(nodeCapacity / 10, 0, 8);
-    cluster.step(20 * minuteMs);
-    expect(describeNext(cluster)).to.contain('waits for the load to last another 10 min');
-    cluster.settle();
-    expect(
-      Array.from(cluster.measure().nodes.values(), ({ utilization }) => utilization),
-    ).to.have.members([0.4, 0.4, 0]);
-    expect(cluster.topology.migrations.map(({ moved }) => moved)).to.deep.equal([4]);
-  });
-
-  it('names a single hot slot instead of passing it around, and merges nothing meanwhile', () => {
+  it('merges only after a day without a busy node', () => {
     const cluster = createModel('abc', { shardsMin: 1 });
-    cluster.slotRates[7] = 0.9 * nodeCapacity;
-    cluster.settle();
-    expect(cluster.actions).to.deep.equal([]);
-    expect(listProblems(cluster)).to.deep.equal([
-      'shard 1: slot 7 keeps node 1 busy with 9,000 operations a second',
-    ]);
-    expect(describeNext(cluster)).to.match(/^merge .*without a busy node/);
-  });
-
-  it('follows a wandering hot spot at most 12 times a day', () => {
-    const cluster = createModel('abc', {}, 3);
-    for (let hour = 0; hour < 20; hour++) {
-      cluster.slotRates.fill(0).fill(nodeCapacity / 10, 8 * hour, 8 * hour + 8);
-      cluster.step(hourMs);
-      cluster.step(1000);
-    }
-    expect(takeActions(cluster)).to.have.length(12);
+    const plan = planNextAction(cluster.topology, { ...cluster.measure(), calmMs: hourMs });
+    expect(plan).to.include({
+      waitingFor: 'another 23 h without a busy node (setting mergeAfterMs)',
+    });
   });
 });

@@ -65,19 +65,14 @@ function measureEmptyCluster({ nodes, shards, slots }: Topology): ClusterFigures
     freeBytes: 1e9,
     reserveBytes: 0,
     replicaBytes: new Map(),
-    utilization: 0,
   };
   return {
     wallMs,
     nodes: new Map(nodes.map(({ id }) => [id, node])),
     shards: new Map(
-      shards.map(({ id }) => [
-        id,
-        { bytes: 0, operationsPerSecond: 0, slotCount: countSlots(listShardSpans(slots, id)) },
-      ]),
+      shards.map(({ id }) => [id, { bytes: 0, slotCount: countSlots(listShardSpans(slots, id)) }]),
     ),
-    slots: new Map(),
-    averagedMs: 0,
+    slotSizes: new Map(),
     calmMs: 0,
     flappingNodes: [],
   };
