@@ -4,7 +4,7 @@ import { randomBytes } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { MiB } from '../../../src/bytes.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
-import { QuorateClient } from '../../../src/client/index.js';
+import { connect, QuorateClient } from '../../../src/client/index.js';
 import type { ClusterOverview } from '../../../src/overview/overview.js';
 import { checkLinearizable, HistoryRecorder, registerModel } from '../../../src/testing/index.js';
 import { bytes, text } from '../support/fixture.js';
@@ -149,8 +149,25 @@ describe('a cluster that runs itself', function () {
     expect(grown.topology.shards).to.have.length(16);
     expectSpread(grown);
 
-    await forKeys(fewKeys, manyKeys, (key) => client.delete({ key }));
-    expectSpread(await settle(({ topology }) => topology.shards.length === 2 * zones.length));
+    // A merge drops the history of a shard, which a connected watcher must not notice.
+    const watching = connect({ endpoints: [nodes.address(1)] });
+    const watch = watching.namespace('register-').watch();
+    const eventKinds = new Set<string>();
+    const watched = (async (): Promise<void> => {
+      for await (const { kind } of watch) eventKinds.add(kind);
+    })();
+    try {
+      await watch.ready;
+      await forKeys(fewKeys, manyKeys, (key) => client.delete({ key }));
+      expectSpread(await settle(({ topology }) => topology.shards.length === 2 * zones.length));
+    } finally {
+      watch.close();
+      await watched;
+      watching.close();
+    }
+    expect([...eventKinds])
+      .to.include('put')
+      .and.not.include('reset');
 
     await nodes.kill(0, 3);
     await settle(({ groups }) =>
