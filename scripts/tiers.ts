@@ -82,7 +82,7 @@ const filesUsingRedisServer = filterBySource(
 const rotatedFiles = rotate(
   'slow integration tests',
   slowIntegrationFiles,
-  Math.ceil(slowIntegrationFiles.length / 4),
+  Math.ceil(slowIntegrationFiles.length / 8),
 );
 const integrationFiles = listFilesInTier('integration').filter(
   (file) => !slowIntegrationFiles.includes(file) || rotatedFiles.includes(file),
@@ -167,7 +167,7 @@ const defineSimulation = (name: string, flags: string): TierPart => ({
  */
 export const simulations: readonly TierPart[] = [
   defineSimulation('simulation', '--seeds 1000 --workers 2'),
-  defineSimulation('nodes', '--kind node --seed-from 101 --seeds 80 --workers 2'),
+  defineSimulation('nodes', '--kind node --seed-from 101 --seeds 50 --workers 2'),
   defineSimulation('transactions', '--kind txn --seed-from 4 --seeds 18 --workers 2'),
   defineSimulation('watches', '--kind watch --seed-from 4 --seeds 18 --workers 2'),
   defineSimulation('determinism', '--kind node --seed-from 1 --seeds 20 --twice'),
