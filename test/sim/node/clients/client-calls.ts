@@ -107,10 +107,18 @@ export class ClientCalls {
     waitMs: number,
     fields: Pick<CommandRequest, 'plainPort'> = {},
   ): Promise<readonly string[]> {
-    const endpoint = this.routes.pickLeaderEndpoint(this.routes.findSlot(key));
+    const slot = this.routes.findSlot(key);
+    const endpoint = this.routes.pickLeaderEndpoint(slot);
     const commands = argvs.map((argv) => ({ words: argv.map((word) => Buffer.from(word)) }));
     const bytes = rpc.command.request.encode({ commands, protocol: 2, waitMs, ...fields });
-    const reply = await this.attempt(endpoint, rpc.command.path, bytes, withinMs);
+    const reply = await this.attempt(endpoint, rpc.command.path, bytes, withinMs).catch(
+      (error: unknown) => {
+        // After the faults, no other call may correct a route to a node that is lost for good.
+        if (error instanceof KvError && !this.world.isStormy)
+          this.routes.onFailure(slot, endpoint, error);
+        throw error;
+      },
+    );
     const { replies = [] } = rpc.command.reply.decode(Buffer.from(reply));
     return replies.map((encoded) => Buffer.from(encoded).toString());
   }
