@@ -24,7 +24,7 @@ const layers: readonly (readonly string[])[] = [
   ['src/shard/executor'],
   ['src/shard/transactions'],
   ['src/shard/export'],
-  ['src/shard/expiry'],
+  ['src/shard/expiry', 'src/shard/indexing'],
   ['src/shard', 'src/meta'],
   ['src/cluster/migration'],
   ['src/cluster'],

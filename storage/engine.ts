@@ -81,6 +81,16 @@ export interface EngineSnapshot {
   close(): void;
 }
 
+/** These options affect only the cost of an engine snapshot, and never what it reads. */
+export interface SnapshotOptions {
+  /** Pass false for a one-time scan, to spare the block cache. */
+  readonly fillsCache?: boolean;
+  /** Promises that no page is read in reverse, which saves an iterator. */
+  readonly isForwardOnly?: boolean;
+  /** Lowers the memory limit of the snapshot's undo log; see open-snapshots.ts. */
+  readonly undoLogBytesMax?: number;
+}
+
 /** Reads a page with `pageInSteps` if the engine has that method, and otherwise with `page`. */
 export function readPageInSteps(
   view: EngineSnapshot,
@@ -119,8 +129,8 @@ export interface TaskOptions {
   /** The task sees only keys in this range. */
   readonly range: KeyRange;
   /**
-   * The ranges in which the task may write, by default `range`. Open snapshots that overlap them must
-   * open iterators first, which can be slow (open-snapshots.ts).
+   * The ranges in which open snapshots must not see the task's writes, by default `range`. Snapshots that
+   * overlap them must open iterators first, which can be slow (open-snapshots.ts).
    */
   readonly writtenRanges?: readonly KeyRange[];
   /** An estimate of the bytes that the task reads or writes. It decides whether a thread is used. */
@@ -162,8 +172,7 @@ export interface Engine {
    */
   prefetchPage?(locatePage: () => SnapshotPageOptions): Promise<void> | undefined;
   iterate(options: IterateOptions): EngineIterator;
-  /** Opens a snapshot of `range`. Pass `fillsCache: false` for a one-time scan, to spare the block cache. */
-  openSnapshot(range: KeyRange, options?: { readonly fillsCache?: boolean }): EngineSnapshot;
+  openSnapshot(range: KeyRange, options?: SnapshotOptions): EngineSnapshot;
   /**
    * Opens a scan of `range`. The scan's point in time lies between this call and its result, so the caller
    * must keep the range unchanged until then (D82).

@@ -8,6 +8,10 @@
  * that brought the slot here (initially 0), so a delayed range delete of an old copy never touches the live
  * one. User keys are escaped (00 -> 00 FF, terminator 00 01), so that they keep their order, no encoded key
  * is a prefix of another, and keys with a common prefix form one range.
+ *
+ * The key index lists a replica's user keys across its slots. Its entries lie among the replica markers:
+ *
+ * [group u32][replica u32][FF FF]['k'][escaped user key][slot u16]
  */
 import type { GroupId, ReplicaId } from '../raft/index.js';
 import { asBuffer } from './buffers.js';
@@ -45,6 +49,8 @@ const stateMachineSlot = 0xfffe;
 const replicaMarkerSlot = 0xffff;
 export const replicaPrefixBytes = 8;
 const keyHeaderBytes = replicaPrefixBytes + 2 + 8 + 1;
+const keyIndexTag = 'k'.charCodeAt(0);
+const indexHeaderBytes = replicaPrefixBytes + 2 + 1;
 const escapeByte = 0x00;
 const escapedZeroByte = 0xff;
 const terminatorByte = 0x01;
@@ -78,7 +84,7 @@ export function stateMachineKey(prefix: Uint8Array, name: string): Uint8Array {
 
 /**
  * Returns the key of a replica marker: a replica-local record, such as the applied index, that is
- * not part of Raft snapshots. `name` must be ASCII.
+ * not part of Raft snapshots. `name` must be ASCII, and must not start with the key index's `k`.
  */
 export function replicaMarkerKey(prefix: Uint8Array, name: string): Uint8Array {
   return reservedSlotKey(prefix, replicaMarkerSlot, name);
@@ -208,29 +214,88 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
       userKey: key.subarray(keyHeaderBytes, end),
       subkey: end + 2 === key.length ? noSubkey : key.subarray(end + 2),
     };
-  const userKey = Buffer.allocUnsafe(key.length - keyHeaderBytes);
+  return {
+    slot,
+    instance,
+    kind: key[keyHeaderBytes - 1] ?? 0,
+    ...readEscaped(key, keyHeaderBytes),
+  };
+}
+
+/** Decodes the escaped user key that starts at offset `from`, and returns it with the bytes after it. */
+function readEscaped(key: Uint8Array, from: number): Pick<SlotKeyParts, 'userKey' | 'subkey'> {
+  const userKey = Buffer.allocUnsafe(key.length - from);
   let length = 0;
-  for (let at = keyHeaderBytes; at < key.length; at++) {
+  for (let at = from; at < key.length; at++) {
     const byte = key[at] ?? 0;
     if (byte !== escapeByte) {
       userKey[length++] = byte;
       continue;
     }
     const next = key[++at];
-    if (next === terminatorByte) {
-      const kind = key[keyHeaderBytes - 1] ?? 0;
-      return {
-        slot,
-        instance,
-        kind,
-        userKey: userKey.subarray(0, length),
-        subkey: key.subarray(at + 1),
-      };
-    }
+    if (next === terminatorByte)
+      return { userKey: userKey.subarray(0, length), subkey: key.subarray(at + 1) };
     if (next !== escapedZeroByte) break;
     userKey[length++] = 0;
   }
   throw new RangeError('engine key has no terminated user key');
+}
+
+/** An entry of the key index says that a slot may store a value for a user key. */
+export interface IndexEntry {
+  readonly slot: number;
+  readonly userKey: Uint8Array;
+}
+
+/** Returns the engine key of an entry of the key index. */
+export function encodeIndexEntry(
+  prefix: Uint8Array,
+  slot: number,
+  userKey: Uint8Array,
+): Uint8Array {
+  const key = allocateScratch(indexHeaderBytes + escapedLength(userKey) + 4);
+  let at = writeIndexedKey(key, prefix, userKey);
+  key[at++] = escapeByte;
+  key[at++] = terminatorByte;
+  key.writeUInt16BE(slot, at);
+  return key;
+}
+
+/** Decodes a key made by `encodeIndexEntry`. The user key may alias `key`. */
+export function decodeIndexEntry(key: Uint8Array): IndexEntry {
+  const end = key.length - 4;
+  const isPlain = key.indexOf(escapeByte, indexHeaderBytes) === end;
+  const userKey = isPlain
+    ? key.subarray(indexHeaderBytes, end)
+    : readEscaped(key, indexHeaderBytes).userKey;
+  return { slot: readIndexedSlot(key), userKey };
+}
+
+/** Returns only the slot of a key made by `encodeIndexEntry`. */
+export function readIndexedSlot(key: Uint8Array): number {
+  return ((key[key.length - 2] ?? 0) << 8) | (key[key.length - 1] ?? 0);
+}
+
+/** Returns the range of the index entries for a range of user keys, in which an empty end is no bound. */
+export function keyIndexRange(
+  prefix: Uint8Array,
+  userKeys: KeyRange = { start: noSubkey, end: noSubkey },
+): KeyRange {
+  const encodeBound = (userKey: Uint8Array): Uint8Array => {
+    const bound = Buffer.allocUnsafe(indexHeaderBytes + escapedLength(userKey));
+    writeIndexedKey(bound, prefix, userKey);
+    return bound;
+  };
+  const [start, end] = [encodeBound(userKeys.start), encodeBound(userKeys.end)];
+  return { start, end: userKeys.end.length === 0 ? prefixUpperBound(end) : end };
+}
+
+/** Writes an index entry up to its user key's terminator, and returns the offset of that terminator. */
+function writeIndexedKey(key: Buffer, prefix: Uint8Array, userKey: Uint8Array): number {
+  key.set(prefix);
+  key.writeUInt16BE(replicaMarkerSlot, replicaPrefixBytes);
+  key[indexHeaderBytes - 1] = keyIndexTag;
+  return writeEscaped(key, indexHeaderBytes, userKey);
 }
 
 /**

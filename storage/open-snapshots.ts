@@ -34,7 +34,9 @@ export function preserveSnapshots(
       ?.filter((each) => !each.holdsIterators && each.covers(key));
     if (affected === undefined || affected.length === 0) continue;
     const [text, oldValue] = [toKeyText(key), read(key)];
-    for (const snapshot of affected)
-      if (snapshot.saveOldValue(text, oldValue) >= undoLogBytesMax) snapshot.holdIterators();
+    for (const snapshot of affected) {
+      const bytesMax = snapshot.options.undoLogBytesMax ?? undoLogBytesMax;
+      if (snapshot.saveOldValue(text, oldValue) >= bytesMax) snapshot.holdIterators();
+    }
   }
 }

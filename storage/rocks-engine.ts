@@ -23,6 +23,7 @@ import {
   type TaskOptions,
   type KeyRange,
   type ReclaimOptions,
+  type SnapshotOptions,
   type SnapshotPageOptions,
 } from './engine.js';
 import { hashKey } from './key-hash.js';
@@ -183,9 +184,9 @@ export class RocksEngine implements Engine {
     return iterator;
   }
 
-  openSnapshot(range: KeyRange, { fillsCache = true } = {}): EngineSnapshot {
+  openSnapshot(range: KeyRange, options: SnapshotOptions = {}): EngineSnapshot {
     this.assertUsable();
-    const view = new RocksSnapshot(this, range, fillsCache);
+    const view = new RocksSnapshot(this, range, options);
     this.snapshots.add(view);
     return view;
   }

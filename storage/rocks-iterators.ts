@@ -9,6 +9,7 @@ import {
   type IterateOptions,
   type KeyRange,
   type Pair,
+  type SnapshotOptions,
   type SnapshotPageOptions,
 } from './engine.js';
 import { toKeyText } from './key-text.js';
@@ -61,25 +62,24 @@ export function rowsToPairs(rows: Rows): readonly Pair[] {
  */
 export class RocksSnapshot implements EngineSnapshot {
   private isClosed = false;
-  private heldIterators: readonly [forward: RocksIterator, reverse: RocksIterator] | undefined;
+  private heldIterators: readonly [forward: RocksIterator, ...reverse: RocksIterator[]] | undefined;
   private readonly engine: IteratorOwner;
   private undoLog: UndoLog | undefined;
   readonly range: KeyRange;
-  private readonly fillsCache: boolean;
+  readonly options: SnapshotOptions;
 
-  constructor(engine: IteratorOwner, range: KeyRange, fillsCache: boolean) {
+  constructor(engine: IteratorOwner, range: KeyRange, options: SnapshotOptions) {
     this.engine = engine;
     this.range = range;
-    this.fillsCache = fillsCache;
+    this.options = options;
   }
 
-  /** Opens two native iterators, which keep showing the current state after the database has changed. */
+  /** Opens a native iterator for each direction, which keeps showing the current state after a change. */
   holdIterators(): void {
-    const { engine, range, fillsCache } = this;
-    this.heldIterators ??= [
-      engine.openNativeIterator(range, false, fillsCache),
-      engine.openNativeIterator(range, true, fillsCache),
-    ];
+    const { fillsCache = true, isForwardOnly = false } = this.options;
+    const open = (reverse: boolean): RocksIterator =>
+      this.engine.openNativeIterator(this.range, reverse, fillsCache);
+    this.heldIterators ??= isForwardOnly ? [open(false)] : [open(false), open(true)];
   }
 
   get holdsIterators(): boolean {
@@ -170,18 +170,20 @@ export class RocksSnapshot implements EngineSnapshot {
   }
 
   private readPage(options: SnapshotPageOptions): readonly Pair[] {
-    const { heldIterators } = this;
     const { start, end, reverse = false, lengthMax, mayOmitKeys = false } = options;
+    if (reverse && this.options.isForwardOnly === true)
+      throw new Error('a forward-only engine snapshot was read in reverse');
+    const held = this.heldIterators?.[reverse ? 1 : 0];
     // Flush before the read is timed, so that the flush is not mistaken for a slow disk.
-    if (heldIterators === undefined) this.engine.flushBuffer();
-    if (heldIterators === undefined && mayOmitKeys && !reverse)
+    if (held === undefined) this.engine.flushBuffer();
+    if (held === undefined && mayOmitKeys && !reverse)
       return this.runRead(countPageKeys, () => this.readValuesFirst(options));
     // A reverse read may include the exclusive end key, so read one extra pair.
     const length = lengthMax + (reverse ? 1 : 0);
     const found = this.runRead(countPageKeys, () =>
-      heldIterators === undefined
+      held === undefined
         ? rowsToPairs(this.readLiveRows(options, length, 'both'))
-        : seekAndReadPage(heldIterators[reverse ? 1 : 0], reverse ? end : start, length),
+        : seekAndReadPage(held, reverse ? end : start, length),
     );
     // The pairs are sorted, so those outside the range are at the ends of the page.
     const isInRange = ({ key }: Pair): boolean =>
@@ -206,7 +208,7 @@ export class RocksSnapshot implements EngineSnapshot {
     const iterator = this.engine.openNativeIterator(
       page,
       page.reverse ?? false,
-      this.fillsCache,
+      this.options.fillsCache ?? true,
       parts,
     );
     try {

@@ -16,7 +16,7 @@ export const lockGateMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'range-expires-locked-keys',
     breaks: 'A range hides a key whose expiry a transaction removes (D173)',
-    file: 'src/shard/reads/views/shard-view.ts',
+    file: 'src/shard/reads/views/slot-times.ts',
     find: ' ?? machine.locks.get(slot)?.preparedAtMs',
     replace: '',
     checks: [readTests],

@@ -1,7 +1,9 @@
-/** Mutants of the views from which ranges are read, and of the slot bitmaps of prefixes. */
+/** Mutants of the views from which ranges are read, of the key index, and of the slot bitmaps of prefixes. */
 import { tests, type Mutant } from './mutant.js';
 
 const viewTests = tests('shard/reads/views/shard-view');
+const indexTests = tests('shard/indexing/key-index');
+const historyTests = tests('shard/indexing/random-histories');
 const rangeTests = tests('router/views/range-views');
 
 export const rangeMutants: readonly Omit<Mutant, 'section'>[] = [
@@ -28,5 +30,45 @@ export const rangeMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'if (isUnchanged && ',
     replace: 'if (',
     checks: [viewTests],
+  },
+  {
+    name: 'index-misses-packed-keys',
+    breaks: 'A range misses the keys that a migration has brought (D374)',
+    file: 'src/shard/apply/commands/packed-import.ts',
+    find: 'kind === KeyKind.value && isIndexed',
+    replace: 'false',
+    checks: [historyTests],
+  },
+  {
+    name: 'flush-clears-whole-index',
+    breaks: 'A range misses the keys that a flush has spared (D374)',
+    file: 'src/shard/apply/commands/apply-flush.ts',
+    find: 'if (state.keys === 0) {',
+    replace: 'if (database === 0) {',
+    checks: [indexTests],
+  },
+  {
+    name: 'sweep-deletes-live-entry',
+    breaks: 'A range misses a key that was written during a sweep (D375)',
+    file: 'src/shard/indexing/index-job.ts',
+    find: 'if (values[n] === undefined)',
+    replace: 'if (values[n] !== null)',
+    checks: [indexTests],
+  },
+  {
+    name: 'index-survives-snapshot',
+    breaks: 'A range misses the keys of an installed snapshot (D376)',
+    file: 'src/shard/apply/shard-machine.ts',
+    find: "this.keyIndex.enterPhase(batch, 'absent');",
+    replace: '',
+    checks: [indexTests],
+  },
+  {
+    name: 'build-survives-snapshot',
+    breaks: 'A build of the old data completes the index of a snapshot (D376)',
+    file: 'src/shard/indexing/index-job.ts',
+    find: ' || this.machine.loadCount !== this.loadCount',
+    replace: '',
+    checks: [indexTests],
   },
 ];

@@ -33,6 +33,7 @@ import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
 import type { CountedMachine } from '../shard/reads/database-keys.js';
 import { ShardMachine } from '../shard/apply/shard-machine.js';
+import { Indexer } from '../shard/indexing/indexer.js';
 import { Shard } from '../shard/shard.js';
 import { findNewOwner, isServing, type SlotState } from '../shard/migration/slot-state.js';
 import type { TransactionLink } from '../shard/transactions/calls.js';
@@ -103,7 +104,10 @@ export interface LocalShard {
   readonly id: GroupId;
   readonly group: Group<CommandResult>;
   readonly shard: Shard;
-  readonly machine: Pick<ShardMachine, 'bytes' | 'locks' | 'decisions' | 'onRoundEvent'> &
+  readonly machine: Pick<
+    ShardMachine,
+    'bytes' | 'locks' | 'decisions' | 'onRoundEvent' | 'keyIndex'
+  > &
     CountedMachine;
 }
 
@@ -156,12 +160,21 @@ export class LocalShards {
   private readonly timerCancels: readonly (() => void)[];
   private stopFastReconcile: (() => void) | undefined;
   private readonly openListeners: ((local: LocalShard) => void)[] = [];
+  private readonly indexer: Indexer;
+  private readonly level = (): number => this.topology?.level ?? baseClusterLevel;
   private closed = false;
 
   constructor(options: LocalShardsOptions) {
     this.options = options;
     this.historyRing = options.historyRing;
-    const { clock } = options;
+    const { clock, host } = options;
+    this.indexer = new Indexer({
+      ...options,
+      level: this.level,
+      isDiskFull: () => options.isDiskFull(options.node),
+      waitForBulkLimits: (bytes) =>
+        host.bulkRate.wait(bytes).then(() => host.throttle.wait('bulk', bytes)),
+    });
     this.timerCancels = [
       clock.every(leaderTransferIntervalMs, () => {
         this.transferToPreferredLeaders();
@@ -265,6 +278,7 @@ export class LocalShards {
   close(): void {
     this.closed = true;
     for (const stop of this.timerCancels) stop();
+    this.indexer.close();
     this.stopFastReconcile?.();
     for (const { shard } of this.shards.values()) shard.close();
   }
@@ -352,6 +366,7 @@ export class LocalShards {
     if (id === metadataGroup) this.options.metadata.detach();
     this.shards.get(id)?.shard.close();
     this.shards.delete(id);
+    await this.indexer.remove(id);
     await this.options.host.removeGroup(id);
   }
 
@@ -395,7 +410,6 @@ export class LocalShards {
     if (machine === undefined) throw new Error(`shard ${id} was opened without its state machine`);
     const initialSlots = (): ShardRecord['birthSlots'] | undefined =>
       this.topology === undefined ? undefined : findShard(this.topology, id)?.birthSlots;
-    const level = (): number => this.topology?.level ?? baseClusterLevel;
     const isDiskFull = (): boolean => !this.hasDiskCapacity(id);
     const { link } = this.options;
     const shard = new Shard({
@@ -405,7 +419,7 @@ export class LocalShards {
       log,
       onFatal,
       initialSlots,
-      level,
+      level: this.level,
       isDiskFull,
       getSlotsMax: () => getSetting(this.topology?.settings ?? {}, 'transactionSlotsMax'),
       roundLimits: this.options.roundLimits,
@@ -413,6 +427,7 @@ export class LocalShards {
     });
     const local = { id, group, shard, machine };
     this.shards.set(id, local);
+    this.indexer.add(local);
     for (const listener of this.openListeners) listener(local);
     return group;
   }

@@ -112,6 +112,10 @@ export const features = {
     level: 6,
     summary: 'The autopilot can act, new shards respect zones, and splits count bytes',
   },
+  keyIndex: {
+    level: 6,
+    summary: 'Replicas build a key index, which makes ranges and prefix scans fast',
+  },
   stallNotices: { level: 6, summary: 'Followers wait longer for a leader that reports stalls' },
   largeCommits: {
     level: 6,

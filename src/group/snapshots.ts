@@ -255,7 +255,9 @@ async function installSnapshot<R>(
   await driver.runBetweenBatches(() => Promise.resolve());
   const begin = engine.batch();
   putRestoringMarker(begin, prefix, snapshot);
+  const derivedRanges = machine.dropDerivedData?.(begin) ?? [];
   await engine.write(begin, { sync: true });
+  for (const range of derivedRanges) await engine.clear(range);
   const diskFull = new SnapshotInterrupted(diskFullReason);
   try {
     const chunks = streamChunksWithPauses(incoming.chunks, dependencies, (bytes) => {

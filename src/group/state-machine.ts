@@ -40,6 +40,11 @@ export interface StateMachine<R> {
   /** Rebuilds all caches from the engine. Called at startup and after a snapshot install (D15). */
   load(): Promise<void>;
   /**
+   * Called when a snapshot install begins, because data outside `range` that was derived from the old
+   * state becomes wrong. `batch` is synced before the state changes, and the returned ranges are then deleted.
+   */
+  dropDerivedData?(batch: EngineBatch): readonly KeyRange[];
+  /**
    * Applies committed commands in order and adds their writes to `batch`. The applier adds the
    * applied index and writes the batch before it calls this again. Reads see the engine plus the
    * batch so far. Long work must await `nextTick` every few milliseconds, so that heartbeats and

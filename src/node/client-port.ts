@@ -206,6 +206,8 @@ export class ClientPort {
         client_requests_waiting: () => services.deadlines.size,
         migrations_driven: () => status.migrationsDriven,
         migration_failed_timestamp_seconds: () => status.lastMigrationFailureMs / 1000,
+        key_index_builds: () => status.countKeyIndexes(({ phase }) => phase !== 'complete'),
+        key_index_sweeps: () => status.countKeyIndexes(({ hasStaleEntries }) => hasStaleEntries),
         slots_in_migration: () => status.slotsInMigration,
         watch_history_bytes: () => historyRing.end - historyRing.start,
         memory_limit_bytes: () => components.config.memoryMib * MiB,

@@ -27,6 +27,7 @@ import type { ShardTimeSample } from '../observe/metrics.js';
 import { skewWarningThresholdMs } from '../shard/base/log-time.js';
 import { isMigrationSource, isServing, type SlotState } from '../shard/migration/slot-state.js';
 import type { Slot } from '../slots/slot.js';
+import type { KeyIndex } from '../shard/apply/state/key-index.js';
 import { sampleLocks } from '../shard/transactions/lock-sample.js';
 import type { NodeComponents } from './components.js';
 import { packageVersion } from '../config/package-version.js';
@@ -128,6 +129,10 @@ export class NodeStatus {
       ({ state }) => state === 'failed',
     );
     return Math.max(0, ...failed.map(({ endedMs }) => endedMs));
+  }
+
+  countKeyIndexes(matches: (index: KeyIndex) => boolean): number {
+    return this.components.shards.all().filter(({ machine }) => matches(machine.keyIndex)).length;
   }
 
   get slotsInMigration(): number {

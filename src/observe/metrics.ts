@@ -102,6 +102,9 @@ export const nodeGaugeHelp = {
   migrations_driven: 'Running migrations whose source shard this node leads',
   migration_failed_timestamp_seconds:
     'Unix time at which a migration in the cluster last failed, or 0',
+  key_index_builds:
+    'Replicas on this node whose key index is incomplete, which makes their ranges slow',
+  key_index_sweeps: 'Replicas on this node whose key index has stale entries that wait for a sweep',
   slots_in_migration: 'Slots that are migrating to or from replicas on this node',
   watch_history_bytes: 'Memory that holds recent changes for watches, up to --watch-history-mib',
   memory_limit_bytes: 'Resident memory within which the node stays (--memory-mib)',

@@ -44,6 +44,7 @@ import {
 import type { CommandResult } from './command.js';
 import { ExpiringKeys } from './state/expiring-keys.js';
 import { readEarliestExpiries } from './state/expiry-index.js';
+import { KeyIndex } from './state/key-index.js';
 import { NextExpiryTimes } from './state/next-expiry-times.js';
 import { applyInParts, applyPrefetchedCommand, canPrefetch } from './incremental-apply.js';
 import { clearOrphanedData } from '../migration/orphaned-ranges.js';
@@ -122,6 +123,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** The counts of the keys with a TTL. Loading the state replaces this object. */
   expiringKeys = new ExpiringKeys();
   readonly prefixBitmaps = new PrefixBitmaps();
+  readonly keyIndex: KeyIndex;
   /** The slots that prepared rounds have locked, as readers see them. */
   readonly locks: Locks;
   /** The committed rounds that some participant may not have finished, by `formatRoundId`. */
@@ -188,6 +190,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.prefix = prefix;
     this.range = stateMachineRange(prefix);
     this.journal = new SlotJournal(prefix);
+    this.keyIndex = new KeyIndex(prefix);
     this.summaryKey = stateMachineKey(prefix, 'summary');
     this.sessionBuffer = new SessionBuffer(prefix);
     this.rounds = new StoredRounds(prefix);
@@ -279,6 +282,11 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return untouched;
   }
 
+  /** Lists the slots that have a stored state, in ascending order. The states are not copied. */
+  storedSlots(): Iterable<readonly [Slot, SlotState]> {
+    return this.slots;
+  }
+
   /** Lists the served slots that have a stored state. The states are not copied, as in `live`. */
   *servedSlots(): Generator<readonly [Slot, SlotState]> {
     for (const each of this.slots) if (isServing(each[1])) yield each;
@@ -314,6 +322,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.journal = new SlotJournal(this.prefix);
     const { index } = await readAppliedMarker(this.engine, this.prefix);
     const pause = timeSlice(this.clock);
+    await this.keyIndex.load(this.engine);
     await this.rounds.load(this.engine, pause);
     await this.sessionBuffer.load(this.engine, pause);
     const states = await this.journal.load(this.engine, pause);
@@ -339,6 +348,11 @@ export class ShardMachine implements StateMachine<CommandResult> {
     // Without a summary, no command has been applied yet, so no event is missing.
     this.history.reset(summary === undefined ? 0 : index, index);
     this.reportRoundEvent({ kind: 'loaded' });
+  }
+
+  dropDerivedData(batch: EngineBatch): readonly KeyRange[] {
+    this.keyIndex.enterPhase(batch, 'absent');
+    return [this.keyIndex.range];
   }
 
   async apply(
@@ -372,6 +386,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       removals: this.removals,
       events: this.history.beginBatch(),
       rounds: this.rounds,
+      keyIndex: this.keyIndex,
       sessionBuffer: this.sessionBuffer,
     });
     const run = new CommandApplier(state);
@@ -427,6 +442,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { batch, initialSlots } = state;
     this.journal.writeTo(batch);
     this.sessionBuffer.writeTo(batch);
+    this.keyIndex.writeTo(batch);
     if (hasCommands) batch.put(this.summaryKey, encodeSummary(state));
     if (initialSlots !== undefined && initialSlots !== this.initialSlots)
       batch.put(stateMachineKey(this.prefix, bootstrapKeyName), encodeInitialSlots(initialSlots));

@@ -14,6 +14,7 @@ import { slotCount, type Slot } from '../../slots/slot.js';
 import { findPrefixSlot } from '../../slots/key-interval.js';
 import { allSlotsFilter, type SlotFilter } from '../apply/state/prefix-bitmaps.js';
 import type { KeyValue } from '../apply/command.js';
+import { findSlotsOfPrefix } from './index-reader.js';
 import { decodeVisibleValue, type ReadLease, type ReadGate, type ReadLevel } from './read-gate.js';
 import { encodeCursor, findScanStart, type ScanPosition } from './scan-cursor.js';
 import {
@@ -154,6 +155,7 @@ export class ShardScans {
     lease: ReadLease,
   ): Promise<ScanPage | KvError> {
     const { loadCount } = this.machine;
+    if (this.canUseIndex(request)) await this.narrowByIndex(request.prefix);
     const page = await this.readPage(request, start);
     if (page instanceof KvError) return page;
     if (this.gate.wasStateReplacedSince(loadCount)) return readError('restoring');
@@ -236,6 +238,17 @@ export class ShardScans {
   private isSegmentLocked(home: Slot, from: Uint8Array, prefix: Uint8Array): boolean {
     const { slot } = this.machine.findSegment(home, from);
     return this.gate.isLocked(slot) && (findPrefixSlot(prefix) ?? home) === home;
+  }
+
+  private canUseIndex({ prefix, slot }: ScanPageRequest): boolean {
+    const spansSlots = (slot ?? findPrefixSlot(prefix)) === undefined;
+    return spansSlots && prefix.length > 0 && this.machine.keyIndex.phase === 'complete';
+  }
+
+  /** Asks the key index which slots have the prefix, so that even its first scan seeks in no others. */
+  private narrowByIndex(prefix: Uint8Array): Promise<void> {
+    const { machine, pause } = this;
+    return machine.prefixBitmaps.narrow(prefix, () => findSlotsOfPrefix(machine, prefix, pause));
   }
 
   /** Returns the slots worth reading: those of the prefix's tag, or else those in its bitmap. */

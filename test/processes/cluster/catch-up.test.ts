@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { Ballast } from '../../../jepsen/ballast.js';
+import { sumMetric } from '../../../scripts/bench/node-metrics.js';
 import { followerOf, leaderOf, shard, withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
@@ -18,6 +19,9 @@ describe('a node that rejoins a shard under writes', function () {
       const [leader, away] = [await leaderOf(cluster), await followerOf(cluster)];
       const warnings = async (): Promise<string> =>
         String((await cluster.status(leader))?.warnings);
+      const isIndexed = async (): Promise<boolean> =>
+        (await sumMetric(cluster, 'quorate_key_index_builds')) === 0;
+      await cluster.waitFor('the key indexes', 60_000, isIndexed);
       await cluster.terminate(away);
       await new Ballast(client, 'missed-', 32).fill();
       cluster.startNode(away);
@@ -42,7 +46,9 @@ describe('a node that rejoins a shard under writes', function () {
       }
       await cluster.waitFor('it has caught up', 60_000, async () => (await warnings()) === '');
       await quorate.expect('cluster check', 0, /ok: 1 shard, 3 replicas, 1,152 keys/);
+      await cluster.waitFor('a new key index (D376)', 60_000, isIndexed);
       const log = readFileSync(cluster.node(away).logFile, 'utf8');
       expect(log.match(/snapshot installed/g)).to.have.length(1);
+      expect(log).to.match(/snapshot installed[^]*key index built/);
     }));
 });

@@ -10,6 +10,7 @@
  */
 import {
   decodeSlotKey,
+  keyIndexRange,
   KeyKind,
   kindRange,
   slotRange,
@@ -18,7 +19,8 @@ import {
 } from '../../../../storage/index.js';
 import { KiB, noBytes } from '../../../bytes.js';
 import type { Pause } from '../../../observe/time-slice.js';
-import { getDatabaseSlot } from '../../../slots/databases.js';
+import { getDatabasePrefix, getDatabaseSlot } from '../../../slots/databases.js';
+import { prefixInterval } from '../../../slots/key-interval.js';
 import { isPin } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
@@ -64,6 +66,7 @@ export async function applyFlush(
     storedSlots.filter((slot) => isFlushable(state, slot, hashSlots) && mayHaveData(state, slot)),
   );
   markFlush(state, flushed, scope);
+  const withKeys = [...flushed].filter((slot) => state.slot(slot).keys > 0);
   const withSessions = new Set<Slot>();
   for (const slot of flushed) {
     // Every session has an expiry, so most slots of a shard without sessions need no read.
@@ -78,11 +81,33 @@ export async function applyFlush(
     await engine.clear(range);
     await pause();
   }
+  await dropIndexEntries(context, withKeys, scope);
   for (const slot of withSessions) await recountSessions(context, slot);
   const isEmptied = (slot: Slot): boolean =>
     isFlushable(state, slot, hashSlots) &&
     state.slot(slot).pins.every((pin) => isFlushable(state, pin.slot, hashSlots));
   return slotsToSpans([...hashSlots].filter(isEmptied));
+}
+
+/**
+ * Removes the flushed keys from the key index if their entries form one range. Otherwise they lie
+ * between the entries of keys that stay, such as those of a migrating slot, and a sweep removes them (D374).
+ */
+async function dropIndexEntries(
+  { engine, state }: FlushContext,
+  slots: readonly Slot[],
+  database: number,
+): Promise<void> {
+  const { keyIndex, prefix } = state;
+  if (keyIndex.phase === 'absent' || slots.length === 0) return;
+  if (state.keys === 0) {
+    await engine.clear(keyIndex.range);
+    keyIndex.forgetStaleSlots();
+  } else if (database !== 0)
+    await engine.clear(keyIndexRange(prefix, prefixInterval(getDatabasePrefix(database))));
+  // A running build may still add entries for the values that it read before this flush.
+  const needsSweep = keyIndex.phase === 'building' || (state.keys > 0 && database === 0);
+  if (needsSweep) for (const slot of slots) keyIndex.markStale(slot);
 }
 
 /** Tells watchers which hash slots lose keys, because these keys get no events (W2). */

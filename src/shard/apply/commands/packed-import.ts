@@ -9,6 +9,7 @@
  *   between, the replay accepts the same parts, overwrites the same records, and counts them once.
  */
 import {
+  encodeIndexEntry,
   instanceRange,
   KeyKind,
   slotKey,
@@ -45,6 +46,8 @@ interface ImportRequest {
   readonly prefix: Uint8Array;
   readonly parts: readonly AcceptedPart[];
   readonly records: Uint8Array;
+  /** True if the keys need entries in the key index. */
+  readonly isIndexed: boolean;
 }
 
 /** What the records of one part add to their slot's state. */
@@ -75,9 +78,16 @@ export async function importPackedChunk(
   }
   if (accepted.length === 0) return;
   const { prefix } = state;
+  const request = {
+    prefix,
+    parts: accepted,
+    records,
+    isIndexed: state.keyIndex.phase !== 'absent',
+  };
+  // Open views may see the new entries of the key index, which are like stale entries to them.
   const writtenRanges = accepted.map((part) => instanceRange(prefix, part));
   const work = { range: stateMachineRange(prefix), writtenRanges, bytes: records.length };
-  for (const totals of await engine.runTask(storeParts, { prefix, parts: accepted, records }, work))
+  for (const totals of await engine.runTask(storeParts, request, work))
     addPartTotals(state, totals);
 }
 
@@ -97,16 +107,12 @@ function addPartTotals(state: WorkingState, totals: PartTotals): void {
 export const storeParts: EngineTask<ImportRequest, readonly PartTotals[]> = {
   module: import.meta.url,
   name: 'storeParts',
-  run: (store, { prefix, parts, records }) =>
-    parts.map((part) => storePart(store, prefix, part, records.subarray(part.start, part.end))),
+  run: (store, request) => request.parts.map((part) => storePart(store, request, part)),
 };
 
-function storePart(
-  store: TaskStore,
-  prefix: Uint8Array,
-  part: AcceptedPart,
-  records: Uint8Array,
-): PartTotals {
+function storePart(store: TaskStore, request: ImportRequest, part: AcceptedPart): PartTotals {
+  const { prefix, isIndexed } = request;
+  const records = request.records.subarray(part.start, part.end);
   const { slot } = part;
   const totals: PartTotals = {
     slot,
@@ -122,6 +128,8 @@ function storePart(
     if (stored === undefined) throw removedRecordError();
     store.put(slotKey(prefix, part, kind, key), stored);
     if (kind === KeyKind.value) totals.keys++;
+    if (kind === KeyKind.value && isIndexed)
+      store.put(encodeIndexEntry(prefix, slot, key), noBytes);
     totals.bytes += key.length + stored.length;
     totals.checksum = addChecksum(totals.checksum, computeRecordChecksum(kind, key, stored));
     if (kind === KeyKind.value && isStringWithoutExpiry(stored)) continue;

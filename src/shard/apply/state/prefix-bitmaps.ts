@@ -1,11 +1,11 @@
 /**
  * Remembers, for a replica's most recently read prefixes, which hash slots may hold matching keys.
- * Without that, a prefix with ten keys costs one seek in each of 16,384 slots. Nothing is stored,
- * because a global index would slow down every insert.
+ * Without that, a prefix with ten keys costs one seek in each of 16,384 slots. Scans
+ * need this because they return keys slot by slot, and ranges while the key index is incomplete.
  *
  * Invariant: the bit of a slot that has a matching key is set (D157). A bitmap starts full, a reader
- * clears the bits of the slots in which it found nothing, and inserts and arriving slots set them
- * again. A reader's finding is ignored if the slot has changed since the reader's snapshot.
+ * clears the bits of the slots in which it or the key index has no match, and inserts and arriving
+ * slots set them again. A reader's finding is ignored if the slot has changed since the reader's snapshot.
  */
 import { hasKeyAt } from '../../../../storage/index.js';
 import { isPin } from '../../../slots/pins.js';
@@ -30,6 +30,8 @@ export interface SlotFilter {
 interface Bitmap {
   readonly prefix: Buffer;
   readonly bits: Uint8Array;
+  /** Set by the first call of `narrow`, and resolves when that call has cleared its bits. */
+  narrowed?: Promise<void>;
 }
 
 export const allSlotsFilter: SlotFilter = { mayMatch: () => true, markEmpty: () => undefined };
@@ -44,21 +46,34 @@ export class PrefixBitmaps {
   /** Registers the prefix if it is new. Call this before opening the snapshot that will be read. */
   openFilter(prefix: Uint8Array): SlotFilter {
     if (prefix.length === 0) return allSlotsFilter;
-    const bitmap = this.bitmaps.find((each) => each.prefix.equals(prefix)) ?? {
-      prefix: Buffer.from(prefix),
-      bits: new Uint8Array(slotCount / 8).fill(0xff),
-    };
-    this.bitmaps = [...this.bitmaps.filter((each) => each !== bitmap), bitmap];
-    if (this.bitmaps.length > prefixBitmapsMax) this.dropOldest(1);
+    const bitmap = this.useBitmap(prefix);
     const openedAt = this.changeCount;
     const { bits } = bitmap;
     return {
       mayMatch: (slot) => isPin(slot) || hasBit(bits, slot),
       markEmpty: (slot) => {
-        const isUnchanged = (this.changedAt.get(slot) ?? 0) <= openedAt;
+        const isUnchanged = this.isUnchangedSince(slot, openedAt);
         if (isUnchanged && !isPin(slot) && this.bitmaps.includes(bitmap)) setBit(bits, slot, false);
       },
     };
+  }
+
+  /**
+   * Clears the bits of all slots except those that `findSlots` returns, or none if it returns undefined.
+   * This happens once for each bitmap, and later callers only wait for the first.
+   */
+  narrow(
+    prefix: Uint8Array,
+    findSlots: () => Promise<ReadonlySet<number> | undefined>,
+  ): Promise<void> {
+    const bitmap = this.useBitmap(prefix);
+    const startedAt = this.changeCount;
+    return (bitmap.narrowed ??= findSlots().then((slots) => {
+      if (slots === undefined || !this.bitmaps.includes(bitmap)) return;
+      for (let slot = 0 as Slot; slot < slotCount; slot++)
+        if (!slots.has(slot) && this.isUnchangedSince(slot, startedAt))
+          setBit(bitmap.bits, slot, false);
+    }));
   }
 
   /** Called when a batch is in the engine, together with publishing its slot states. */
@@ -76,6 +91,21 @@ export class PrefixBitmaps {
 
   clear(): void {
     this.dropOldest(this.bitmaps.length);
+  }
+
+  /** Finds or creates the bitmap of a prefix, and makes it the most recently used one. */
+  private useBitmap(prefix: Uint8Array): Bitmap {
+    const bitmap = this.bitmaps.find((each) => each.prefix.equals(prefix)) ?? {
+      prefix: Buffer.from(prefix),
+      bits: new Uint8Array(slotCount / 8).fill(0xff),
+    };
+    this.bitmaps = [...this.bitmaps.filter((each) => each !== bitmap), bitmap];
+    if (this.bitmaps.length > prefixBitmapsMax) this.dropOldest(1);
+    return bitmap;
+  }
+
+  private isUnchangedSince(slot: Slot, changeCount: number): boolean {
+    return (this.changedAt.get(slot) ?? 0) <= changeCount;
   }
 
   private markChanged(bits: Uint8Array, slot: Slot): void {

@@ -29,6 +29,7 @@ import {
 import { decodeElement, encodeScoreKey } from '../../values/element-codec.js';
 import { tallyValue, type TallyChange } from './expiring-keys.js';
 import { encodeExpiryKey } from './expiry-index.js';
+import type { KeyIndex } from './key-index.js';
 import { NextExpiryTimes } from './next-expiry-times.js';
 import type { Lease } from '../leases/lease-codec.js';
 import type { CachedRecord, Overlay, RecordId } from './overlay.js';
@@ -83,6 +84,7 @@ export interface WorkingStateOptions {
   readonly removals: Pick<RecentRemovals, 'add'>;
   readonly events: EventBatch | undefined;
   readonly rounds: StoredRounds;
+  readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
 }
 
@@ -113,6 +115,7 @@ export class WorkingState {
   /** The Raft term of the entry that is being applied. */
   entryTerm = 0;
   readonly rounds: StoredRounds;
+  readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
   /** The locked slots, including the changes of this batch. No command may change one (T2). */
   readonly locks: Locks;
@@ -157,6 +160,7 @@ export class WorkingState {
     this.hasJournal = summary.hasJournal;
     this.hasLevel5Records = summary.hasLevel5Records;
     this.rounds = options.rounds;
+    this.keyIndex = options.keyIndex;
     this.sessionBuffer = options.sessionBuffer;
     this.locks = options.rounds.workingLocks;
     this.initialSlots = initialSlots;
@@ -239,6 +243,7 @@ export class WorkingState {
     // A slot that was never written has no range to clear.
     if (bytes > 0 || expiring || indexed)
       this.droppedInstances.push({ slot, instance: state.instance });
+    if (state.keys > 0) this.keyIndex.markStale(slot);
     this.keys -= state.keys;
     this.tallyChanges.push({ kind: 'empty', slot });
     Object.assign(state, { instance: 0, expiring: false, keys: 0, bytes: 0, checksum: 0 });
@@ -316,7 +321,7 @@ export class WorkingState {
 
   put(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
     const record = this.find(slot, kind, key);
-    if (kind === KeyKind.value && record.value === undefined) this.insertedKeys.push({ slot, key });
+    if (kind === KeyKind.value && record.value === undefined) this.recordInsert(slot, key);
     this.subtractFromTotals(slot, kind, key, record);
     this.overlay.set(record, stored, this.addToTotals(slot, kind, key, stored));
     this.recordInChangeIndex(slot, kind, key);
@@ -324,10 +329,15 @@ export class WorkingState {
 
   /** Inserts a record that is known not to exist, so it need not be loaded first. */
   add(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
-    if (kind === KeyKind.value) this.insertedKeys.push({ slot, key });
+    if (kind === KeyKind.value) this.recordInsert(slot, key);
     this.addToTotals(slot, kind, key, stored);
     this.overlay.put({ slot, instance: this.slot(slot).instance, kind, key }, stored);
     this.recordInChangeIndex(slot, kind, key);
+  }
+
+  private recordInsert(slot: Slot, key: Uint8Array): void {
+    this.insertedKeys.push({ slot, key });
+    this.keyIndex.addEntry(this.batch, slot, key);
   }
 
   /**
@@ -363,7 +373,10 @@ export class WorkingState {
   remove(slot: Slot, kind: RecordKind, key: Uint8Array): void {
     const record = this.find(slot, kind, key);
     if (record.value === undefined) return;
-    if (kind === KeyKind.value) this.removals.add(slot, key, decodeValue(record.value).revision);
+    if (kind === KeyKind.value) {
+      this.removals.add(slot, key, decodeValue(record.value).revision);
+      this.keyIndex.removeEntry(this.batch, slot, key);
+    }
     this.subtractFromTotals(slot, kind, key, record);
     this.overlay.set(record, undefined);
     this.recordInChangeIndex(slot, kind, key);

@@ -1,32 +1,26 @@
 /**
  * A view reads the keys of an interval from one replica, in key order and as they were at one log
- * index. Keys are stored slot by slot, so the view merges the slots with a heap.
+ * index. Keys are stored slot by slot, so the view follows the key index, or else merges the slots.
  *
  * Invariant: a view's position, slot states and engine snapshot are taken together between two apply
  * batches, after waiting for a read index and for the locks held at that point (D156). For example, it
  * holds every write that was acknowledged before it was opened, and no part of a later entry.
  */
-import { EngineClosed, type EngineSnapshot } from '../../../../storage/index.js';
-import { MiB, noBytes } from '../../../bytes.js';
+import { EngineClosed } from '../../../../storage/index.js';
+import { noBytes } from '../../../bytes.js';
 import type { Group } from '../../../group/group.js';
 import type { Clock } from '../../../observe/clock.js';
 import { timeSlice, type Pause } from '../../../observe/time-slice.js';
-import {
-  findCommonPrefix,
-  findIntervalSlot,
-  prefixInterval,
-  type KeyInterval,
-} from '../../../slots/key-interval.js';
+import { findIntervalSlot, type KeyInterval } from '../../../slots/key-interval.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { KeyValue } from '../../apply/command.js';
-import { allSlotsFilter, type SlotFilter } from '../../apply/state/prefix-bitmaps.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
-import { SlotOwnership } from '../../migration/slot-state.js';
 import { decodeVisibleValue, type ReadGate } from '../read-gate.js';
 import { readError } from '../../base/shard-errors.js';
 import { pageMsMax } from '../shard-scans.js';
-import { MergeHeap } from './merge-heap.js';
-import { SlotCursor, type ViewSlot } from './slot-cursor.js';
+import { openIndexCursor } from './index-cursor.js';
+import { noRecords, type RecordSource } from './record-source.js';
+import { SlotMerge } from './slot-merge.js';
 import {
   describeOwnership,
   surveySlots,
@@ -34,11 +28,6 @@ import {
   type ViewPosition,
 } from './view-position.js';
 
-/** The cursors of a view share this much buffer memory, but each gets at least the minimum. */
-const bufferBytes = MiB;
-const cursorBufferBytesMin = 512;
-/** On a slow disk, this many slots load their first pages in parallel. */
-const slotsPerPrefetch = 32;
 /** The bytes that a key counts toward a page besides itself and its value. */
 const keyOverheadBytes = 32;
 
@@ -117,7 +106,7 @@ export class ShardViews {
 
   private capture(query: ViewQuery): ShardView {
     const { group, machine } = this.options;
-    const { range, limit } = query;
+    const { range } = query;
     const only = findIntervalSlot(range);
     const survey = only === undefined ? this.surveyAllSlots() : surveySlots(machine.live, only);
     const position = {
@@ -126,31 +115,21 @@ export class ShardViews {
       index: group.appliedIndex,
       ...describeOwnership(machine.live, survey, range),
     };
-    const usesBitmap = only === undefined && limit !== 0;
-    const filter = usesBitmap ? this.openFilter(range) : allSlotsFilter;
-    const slots: ViewSlot[] = [];
-    for (const { first, last } of limit === 0 ? [] : position.slots)
-      for (let slot = first as Slot; slot <= last; slot++) {
-        if (!filter.mayMatch(slot)) continue;
-        const { keys, instance, ownership, migration, change, pins } = machine.live.slotState(slot);
-        // The target of a migration continues at the time of the freeze, not at this shard's time.
-        const frozenAtMs = ownership === SlotOwnership.frozen ? migration?.logTimeMs : undefined;
-        // A locked slot uses the time of its prepare, because the round may remove a TTL (D173).
-        const logTimeMs = frozenAtMs ?? machine.locks.get(slot)?.preparedAtMs ?? machine.logTimeMs;
-        // Keys move into a pin without a new change number.
-        if (keys > 0)
-          slots.push({ slot, instance, logTimeMs, change: pins.length > 0 ? -1 : change });
-      }
-    return new LocalView({ ...this.options, pause: this.pause, query, position, slots, filter });
+    const records = this.openRecords(query, position, survey);
+    return new LocalView({ ...this.options, pause: this.pause, query, position, records });
   }
 
-  private openFilter(range: KeyInterval): SlotFilter {
-    const prefix = findCommonPrefix(range);
-    const filter = this.options.machine.prefixBitmaps.openFilter(prefix);
-    const { start, end } = prefixInterval(prefix);
-    const isWholePrefix = start.length === range.start.length && !Buffer.compare(end, range.end);
-    // A slot without keys in a part of the prefix may still have others.
-    return isWholePrefix ? filter : { ...filter, markEmpty: () => undefined };
+  private openRecords(
+    { range, limit, reverse = false }: ViewQuery,
+    { slots: spans }: ViewPosition,
+    { instances }: SlotSurvey,
+  ): RecordSource {
+    const { machine, gate } = this.options;
+    if (limit === 0) return noRecords;
+    // The values of one hash tag are stored in key order, so the index would only add a lookup for each.
+    return machine.keyIndex.phase === 'complete' && findIntervalSlot(range) === undefined
+      ? openIndexCursor({ machine, range, reverse, spans, instances })
+      : new SlotMerge({ machine, range, reverse, spans, gate, pause: this.pause });
   }
 
   private surveyAllSlots(): SlotSurvey {
@@ -165,109 +144,57 @@ interface LocalViewOptions extends ShardViewsOptions {
   readonly pause: Pause;
   readonly query: ViewQuery;
   readonly position: ViewPosition;
-  /** The slots that may have keys in the interval. */
-  readonly slots: ViewSlot[];
-  readonly filter: SlotFilter;
+  readonly records: RecordSource;
 }
 
 class LocalView implements ShardView {
   readonly position: ViewPosition;
   private readonly options: LocalViewOptions;
-  private readonly snapshot: EngineSnapshot | undefined;
-  private readonly heap: MergeHeap<SlotCursor>;
-  private readonly cursorBufferBytes: number;
-  private readonly loadCount: number;
   private keysLeft: number;
 
   constructor(options: LocalViewOptions) {
-    const { machine, query, position, slots } = options;
     this.options = options;
-    this.position = position;
-    this.loadCount = machine.loadCount;
-    this.snapshot = slots.length === 0 ? undefined : machine.engine.openSnapshot(machine.range);
-    this.heap = new MergeHeap(query.reverse ?? false);
-    this.cursorBufferBytes = Math.max(cursorBufferBytesMin, bufferBytes / slots.length);
-    this.keysLeft = query.limit ?? Infinity;
+    this.position = options.position;
+    this.keysLeft = options.query.limit ?? Infinity;
   }
 
   async read(bytesMax: number): Promise<ViewPage> {
-    const { clock, slots, onFatal } = this.options;
-    const untilMs = clock.monotonicMs() + pageMsMax;
     try {
-      // No key can be returned before the first key of every slot is known.
-      while (slots.length > 0 && clock.monotonicMs() < untilMs)
-        await this.addCursors(slots.splice(-slotsPerPrefetch));
-      const kvs = slots.length > 0 ? [] : await this.mergeSlots(bytesMax, untilMs);
-      const done = this.keysLeft === 0 || (slots.length === 0 && this.heap.isEmpty);
-      if (done) this.close();
-      return { kvs, done };
+      const kvs = await this.readKeys(bytesMax);
+      if (this.isDone) this.close();
+      return { kvs, done: this.isDone };
     } catch (error) {
       this.close();
       if (!(error instanceof EngineClosed))
-        onFatal(error instanceof Error ? error : new Error(String(error)));
+        this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
       throw readError('closed');
     }
   }
 
   close(): void {
-    this.snapshot?.close();
+    this.options.records.close();
   }
 
-  private async addCursors(slots: readonly ViewSlot[]): Promise<void> {
-    const { snapshot, cursorBufferBytes: bufferBytesMax } = this;
-    if (snapshot === undefined) return;
-    const { machine, query, filter, pause } = this.options;
-    const { range, reverse = false } = query;
-    const source = { snapshot, prefix: machine.prefix, range, reverse, bufferBytesMax };
-    const cursors = slots.map((slot) => new SlotCursor(source, slot));
-    await Promise.all(cursors.flatMap((cursor) => this.prefetch(cursor) ?? []));
-    for (const cursor of cursors) {
-      if (this.wasFoundEmpty(cursor.slot)) continue;
-      if (!this.enqueue(cursor)) filter.markEmpty(cursor.slot.slot);
-      await pause();
-    }
+  private get isDone(): boolean {
+    return this.keysLeft === 0 || this.options.records.isExhausted;
   }
 
-  /**
-   * Returns true if another reader has meanwhile found no key in the slot, which is still as in this
-   * view. Concurrent first readers of a prefix, as after a failover, so share their seeks.
-   */
-  private wasFoundEmpty({ slot, change }: ViewSlot): boolean {
-    const { filter, machine, gate } = this.options;
-    if (filter.mayMatch(slot) || machine.getNewestChangeNumber(slot) !== change) return false;
-    return !machine.isFlushing && !gate.wasStateReplacedSince(this.loadCount);
-  }
-
-  private async mergeSlots(bytesMax: number, untilMs: number): Promise<readonly KeyValue[]> {
-    const { query, clock, pause } = this.options;
+  private async readKeys(bytesMax: number): Promise<readonly KeyValue[]> {
+    const { records, query, clock, pause } = this.options;
+    const untilMs = clock.monotonicMs() + pageMsMax;
     const kvs: KeyValue[] = [];
-    for (let bytes = 0; bytes < bytesMax && this.keysLeft > 0;) {
-      const cursor = this.heap.pop();
-      if (cursor === undefined) break;
-      const { key, stored } = cursor.take();
-      const { kv } = decodeVisibleValue(key, stored, cursor.slot.logTimeMs);
+    for (let bytes = 0; bytes < bytesMax && !this.isDone;) {
+      const record = await records.advance();
+      const kv = record && decodeVisibleValue(record.key, record.stored, record.logTimeMs).kv;
       if (kv !== undefined && (query.collections === true || !kv.type)) {
         const returned = query.keysOnly === true ? { ...kv, value: noBytes } : kv;
         kvs.push(returned);
         bytes += countPageBytes(returned);
         this.keysLeft--;
       }
-      if (cursor.needsPage) await this.prefetch(cursor);
-      this.enqueue(cursor);
       await pause();
       if (clock.monotonicMs() >= untilMs) break;
     }
     return kvs;
-  }
-
-  private prefetch(cursor: SlotCursor): Promise<void> | undefined {
-    return this.options.machine.engine.prefetchPage?.(() => cursor.locatePage());
-  }
-
-  /** Adds the cursor to the heap, and returns false if it has no more keys. */
-  private enqueue(cursor: SlotCursor): boolean {
-    const key = cursor.peek();
-    if (key !== undefined) this.heap.push(cursor, key);
-    return key !== undefined;
   }
 }

@@ -13,6 +13,7 @@ import {
 } from '../../../slots/key-interval.js';
 import { countSlots, mergeSpans, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 import { slotCount, type Slot } from '../../../slots/slot.js';
+import { SlotTable } from '../../../slots/slot-table.js';
 import type { SlotStates } from '../../migration/slot-lookup.js';
 import {
   findNewOwner,
@@ -47,6 +48,8 @@ export interface SlotSurvey {
   readonly hashSlots: readonly SlotSpan[];
   readonly listedPins: readonly SlotPin[];
   readonly ownedPins: readonly SlotPin[];
+  /** Holds the instance of each owned hash slot and pin, and nothing for other slots. */
+  readonly instances: Pick<SlotTable<number>, 'get'>;
   readonly successors: readonly number[];
 }
 
@@ -62,23 +65,28 @@ function isOwned(state: SlotState): boolean {
 export function surveySlots(states: SlotStates, only: Slot | undefined): SlotSurvey {
   const hashSlots: Slot[] = [];
   const [listedPins, ownedPins]: [SlotPin[], SlotPin[]] = [[], []];
+  const instances = new SlotTable<number>();
   const successors = new Set<number | undefined>();
   for (let slot = only ?? (0 as Slot); slot <= (only ?? slotCount - 1); slot++) {
     const state = states.slotState(slot);
     if (isOwned(state)) {
       hashSlots.push(slot);
+      instances.set(slot, state.instance);
       listedPins.push(...state.pins);
     } else successors.add(findNewOwner(state));
     for (const pin of states.listPins(slot)) {
       const pinState = states.slotState(pin);
-      if (isOwned(pinState)) ownedPins.push(...pinState.pins);
-      else successors.add(findNewOwner(pinState));
+      if (isOwned(pinState)) {
+        ownedPins.push(...pinState.pins);
+        instances.set(pin, pinState.instance);
+      } else successors.add(findNewOwner(pinState));
     }
   }
   return {
     hashSlots: slotsToSpans(hashSlots),
     listedPins,
     ownedPins,
+    instances,
     successors: [...successors].filter((shard) => shard !== undefined),
   };
 }

@@ -1,0 +1,83 @@
+/** The engine tasks that build and sweep a key index. A worker thread runs them on a large shard. */
+import {
+  decodeSlotKey,
+  encodeIndexEntry,
+  getNextKey,
+  KeyKind,
+  kindRange,
+  readIndexedSlot,
+  type EngineTask,
+  type KeyRange,
+  type SlotInstance,
+} from '../../../storage/index.js';
+import { MiB, noBytes } from '../../bytes.js';
+
+/** A task ends after it has read this much, so that other tasks get the thread. */
+const taskBytesMax = 4 * MiB;
+
+/** The progress of a task that continues where the previous one has ended. */
+export interface TaskProgress {
+  readonly bytesRead: number;
+  /** The engine key at which the next task continues, or undefined if nothing is left. */
+  readonly next: Uint8Array | undefined;
+}
+
+export interface BuildRequest {
+  /** The prefix of all engine keys of the replica. */
+  readonly prefix: Uint8Array;
+  /** The slots whose keys need entries, in ascending order. */
+  readonly slots: readonly SlotInstance[];
+  /** Values before this engine key have their entries already. */
+  readonly start: Uint8Array;
+  readonly keysMax: number;
+}
+
+/** Adds entries for stored values. It deletes nothing, so it can run while entries are applied. */
+export const addIndexEntries: EngineTask<BuildRequest, TaskProgress> = {
+  module: import.meta.url,
+  name: 'addIndexEntries',
+  run: (store, { prefix, slots, start, keysMax }) => {
+    let [keys, bytesRead] = [0, 0];
+    for (const slotInstance of slots) {
+      const values = kindRange(prefix, slotInstance, KeyKind.value);
+      const unread = Buffer.compare(start, values.start) > 0 ? { ...values, start } : values;
+      for (const { key, value } of store.read(unread)) {
+        store.put(encodeIndexEntry(prefix, slotInstance.slot, decodeSlotKey(key).userKey), noBytes);
+        bytesRead += key.length + value.length;
+        if (++keys >= keysMax || bytesRead >= taskBytesMax)
+          return { bytesRead, next: getNextKey(key) };
+      }
+    }
+    return { bytesRead, next: undefined };
+  },
+};
+
+export interface SweepRequest {
+  /** The part of the index that the sweep has yet to read. */
+  readonly range: KeyRange;
+  /** Holds a 1 at the number of each slot that may have stale entries. */
+  readonly isSwept: Uint8Array;
+  readonly candidatesMax: number;
+}
+
+export interface SweepCandidates extends TaskProgress {
+  /** The engine keys of the entries, in Latin-1, because strings are cheap to pass between threads. */
+  readonly entries: readonly string[];
+}
+
+/** Lists the entries of the swept slots. The caller checks which of them are stale. */
+export const listSweepCandidates: EngineTask<SweepRequest, SweepCandidates> = {
+  module: import.meta.url,
+  name: 'listSweepCandidates',
+  run: (store, { range, isSwept, candidatesMax }) => {
+    const entries: string[] = [];
+    let bytesRead = 0;
+    for (const { key } of store.read(range)) {
+      bytesRead += key.length;
+      if (isSwept[readIndexedSlot(key)] === 1) entries.push(Buffer.from(key).toString('latin1'));
+      if (entries.length >= candidatesMax || bytesRead >= taskBytesMax)
+        return { entries, bytesRead, next: getNextKey(key) };
+    }
+    return { entries, bytesRead, next: undefined };
+  },
+};

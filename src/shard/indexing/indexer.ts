@@ -1,0 +1,116 @@
+/**
+ * Builds and sweeps the key indexes of all replicas on a node. The replicas take turns, one step at a
+ * time, and the indexer rests after each step. Its cost therefore does not grow with their number.
+ */
+import type { GroupId } from '../../../raft/index.js';
+import { hasFeature } from '../../config/level.js';
+import type { Cancel, Clock } from '../../observe/clock.js';
+import type { Log } from '../../observe/log.js';
+import { IndexJob, type IndexedReplica } from './index-job.js';
+
+export interface IndexerOptions {
+  readonly clock: Clock;
+  readonly log: Log;
+  readonly onFatal: (error: Error) => void;
+  /** Returns the cluster level, as far as this node knows. */
+  readonly level: () => number;
+  /** Returns true if this node's disk is nearly full. */
+  readonly isDiskFull: () => boolean;
+  /** Resolves when the node's limits on bulk work allow another step, after one of this size. */
+  readonly waitForBulkLimits: (bytes: number) => Promise<void>;
+}
+
+export const indexCheckIntervalMs = 1000;
+/** A sweep reads the whole index. It starts after this delay, so that it covers many steps of a migration. */
+export const sweepDelayMs = 10_000;
+/** The indexer rests for as long as a step took, but no longer than this. */
+const restMsMax = 200;
+
+interface ReplicaWork {
+  readonly replica: IndexedReplica;
+  job?: IndexJob | undefined;
+  /** The monotonic time at which the next sweep starts, if the index has stale entries. */
+  sweepAtMs?: number | undefined;
+  /** The latest step, which may still be running. */
+  step?: Promise<unknown>;
+}
+
+export class Indexer {
+  private readonly options: IndexerOptions;
+  private readonly replicas = new Map<GroupId, ReplicaWork>();
+  private readonly cancelChecks: Cancel;
+  private isRunning = false;
+
+  constructor(options: IndexerOptions) {
+    this.options = options;
+    this.cancelChecks = options.clock.every(indexCheckIntervalMs, () => {
+      if (!this.isRunning) void this.runUntilIdle();
+    });
+  }
+
+  add(replica: IndexedReplica): void {
+    this.replicas.set(replica.group.id, { replica });
+  }
+
+  /** Resolves once no step can write to the replica any more, so that its keys can be deleted. */
+  async remove(id: GroupId): Promise<void> {
+    const step = this.replicas.get(id)?.step;
+    this.replicas.delete(id);
+    await step;
+  }
+
+  close(): void {
+    this.cancelChecks();
+    this.replicas.clear();
+  }
+
+  private async runUntilIdle(): Promise<void> {
+    const { clock, waitForBulkLimits } = this.options;
+    this.isRunning = true;
+    for (let isIdle = false; !isIdle;) {
+      isIdle = true;
+      for (const work of this.replicas.values()) {
+        const job = (work.job ??= this.startDueJob(work));
+        // A build needs disk space, while a sweep frees some.
+        if (job === undefined || (job.kind === 'build' && this.options.isDiskFull())) continue;
+        isIdle = false;
+        const startMs = clock.monotonicMs();
+        const bytes = await (work.step = this.runStep(work, job));
+        const restMs = Math.min(restMsMax, Math.max(1, clock.monotonicMs() - startMs));
+        await new Promise<void>((resolve) => clock.after(restMs, resolve));
+        if (bytes > 0) await waitForBulkLimits(bytes);
+      }
+    }
+    this.isRunning = false;
+  }
+
+  private startDueJob(work: ReplicaWork): IndexJob | undefined {
+    const { group, machine } = work.replica;
+    // An earlier release would not maintain the index, so none is built while a rollback is possible.
+    if (group.isRestoring || !hasFeature(this.options.level(), 'keyIndex')) return undefined;
+    if (machine.keyIndex.phase === 'complete') {
+      if (!machine.keyIndex.hasStaleEntries) return undefined;
+      const nowMs = this.options.clock.monotonicMs();
+      if (nowMs < (work.sweepAtMs ??= nowMs + sweepDelayMs)) return undefined;
+    }
+    work.sweepAtMs = undefined;
+    return new IndexJob(work.replica);
+  }
+
+  /** Returns the number of bytes that the step has read. Never rejects. */
+  private async runStep(work: ReplicaWork, job: IndexJob): Promise<number> {
+    const { group, machine } = work.replica;
+    try {
+      const bytes = await job.runStep();
+      if (bytes !== undefined) return bytes;
+      work.job = undefined;
+      if (job.kind === 'build' && machine.keyIndex.phase === 'complete' && machine.keys > 0)
+        this.options.log('info', { group: group.id, keys: machine.keys }, 'key index built');
+    } catch (error) {
+      // A step also fails if the node closes its engine meanwhile. The replica is no longer listed then.
+      if (this.replicas.delete(group.id))
+        this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
+    }
+    return 0;
+  }
+}

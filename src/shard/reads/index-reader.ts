@@ -1,0 +1,79 @@
+/** Reads the entries of a complete key index page by page, as they were when the reader was opened. */
+import {
+  decodeIndexEntry,
+  fullPageBytesMin,
+  getNextKey,
+  keyIndexRange,
+  readPageInSteps,
+  type Engine,
+  type EngineSnapshot,
+  type IndexEntry,
+  type KeyRange,
+} from '../../../storage/index.js';
+import { KiB } from '../../bytes.js';
+import type { Pause } from '../../observe/time-slice.js';
+import { prefixInterval, type KeyInterval } from '../../slots/key-interval.js';
+import type { ReplicaStorage } from '../migration/orphaned-ranges.js';
+
+/** The first page is short, because many readers want only a few keys. Later pages double in length. */
+const [pageLengthMin, pageLengthMax] = [16, 256];
+/** A node may have thousands of readers open, so each gets only a small undo log. */
+const undoLogBytesMax = 64 * KiB;
+/** A prefix with more keys than this is likely to be in most slots, so a scan wastes few seeks on it. */
+export const prefixEntriesMax = 8192;
+
+export class IndexReader {
+  isExhausted = false;
+  private readonly engine: Engine;
+  private readonly snapshot: EngineSnapshot;
+  private readonly reverse: boolean;
+  private unread: KeyRange;
+  private pageLength = pageLengthMin;
+
+  constructor({ engine, prefix }: ReplicaStorage, interval: KeyInterval, reverse: boolean) {
+    this.engine = engine;
+    this.reverse = reverse;
+    this.unread = keyIndexRange(prefix, interval);
+    this.snapshot = engine.openSnapshot(this.unread, { undoLogBytesMax, isForwardOnly: !reverse });
+  }
+
+  /** Returns the next entries, of which some may be stale. */
+  async readPage(): Promise<readonly IndexEntry[]> {
+    const { reverse, unread, pageLength: lengthMax } = this;
+    const page = { ...unread, reverse, lengthMax };
+    await this.engine.prefetchPage?.(() => page);
+    const pairs = await readPageInSteps(this.snapshot, page);
+    const bytes = pairs.reduce((sum, { key }) => sum + key.length, 0);
+    this.isExhausted = pairs.length < lengthMax && bytes < fullPageBytesMin;
+    const last = pairs.at(-1)?.key;
+    if (last !== undefined)
+      this.unread = reverse ? { ...unread, end: last } : { ...unread, start: getNextKey(last) };
+    this.pageLength = Math.min(2 * lengthMax, pageLengthMax);
+    return pairs.map(({ key }) => decodeIndexEntry(key));
+  }
+
+  close(): void {
+    this.snapshot.close();
+  }
+}
+
+/** Returns the slots that have entries with a prefix, or undefined if the prefix has too many entries. */
+export async function findSlotsOfPrefix(
+  replica: ReplicaStorage,
+  prefix: Uint8Array,
+  pause: Pause,
+): Promise<ReadonlySet<number> | undefined> {
+  const reader = new IndexReader(replica, prefixInterval(prefix), false);
+  const slots = new Set<number>();
+  try {
+    for (let entries = 0; !reader.isExhausted; await pause()) {
+      if (entries >= prefixEntriesMax) return undefined;
+      const page = await reader.readPage();
+      for (const { slot } of page) slots.add(slot);
+      entries += page.length;
+    }
+    return slots;
+  } finally {
+    reader.close();
+  }
+}

@@ -1,0 +1,110 @@
+/**
+ * Reads a view in key order by the key index: it seeks once in the index, and then looks up the value
+ * of each entry. It skips the entries of slots that the view does not own, such as a slot that is being
+ * imported. Ownership, index and values are all those of the moment at which the view was opened (D156).
+ */
+import {
+  getNextKey,
+  KeyKind,
+  slotKey,
+  slotRange,
+  type EngineSnapshot,
+} from '../../../../storage/index.js';
+import type { KeyInterval } from '../../../slots/key-interval.js';
+import type { Slot } from '../../../slots/slot.js';
+import { iterateSlots, type SlotSpan } from '../../../slots/slot-spans.js';
+import type { ShardMachine } from '../../apply/shard-machine.js';
+import { IndexReader } from '../index-reader.js';
+import {
+  noRecords,
+  readsPerPrefetch,
+  type RecordSource,
+  type ViewRecord,
+} from './record-source.js';
+import { captureSlotTimes } from './slot-times.js';
+import type { SlotSurvey } from './view-position.js';
+
+export interface IndexCursorOptions {
+  readonly machine: ShardMachine;
+  readonly range: KeyInterval;
+  readonly reverse: boolean;
+  /** The slots that the view owns. */
+  readonly spans: readonly SlotSpan[];
+  readonly instances: SlotSurvey['instances'];
+}
+
+/** An index entry whose value has yet to be read. */
+interface Lookup {
+  readonly slot: Slot;
+  readonly key: Uint8Array;
+  readonly engineKey: Uint8Array;
+}
+
+/** Captures the replica's state, so it must be called between two apply batches. */
+export function openIndexCursor(options: IndexCursorOptions): RecordSource {
+  for (const slot of iterateSlots(options.spans))
+    if (options.machine.live.slotState(slot).keys > 0) return new IndexCursor(options, slot);
+  return noRecords;
+}
+
+class IndexCursor implements RecordSource {
+  private readonly options: IndexCursorOptions;
+  private readonly index: IndexReader;
+  private readonly values: EngineSnapshot;
+  private readonly getSlotTime: (slot: Slot) => number;
+  private lookups: readonly Lookup[] = [];
+  /** The position of the next element of `lookups`. */
+  private position = 0;
+
+  constructor(options: IndexCursorOptions, firstSlotWithKeys: Slot) {
+    const { machine, range, reverse } = options;
+    this.options = options;
+    this.index = new IndexReader(machine, range, reverse);
+    // The snapshot leaves out the empty slots at the start, where RocksDB may have to skip many tombstones.
+    const { start } = slotRange(machine.prefix, firstSlotWithKeys);
+    this.values = machine.engine.openSnapshot({ ...machine.range, start }, { isForwardOnly: true });
+    this.getSlotTime = captureSlotTimes(machine);
+  }
+
+  get isExhausted(): boolean {
+    return this.index.isExhausted && this.position === this.lookups.length;
+  }
+
+  async advance(): Promise<ViewRecord | undefined> {
+    const lookup = this.lookups[this.position];
+    if (lookup === undefined) {
+      [this.lookups, this.position] = [await this.readLookups(), 0];
+      return undefined;
+    }
+    if (this.position % readsPerPrefetch === 0) await this.prefetchValues();
+    this.position++;
+    const { slot, key, engineKey } = lookup;
+    return { key, stored: this.values.get(engineKey), logTimeMs: this.getSlotTime(slot) };
+  }
+
+  close(): void {
+    this.index.close();
+    this.values.close();
+  }
+
+  private async readLookups(): Promise<readonly Lookup[]> {
+    const { machine, instances } = this.options;
+    const lookups: Lookup[] = [];
+    for (const entry of await this.index.readPage()) {
+      const [slot, key] = [entry.slot as Slot, entry.userKey];
+      const instance = instances.get(slot);
+      if (instance === undefined) continue;
+      const engineKey = slotKey(machine.prefix, { slot, instance }, KeyKind.value, key);
+      lookups.push({ slot, key, engineKey });
+    }
+    return lookups;
+  }
+
+  private async prefetchValues(): Promise<void> {
+    const { engine } = this.options.machine;
+    const next = this.lookups.slice(this.position, this.position + readsPerPrefetch);
+    const prefetch = ({ engineKey: start }: Lookup): Promise<void> | undefined =>
+      engine.prefetchPage?.(() => ({ start, end: getNextKey(start), lengthMax: 1 }));
+    await Promise.all(next.flatMap((lookup) => prefetch(lookup) ?? []));
+  }
+}

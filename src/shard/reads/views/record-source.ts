@@ -1,0 +1,27 @@
+/** The interface of the two ways to read a view in key order: by the key index, or by merging slots. */
+
+/** A stored value, which may have expired. */
+export interface ViewRecord {
+  readonly key: Uint8Array;
+  /** The encoded value, or undefined if the key has none. */
+  readonly stored: Uint8Array | undefined;
+  /** The log time by which the value is judged as expired. */
+  readonly logTimeMs: number;
+}
+
+export interface RecordSource {
+  readonly isExhausted: boolean;
+  /** Does a small amount of work, and returns the next record if that work has reached one. */
+  advance(): Promise<ViewRecord | undefined>;
+  /** Releases the source's engine snapshots. */
+  close(): void;
+}
+
+export const noRecords: RecordSource = {
+  isExhausted: true,
+  advance: () => Promise.resolve(undefined),
+  close: () => undefined,
+};
+
+/** On a slow disk, a source lets this many reads load their blocks in parallel. */
+export const readsPerPrefetch = 32;

@@ -1,0 +1,135 @@
+/**
+ * Reads a view in key order with a k-way merge of its slots, which costs a seek in each of them. It
+ * serves the intervals within one hash tag, and all others while the key index is incomplete.
+ */
+import type { EngineSnapshot } from '../../../../storage/index.js';
+import { MiB } from '../../../bytes.js';
+import type { Pause } from '../../../observe/time-slice.js';
+import {
+  findCommonPrefix,
+  findIntervalSlot,
+  prefixInterval,
+  type KeyInterval,
+} from '../../../slots/key-interval.js';
+import type { Slot } from '../../../slots/slot.js';
+import type { SlotSpan } from '../../../slots/slot-spans.js';
+import type { ShardMachine } from '../../apply/shard-machine.js';
+import { allSlotsFilter, type SlotFilter } from '../../apply/state/prefix-bitmaps.js';
+import type { ReadGate } from '../read-gate.js';
+import { MergeHeap } from './merge-heap.js';
+import { readsPerPrefetch, type RecordSource, type ViewRecord } from './record-source.js';
+import { SlotCursor, type ViewSlot } from './slot-cursor.js';
+import { getSlotTime } from './slot-times.js';
+
+/** The cursors of a view share this much buffer memory, but each gets at least the minimum. */
+const bufferBytes = MiB;
+const cursorBufferBytesMin = 512;
+
+export interface SlotMergeOptions {
+  readonly machine: ShardMachine;
+  readonly gate: ReadGate;
+  readonly pause: Pause;
+  readonly range: KeyInterval;
+  readonly reverse: boolean;
+  /** The slots that the view owns. */
+  readonly spans: readonly SlotSpan[];
+}
+
+export class SlotMerge implements RecordSource {
+  private readonly options: SlotMergeOptions;
+  private readonly filter: SlotFilter;
+  /** The slots that may have keys in the interval, and have no cursor yet. */
+  private readonly slots: ViewSlot[] = [];
+  private readonly snapshot: EngineSnapshot | undefined;
+  private readonly heap: MergeHeap<SlotCursor>;
+  private readonly cursorBufferBytes: number;
+  private readonly loadCount: number;
+
+  /** Captures the replica's state, so it must be called between two apply batches. */
+  constructor(options: SlotMergeOptions) {
+    const { machine, range, reverse, spans } = options;
+    const { slots } = this;
+    this.options = options;
+    this.filter = openFilter(machine, range);
+    for (const { first, last } of spans)
+      for (let slot = first as Slot; slot <= last; slot++) {
+        if (!this.filter.mayMatch(slot)) continue;
+        const { keys, instance, change, pins } = machine.live.slotState(slot);
+        if (keys === 0) continue;
+        const logTimeMs = getSlotTime(machine, slot);
+        // Keys move into a pin without a new change number.
+        slots.push({ slot, instance, logTimeMs, change: pins.length > 0 ? -1 : change });
+      }
+    this.loadCount = machine.loadCount;
+    this.snapshot = slots.length === 0 ? undefined : machine.engine.openSnapshot(machine.range);
+    this.heap = new MergeHeap(reverse);
+    this.cursorBufferBytes = Math.max(cursorBufferBytesMin, bufferBytes / slots.length);
+  }
+
+  get isExhausted(): boolean {
+    return this.slots.length === 0 && this.heap.isEmpty;
+  }
+
+  async advance(): Promise<ViewRecord | undefined> {
+    // No key can be returned before the first key of every slot is known.
+    if (this.slots.length > 0) {
+      await this.addCursors(this.slots.splice(-readsPerPrefetch));
+      return undefined;
+    }
+    const cursor = this.heap.pop();
+    if (cursor === undefined) return undefined;
+    const { key, stored } = cursor.take();
+    if (cursor.needsPage) await this.prefetch(cursor);
+    this.enqueue(cursor);
+    return { key, stored, logTimeMs: cursor.slot.logTimeMs };
+  }
+
+  close(): void {
+    this.snapshot?.close();
+  }
+
+  private async addCursors(slots: readonly ViewSlot[]): Promise<void> {
+    const { snapshot, cursorBufferBytes: bufferBytesMax } = this;
+    if (snapshot === undefined) return;
+    const { machine, range, reverse, pause } = this.options;
+    const source = { snapshot, prefix: machine.prefix, range, reverse, bufferBytesMax };
+    const cursors = slots.map((slot) => new SlotCursor(source, slot));
+    await Promise.all(cursors.flatMap((cursor) => this.prefetch(cursor) ?? []));
+    for (const cursor of cursors) {
+      if (this.wasFoundEmpty(cursor.slot)) continue;
+      if (!this.enqueue(cursor)) this.filter.markEmpty(cursor.slot.slot);
+      await pause();
+    }
+  }
+
+  /**
+   * Returns true if another reader has meanwhile found no key in the slot, which is still as in this
+   * view. Concurrent first readers of a prefix, as after a failover, so share their seeks.
+   */
+  private wasFoundEmpty({ slot, change }: ViewSlot): boolean {
+    const { machine, gate } = this.options;
+    if (this.filter.mayMatch(slot) || machine.getNewestChangeNumber(slot) !== change) return false;
+    return !machine.isFlushing && !gate.wasStateReplacedSince(this.loadCount);
+  }
+
+  private prefetch(cursor: SlotCursor): Promise<void> | undefined {
+    return this.options.machine.engine.prefetchPage?.(() => cursor.locatePage());
+  }
+
+  /** Adds the cursor to the heap, and returns false if it has no more keys. */
+  private enqueue(cursor: SlotCursor): boolean {
+    const key = cursor.peek();
+    if (key !== undefined) this.heap.push(cursor, key);
+    return key !== undefined;
+  }
+}
+
+function openFilter(machine: ShardMachine, range: KeyInterval): SlotFilter {
+  if (findIntervalSlot(range) !== undefined) return allSlotsFilter;
+  const prefix = findCommonPrefix(range);
+  const filter = machine.prefixBitmaps.openFilter(prefix);
+  const { start, end } = prefixInterval(prefix);
+  const isWholePrefix = start.length === range.start.length && !Buffer.compare(end, range.end);
+  // A slot without keys in a part of the prefix may still have others.
+  return isWholePrefix ? filter : { ...filter, markEmpty: () => undefined };
+}

@@ -1,0 +1,20 @@
+/** Determines the log time by which a view judges the keys of a slot as expired. */
+import type { Slot } from '../../../slots/slot.js';
+import type { ShardMachine } from '../../apply/shard-machine.js';
+import { SlotOwnership } from '../../migration/slot-state.js';
+
+export function getSlotTime(machine: ShardMachine, slot: Slot): number {
+  const { ownership, migration } = machine.live.slotState(slot);
+  // The target of a migration continues at the time of the freeze, not at this shard's time.
+  const frozenAtMs = ownership === SlotOwnership.frozen ? migration?.logTimeMs : undefined;
+  // A locked slot uses the time of its prepare, because the round may remove a TTL (D173).
+  return frozenAtMs ?? machine.locks.get(slot)?.preparedAtMs ?? machine.logTimeMs;
+}
+
+/** Returns a function that keeps giving the present results of `getSlotTime`, for any slot. */
+export function captureSlotTimes(machine: ShardMachine): (slot: Slot) => number {
+  const { logTimeMs, slotsInMigration, locks } = machine;
+  const exceptions = [...slotsInMigration, ...[...locks.rounds()].flatMap(({ slots }) => slots)];
+  const times = new Map(exceptions.map((slot) => [slot, getSlotTime(machine, slot)]));
+  return (slot) => times.get(slot) ?? logTimeMs;
+}

@@ -1,0 +1,258 @@
+import { expect } from 'chai';
+import { MiB } from '../../../src/bytes.js';
+import { encodeFlushCommand } from '../../../src/shard/apply/codecs/command-codec.js';
+import {
+  indexCheckIntervalMs,
+  Indexer,
+  sweepDelayMs,
+} from '../../../src/shard/indexing/indexer.js';
+import { prefixEntriesMax } from '../../../src/shard/reads/index-reader.js';
+import { getDatabaseSlot } from '../../../src/slots/databases.js';
+import { prefixInterval } from '../../../src/slots/key-interval.js';
+import { slotOf } from '../../../src/slots/slot.js';
+import { slotsToSpans } from '../../../src/slots/slot-spans.js';
+import type { EngineSnapshot, KeyRange } from '../../../storage/index.js';
+import { ManualClock } from '../../support/manual-clock.js';
+import { bytes, put, remove, text, write } from '../support/command-texts.js';
+import { HookedEngine } from '../support/hooked-engine.js';
+import { Replica } from '../support/replica.js';
+import { TwoShards } from '../support/two-shards.js';
+import { IndexedShard, readView } from './indexed-shard.js';
+
+/** An engine that counts the reads of its snapshots. */
+class CountingEngine extends HookedEngine {
+  reads = 0;
+  onRead = (): void => undefined;
+
+  override openSnapshot(range: KeyRange): EngineSnapshot {
+    const snapshot = super.openSnapshot(range);
+    const count = <T>(result: T): T => {
+      this.reads++;
+      this.onRead();
+      return result;
+    };
+    return {
+      get: (key) => count(snapshot.get(key)),
+      page: (options) => count(snapshot.page(options)),
+      close: () => snapshot.close(),
+    };
+  }
+}
+
+const nameKeys = (prefix: string, length: number): readonly string[] =>
+  Array.from({ length }, (_, n) => `${prefix}${n}`).sort();
+const flushTag = (tag: string): Uint8Array =>
+  encodeFlushCommand(slotsToSpans([slotOf(bytes(tag))]), 1000);
+const flushAll = encodeFlushCommand([{ first: 0, last: 16_383 }], 1000);
+
+let engine: CountingEngine;
+let shard: IndexedShard;
+
+function createShard(): void {
+  engine = new CountingEngine();
+  shard = new IndexedShard(Replica.fresh(engine));
+}
+
+async function scanKeys(prefix: string): Promise<readonly string[]> {
+  const keys: string[] = [];
+  for (let cursor: Uint8Array | undefined; ;) {
+    const page = await shard.served.page({ prefix: bytes(prefix), cursor });
+    keys.push(...page.kvs.map(({ key }) => text(key)));
+    if (page.done) return keys.sort();
+    ({ cursor } = page);
+  }
+}
+
+describe('reads by the key index', () => {
+  const users = nameKeys('user', 1000);
+
+  beforeEach(async () => {
+    createShard();
+    await shard.runIndexSteps();
+    await shard.put([...users, 'p1', 'p2']);
+  });
+
+  it('take one seek for a page, and one lookup for each of its keys', async () => {
+    expect(await shard.listKeys('user', { limit: 10 })).to.eql(users.slice(0, 10));
+    expect(await shard.listKeys('user', { limit: 10, reverse: true })).to.eql(
+      users.slice(-10).reverse(),
+    );
+    expect(engine.reads).to.equal(2 * 11);
+    expect(await shard.listKeys('user', { reverse: true })).to.eql(users.toReversed());
+  });
+
+  it('end a page by time while they skip stale entries', async () => {
+    await shard.put(nameKeys('a{t}', 200));
+    await shard.replica.apply([flushTag('t')]);
+    const view = await shard.open({ range: prefixInterval(bytes('')), limit: 1 });
+    engine.onRead = () => shard.served.clock.stall(1);
+    expect(await view.read(MiB)).to.eql({ kvs: [], done: false });
+    expect(await readView(view)).to.eql(['p1=v']);
+  });
+
+  it('let the first scan of a prefix seek only in the slots that have it', async () => {
+    expect(await scanKeys('p')).to.eql(['p1', 'p2']);
+    expect([engine.reads, engine.iterators]).to.eql([1, 2]);
+  });
+
+  it('D157: do not hide a key from scans that is inserted while the index is read', async () => {
+    await shard.machine.prefixBitmaps.narrow(bytes('q'), async () => {
+      await shard.put(['q1']);
+      return new Set();
+    });
+    expect(await scanKeys('q')).to.eql(['q1']);
+  });
+
+  it('D157: leave all slots to a scan whose prefix has too many entries', async () => {
+    const keys = [...nameKeys('qa{t}', prefixEntriesMax + 300), 'qz'];
+    await shard.put(keys);
+    expect(await scanKeys('q')).to.eql(keys);
+  });
+});
+
+describe('the key index', () => {
+  beforeEach(createShard);
+
+  it('keeps its stored format, and stays out of the state hash', async () => {
+    await shard.put(['a\0b', '{t}']);
+    const hash = await shard.replica.hash();
+    await shard.runIndexSteps();
+    expect(await shard.replica.hash()).to.eql(hash);
+    await shard.replica.apply([flushTag('t')]);
+    const toKey = (hex: string): Buffer => Buffer.from(`0000000100000001ffff${hex}`, 'hex');
+    const slot = slotOf(bytes('a\0b')).toString(16).padStart(4, '0');
+    const stored = await engine.getMany([toKey(`6b6100ff620001${slot}`), toKey('696e646578')]);
+    expect(stored.map((value) => value && Buffer.from(value).toString('hex'))).to.eql([
+      '',
+      '0101000000013e133e13',
+    ]);
+  });
+
+  it('D374: gains the keys that are written during its build', async () => {
+    await shard.put(nameKeys('{t}', 9));
+    await shard.runIndexSteps(2);
+    await shard.replica.write([
+      write(put('{t}', 'v')),
+      write(put('a', 'v')),
+      write(remove('{t}0')),
+    ]);
+    await shard.runIndexSteps();
+    expect(await shard.listKeys()).to.eql(['a', '{t}', ...nameKeys('{t}', 9).slice(1)]);
+  });
+
+  it('D374: keeps the entries of a migrating slot, which a flush spares', async () => {
+    const shards = new TwoShards([slotOf(bytes('moving'))]);
+    shard = new IndexedShard(shards.source);
+    await shard.runIndexSteps();
+    await shard.put(['moving', 'other']);
+    await shards.begin();
+    await shard.replica.apply([flushAll]);
+    expect(await shard.listKeys()).to.eql(['moving']);
+  });
+
+  it('needs no sweep after the flush of a numbered database, or of everything', async () => {
+    await shard.runIndexSteps();
+    await shard.put(['{redis.db1}a', '{redis.db10}a']);
+    await shard.replica.apply([encodeFlushCommand(slotsToSpans([getDatabaseSlot(1)]), 1000, 1)]);
+    expect(await shard.listEntries()).to.eql([`{redis.db10}a@${getDatabaseSlot(10)}`]);
+    expect(shard.machine.keyIndex.hasStaleEntries).to.equal(false);
+    await shard.replica.apply([flushAll]);
+    expect([await shard.listEntries(), shard.machine.keyIndex.hasStaleEntries]).to.eql([[], false]);
+  });
+
+  it('D375: keeps the entry of a key that returns after a sweep has listed it', async () => {
+    await shard.runIndexSteps();
+    await shard.put(['a', '{t}1', '{t}2']);
+    await shard.replica.apply([flushTag('t')]);
+    await shard.runIndexSteps(1);
+    // The value is so large that the sweep has to read the next one in a further step.
+    await shard.replica.one(write(put('{t}1', 'v'.repeat(MiB))));
+    await shard.runIndexSteps();
+    expect(await shard.listKeys()).to.eql(['a', '{t}1']);
+    expect(await shard.listEntries()).to.have.length(2);
+  });
+
+  for (const [when, steps] of [
+    ['during', 1],
+    ['after', 10],
+  ] as const)
+    it(`D376: is built again if a snapshot is installed ${when} its build`, async () => {
+      await shard.put(['a']);
+      await shard.runIndexSteps(steps);
+      await shard.installSnapshot([write(put('b', 'v'))]);
+      expect(await shard.listKeys()).to.eql(['a', 'b']);
+      await shard.runIndexSteps();
+      expect([await shard.listKeys(), shard.machine.keyIndex.phase]).to.eql([
+        ['a', 'b'],
+        'complete',
+      ]);
+    });
+});
+
+describe('the indexer of a node', () => {
+  let clock: ManualClock;
+  let indexer: Indexer;
+  let node: { level: number; isDiskFull: boolean; failures: string[] };
+
+  beforeEach(async () => {
+    createShard();
+    await shard.put(['a', '{t}']);
+    clock = new ManualClock();
+    node = { level: 6, isDiskFull: false, failures: [] };
+    indexer = new Indexer({
+      clock,
+      log: () => undefined,
+      onFatal: ({ message }) => node.failures.push(message),
+      level: () => node.level,
+      isDiskFull: () => node.isDiskFull,
+      waitForBulkLimits: () => Promise.resolve(),
+    });
+    indexer.add(shard);
+  });
+
+  async function pass(ms = 5 * indexCheckIntervalMs): Promise<void> {
+    for (let passedMs = 0; passedMs < ms; passedMs += indexCheckIntervalMs) {
+      clock.jump(indexCheckIntervalMs);
+      await clock.settle();
+    }
+  }
+
+  it('writes nothing below cluster level 6 or on a full disk, and builds the index afterwards', async () => {
+    const { unsyncedLength } = engine;
+    node.level = 5;
+    await pass();
+    Object.assign(node, { level: 6, isDiskFull: true });
+    await pass();
+    expect(engine.unsyncedLength).to.equal(unsyncedLength);
+    node.isDiskFull = false;
+    await pass();
+    expect(shard.machine.keyIndex.phase).to.equal('complete');
+  });
+
+  it('sweeps after a delay, even on a full disk', async () => {
+    await pass();
+    node.isDiskFull = true;
+    await shard.replica.apply([flushTag('t')]);
+    await pass(sweepDelayMs);
+    expect(await shard.listEntries()).to.have.length(2);
+    await pass();
+    expect(await shard.listEntries()).to.have.length(1);
+  });
+
+  it('writes nothing to a replica once it is removed', async () => {
+    clock.jump(indexCheckIntervalMs);
+    await indexer.remove(shard.group.id);
+    const { unsyncedLength } = engine;
+    await pass();
+    expect([engine.unsyncedLength, shard.machine.keyIndex.phase]).to.eql([
+      unsyncedLength,
+      'building',
+    ]);
+  });
+
+  it('stops the node if the engine fails', async () => {
+    engine.failNextWrite(new Error('EIO'));
+    await pass();
+    expect(node.failures).to.eql(['state engine: write failed: EIO']);
+  });
+});
