@@ -95,7 +95,7 @@ function stagePackage(directory: string): void {
   const protos = readdirSync(join(projectRoot, 'proto'), { recursive: true, encoding: 'utf8' })
     .filter((path) => path.endsWith('.proto'))
     .map((path) => join('proto', path));
-  for (const file of [...files, ...protos, 'LICENSE'])
+  for (const file of [...files, ...protos, 'proto/service-config.json', 'LICENSE'])
     cpSync(join(projectRoot, file), join(directory, file));
   writeFileSync(join(directory, 'package.json'), generateManifest(findImportedPackages(files)));
   writeFileSync(join(directory, 'README.md'), readme);

@@ -21,6 +21,7 @@ import { plainPortMutants } from './plain-port-mutants.js';
 import { redisFlowMutants } from './redis-flow-mutants.js';
 import { raftMutants } from './raft-mutants.js';
 import { rangeMutants } from './range-mutants.js';
+import { retryMutants } from './retry-mutants.js';
 import { roundLogMutants } from './round-log-mutants.js';
 import { scriptMutants } from './script-mutants.js';
 import { fastPathMutants } from './fast-path-mutants.js';
@@ -50,6 +51,7 @@ export const allMutants: readonly Mutant[] = [
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...retryMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...fastPathMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisRoundMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

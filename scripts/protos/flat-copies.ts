@@ -16,6 +16,6 @@ import { protoDirectory } from '../../proto/files.js';
 export function renderFlatCopy(file: string): string {
   const text = readFileSync(join(protoDirectory, file), 'utf8')
     .replaceAll('import "quorate/v1/', 'import "')
-    .replace(/^option go_package .*\n\n/m, '');
+    .replace(/^(\/\/.*\n)*option go_package .*\n/m, '');
   return `// Generated from ${file}. Do not edit, and do not load both into one program.\n\n${text}`;
 }

@@ -2,6 +2,7 @@
  * Generates docs/reference/limits.md. Every value comes from the constant or the option that
  * enforces it, so only the descriptions are written here.
  */
+import { extraHealthWatchesMax } from '../../src/api/grpc/grpc-js/health-watches.js';
 import { KiB, MiB } from '../../src/bytes.js';
 import { keysPerPageMax, pageBytesMax } from '../../src/api/services/scan-service.js';
 import { anonymousConnectionsMax } from '../../src/auth/connection-budget.js';
@@ -331,6 +332,11 @@ const connections: readonly Row[] = [
     size(memory.grpcCallBytes),
     `Large calls get ${overloaded}`,
     '--memory-mib',
+  ],
+  [
+    'health watches per node',
+    `one per connection, and ${count(extraHealthWatchesMax)} more`,
+    overloaded,
   ],
   [
     'clients to which a node streams the topology',

@@ -7,7 +7,7 @@ import { buildOperatorReply } from '../api/services/admin-service.js';
 import { Caller } from '../auth/access.js';
 import { MiB } from '../bytes.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
-import { watchersMax } from '../api/grpc/grpc-js/health.js';
+import { extraHealthWatchesMax } from '../api/grpc/grpc-js/health-watches.js';
 import { chooseServer, GrpcPort } from '../api/grpc/grpc-port.js';
 import { toMethodLabel } from '../api/grpc/method-labels.js';
 import { createMethodTable, type AdminMethods } from '../api/grpc/method-table.js';
@@ -54,6 +54,7 @@ export class ClientPort {
   private readonly redis: RedisPorts;
   private readonly pipelines: StoppablePipelines;
   private readonly readiness: Readiness;
+  private wasReady = false;
   private stopHealthUpdates: Cancel = () => undefined;
 
   constructor(options: ClientPortOptions) {
@@ -112,11 +113,23 @@ export class ClientPort {
       http.mount('/metrics', createMetricsHandler(this.createMetrics(), authenticate));
       http.notReadyReason = () => this.readiness.notReadyReason();
     }
-    const { health } = this.grpc;
     this.stopHealthUpdates = clock.every(healthUpdateIntervalMs, () => {
-      const replicas = components.shards.all().map(({ group }) => group);
-      health.update(this.readiness.notReadyReason() === undefined, replicas);
+      this.updateHealth();
     });
+  }
+
+  /** Publishes the node's readiness. If the node has just lost it, waiting clients are sent elsewhere. */
+  private updateHealth(): void {
+    const { components, services } = this.options;
+    const reason = this.readiness.notReadyReason();
+    const replicas = components.shards.all().map(({ group }) => group);
+    this.grpc?.health.update(reason === undefined, replicas);
+    if (this.wasReady && reason !== undefined) {
+      const message = `this node cannot serve, so try another: ${reason}`;
+      this.grpc?.abandonCalls(message);
+      services.watches.abandonWatches(message);
+    }
+    this.wasReady = reason === undefined;
   }
 
   /**
@@ -173,7 +186,7 @@ export class ClientPort {
     const { tls } = infrastructure;
     const { callMemory } = services;
     const { historyRing } = components.shards;
-    const watching = (): number => this.grpc?.health.watcherCount ?? 0;
+    const watching = (): number => this.grpc?.extraHealthWatches ?? 0;
     const problems = new LatestValue(components.clock, () => this.gatherProblems());
     const source = createMetricsSource(infrastructure, {
       problems: async () => (await problems.read()) ?? [],
@@ -181,7 +194,7 @@ export class ClientPort {
       queues: () => {
         const { bytes = 0, bytesMax = 0 } = this.grpc?.requestBudget ?? {};
         return [
-          { queue: 'health_watchers', length: watching(), limit: watchersMax },
+          { queue: 'health_watchers', length: watching(), limit: extraHealthWatchesMax },
           { queue: 'key_watchers', length: services.watches.watcherCount, limit: keyWatchersMax },
           { queue: 'unfinished_request_bytes', length: bytes, limit: bytesMax },
           { queue: 'grpc_call_bytes', length: callMemory.bytes, limit: callMemory.bytesMax },

@@ -50,6 +50,11 @@ export class Meters {
     label: 'method',
     bounds: latencyBuckets,
   });
+  readonly retriedWritesWithoutSession = new Counter({
+    name: 'quorate_retried_writes_without_session_total',
+    help: 'Writes that a gRPC library retried without a session, and that may have been applied twice',
+    registers: [],
+  });
   readonly commands = new Counter({
     name: 'quorate_redis_commands_total',
     help: 'Completed Redis commands, by command and error code; the error label is empty on success',
@@ -95,9 +100,16 @@ export class Meters {
 
   /** All counters and histograms, for registration with prom-client. */
   get all(): readonly (Counter<string> | FastHistogram)[] {
-    const { calls, callSeconds, commands, commandSeconds, syncSeconds, syncBytes, frameBytes } =
-      this;
-    return [calls, callSeconds, commands, commandSeconds, syncSeconds, syncBytes, frameBytes];
+    return [
+      this.calls,
+      this.callSeconds,
+      this.retriedWritesWithoutSession,
+      this.commands,
+      this.commandSeconds,
+      this.syncSeconds,
+      this.syncBytes,
+      this.frameBytes,
+    ];
   }
 
   /** Starts timing a Raft log write. Call the returned function when the write is durable. */

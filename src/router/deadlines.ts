@@ -65,6 +65,11 @@ export class Deadlines {
     return this.waiters.length;
   }
 
+  /** Returns a copy of the pending requests, so that the caller may end them while it iterates. */
+  listWaiters(): readonly DeadlineWaiter[] {
+    return [...this.waiters];
+  }
+
   close(): void {
     this.closed = true;
     this.stopTimer?.();

@@ -34,6 +34,8 @@ export interface CallContext {
    * True if another node forwarded the request, which must then not be forwarded again (rule D41).
    */
   readonly forwarded: boolean;
+  /** How often the client's gRPC library has sent this call before. Only the first node knows it. */
+  readonly previousAttempts?: number;
   /** The caller's permissions, or undefined if the caller is unrestricted. */
   readonly access?: UserPermissions | undefined;
   /** True once the deadline has passed, the RPC was cancelled or the connection was lost. */

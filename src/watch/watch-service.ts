@@ -5,7 +5,7 @@
 import type { KeyWatchRequest } from '../../proto/messages.js';
 import { MiB } from '../bytes.js';
 import { checkClusterLevel, decodeClusterLevel, features, hasFeature } from '../config/level.js';
-import { invalid, KvError, noClusterMessage } from '../errors.js';
+import { KvError, noClusterMessage } from '../errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
 import type { Cancel } from '../observe/clock.js';
 import { timeSlice, type Pause } from '../observe/time-slice.js';
@@ -115,6 +115,11 @@ export class WatchService {
     this.source.close();
   }
 
+  /** Ends the open watches with KV_UNAVAILABLE. Unlike after `close`, new ones are still accepted. */
+  abandonWatches(message: string): void {
+    for (const watcher of this.watchers.keys()) watcher.fail(unavailableError(message));
+  }
+
   private checkAvailability(): void {
     const { version, level } = this.options.topology();
     if (this.isClosed) throw stoppingError();
@@ -193,7 +198,6 @@ function parseStart(
 ): WatchStart {
   if (resumeToken === undefined || resumeToken.length === 0)
     return current === true ? 'current' : 'now';
-  if (current === true) throw invalid('resume_token and current exclude each other: send one');
   return tokens.decode(resumeToken, topology.next);
 }
 

@@ -13,6 +13,8 @@ export type RpcPermission = 'keys' | 'user' | 'backup' | 'operate' | 'node';
 
 export interface RpcOptions<GroupField = string> {
   readonly permission: RpcPermission;
+  /** True for a unary RPC of the KV service that can change data. */
+  readonly mayWrite?: boolean;
   /** If true, the node that a caller contacts writes the request to its audit log. */
   readonly audited?: boolean;
   /**
@@ -39,22 +41,22 @@ function defineRpc<
 
 export const rpc = {
   get: defineRpc('KV/Get', { permission: 'keys' }),
-  put: defineRpc('KV/Put', { permission: 'keys' }),
-  delete: defineRpc('KV/Delete', { permission: 'keys' }),
-  increment: defineRpc('KV/Increment', { permission: 'keys' }),
-  txn: defineRpc('KV/Txn', { permission: 'keys' }),
-  batch: defineRpc('KV/Batch', { permission: 'keys' }),
+  put: defineRpc('KV/Put', { permission: 'keys', mayWrite: true }),
+  delete: defineRpc('KV/Delete', { permission: 'keys', mayWrite: true }),
+  increment: defineRpc('KV/Increment', { permission: 'keys', mayWrite: true }),
+  txn: defineRpc('KV/Txn', { permission: 'keys', mayWrite: true }),
+  batch: defineRpc('KV/Batch', { permission: 'keys', mayWrite: true }),
   pipeline: defineRpc('KV/Pipeline', { permission: 'keys' }),
-  command: defineRpc('KV/Command', { permission: 'keys' }),
+  command: defineRpc('KV/Command', { permission: 'keys', mayWrite: true }),
   scan: defineRpc('KV/Scan', { permission: 'keys' }),
   scanPage: defineRpc('KV/ScanPage', { permission: 'keys' }),
   range: defineRpc('KV/Range', { permission: 'keys' }),
   shardView: defineRpc('KV/ShardView', { permission: 'node' }),
   watch: defineRpc('KV/Watch', { permission: 'keys' }),
   readEvents: defineRpc('KV/ReadEvents', { permission: 'node' }),
-  grant: defineRpc('KV/Grant', { permission: 'keys' }),
-  renew: defineRpc('KV/Renew', { permission: 'keys' }),
-  revoke: defineRpc('KV/Revoke', { permission: 'keys' }),
+  grant: defineRpc('KV/Grant', { permission: 'keys', mayWrite: true }),
+  renew: defineRpc('KV/Renew', { permission: 'keys', mayWrite: true }),
+  revoke: defineRpc('KV/Revoke', { permission: 'keys', mayWrite: true }),
   showLease: defineRpc('KV/ShowLease', { permission: 'keys' }),
 
   watchTopology: defineRpc('Topology/Watch', { permission: 'user' }),

@@ -77,6 +77,8 @@ export interface StatusTrailers {
   readonly message: string;
   /** An encoded google.rpc.Status. */
   readonly details: Uint8Array;
+  /** How long a gRPC library must wait before it retries. -1 forbids the retry (gRFC A6). */
+  readonly pushbackMs: number | undefined;
 }
 
 /**
@@ -171,7 +173,13 @@ export function toStatusTrailers(error: KvError): StatusTrailers {
     message,
     details: [{ type_url: errorDetailTypeUrl, value }],
   });
-  return { code, message, details };
+  return { code, message, details, pushbackMs: choosePushbackMs(error) };
+}
+
+/** A full disk has the same status as an overload, but outlasts the retries of one call (D402). */
+function choosePushbackMs({ code, fields: { retryAfterMs = 0 } }: KvError): number | undefined {
+  if (code === 'KV_DISK_FULL') return -1;
+  return retryAfterMs > 0 ? Math.ceil(retryAfterMs) : undefined;
 }
 
 /**

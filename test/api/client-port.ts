@@ -27,6 +27,7 @@ export interface TestPort {
   readonly budget: RequestBudget;
   /** The status of each finished RPC, as reported to the metrics. */
   readonly counted: readonly string[];
+  abandonCalls(message: string): void;
   close(): Promise<void>;
 }
 
@@ -83,6 +84,7 @@ export async function openPort(options: {
     port: listener.port,
     budget: listener.requestBudget,
     counted,
+    abandonCalls: (message) => listener.abandonCalls(message),
     async close() {
       // The tests close their own connections.
       await listener.close(100);

@@ -151,18 +151,24 @@ describe('the session buffer', () => {
     expect(await two.target.one(addOne('a', 1))).to.deep.equal(first);
   });
 
-  it('D16: is opened only by a request with several writes, and from cluster level 5', async () => {
+  it('D16, D405: is opened only by several writes of a client that acknowledges results, and from cluster level 5', async () => {
     const served = ServedShard.leading();
     let sequence = 0;
-    const opens = async (level: number, length: number): Promise<boolean> => {
+    const opens = async (
+      level: number,
+      length: number,
+      firstUnacknowledged = 1,
+    ): Promise<boolean> => {
       served.level = level;
-      const next = (): Write => write(put('k', 'v'), session(1, ++sequence, { notAfterMs: 0 }));
+      const next = (): Write =>
+        write(put('k', 'v'), session(1, ++sequence, { notAfterMs: 0, firstUnacknowledged }));
       await served.written(...Array.from({ length }, next));
       return served.group.proposed
         .map(decodeCommand)
         .flatMap((command) => (command.kind === 'writes' ? command.writes : []))
         .some(({ opensSessionBuffer }) => opensSessionBuffer === true);
     };
+    expect(await opens(5, 4, 0)).to.equal(false);
     expect([await opens(4, 4), await opens(5, 3), await opens(5, 4)]).to.deep.equal([
       false,
       false,

@@ -7,12 +7,15 @@ import { toStatusTrailers } from '../../wire/status.js';
 import { acceptedEncodings } from './compression.js';
 
 export const replyContentType = 'application/grpc+proto';
+export const pushbackTrailer = 'grpc-retry-pushback-ms';
 
 export interface CallStatus {
   readonly code: number;
   readonly message: string;
   /** The encoded error details, which include the outcome of a write. */
   readonly details?: Uint8Array;
+  /** The delay before a retry, or -1 to forbid one. */
+  readonly pushbackMs?: number | undefined;
 }
 
 export const okStatus: CallStatus = { code: statusCodes.OK, message: '' };
@@ -46,11 +49,13 @@ export function buildStatusTrailers({
   code,
   message,
   details,
+  pushbackMs,
 }: CallStatus): Record<string, string> {
   return {
     'grpc-status': String(code),
     ...(message !== '' && { 'grpc-message': encodeGrpcMessage(message) }),
     ...(details && { 'grpc-status-details-bin': Buffer.from(details).toString('base64') }),
+    ...(pushbackMs !== undefined && { [pushbackTrailer]: String(pushbackMs) }),
   };
 }
 

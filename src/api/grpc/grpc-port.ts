@@ -17,6 +17,7 @@ import { LeanListener } from './lean/lean-listener.js';
 import { listen, type Listener, type ListenerOptions } from './listener.js';
 import type { ServerKind } from './method-table.js';
 import { RequestBudget } from './request-budget.js';
+import { UnaryCall } from './unary-call.js';
 
 export interface GrpcPortOptions extends Omit<ListenerOptions, 'requestBudget'> {
   readonly server: ServerKind;
@@ -75,6 +76,22 @@ export class GrpcPort {
 
   get health(): Health {
     return this.grpcJs.health;
+  }
+
+  /** The number of health watches beyond the first of each connection. */
+  get extraHealthWatches(): number {
+    return this.grpcJs.healthWatches.extraCount;
+  }
+
+  /**
+   * Ends the unary calls of the connections that watch the node's health (D403). Called when the
+   * node has become unhealthy, because gRPC then avoids it for new calls, but lets the open ones wait.
+   * Other clients may have no other node to try, so their calls keep waiting for a leader.
+   */
+  abandonCalls(message: string): void {
+    for (const call of this.options.terms.deadlines.listWaiters())
+      if (call instanceof UnaryCall && this.grpcJs.healthWatches.hasWatch(call.replyFlow))
+        call.abandon(message);
   }
 
   /**

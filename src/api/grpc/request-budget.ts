@@ -12,8 +12,8 @@ import type { RpcEnvironment } from '../../router/unary.js';
 import { TransientMap, TransientSet } from '../../transient-map.js';
 
 /**
- * The limit on concurrent unauthenticated calls. It is about half the limit on health Watch
- * streams, so that the rest remain available to authenticated callers.
+ * The limit on concurrent unauthenticated calls, apart from each connection's first health watch.
+ * It is about half the limit on further watches, so that the rest remain for authenticated callers.
  */
 export const anonymousCallsMax = 512;
 /**

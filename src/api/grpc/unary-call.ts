@@ -23,7 +23,8 @@ import { framePrefixBytes, parseUnaryBody, parseTimeoutMs } from '../../wire/grp
 import type { ApiLimits } from '../../config/limits.js';
 import type { ThrottledCall, ReplyFlowControl } from './reply-flow.js';
 import { uncountedBytesMax, type Evictable, type RequestBudget } from './request-budget.js';
-import { rpc } from '../../wire/rpc.js';
+import { adaptErrorToAttempt, type CallAttempt } from './retried-call.js';
+import { rpc, rpcsByPath } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
 import type { CallContext } from '../../router/unary.js';
 
@@ -66,8 +67,7 @@ export interface UnaryResponder {
 }
 
 /** The properties of a call that are derived from its request headers. */
-export interface UnaryCallHeaders {
-  readonly path: string;
+export interface UnaryCallHeaders extends CallAttempt {
   /** The value of the `grpc-timeout` header. */
   readonly timeout: string | undefined;
   /** The value of the `grpc-encoding` header. */
@@ -128,7 +128,8 @@ export class UnaryCall
   /** The call's cost in the admission queue, or 0 if it does not pass through that. */
   private cost = 0;
   private cohort: Cohort | undefined;
-  private path = '';
+  path = '';
+  previousAttempts = 0;
   /** The complete request message, once it has been received. */
   private request: Uint8Array | undefined;
   /** The size of the reply while it is waiting to be sent. */
@@ -137,7 +138,7 @@ export class UnaryCall
   private laterChunks: Buffer[] | undefined;
   private receivedBytes = 0;
   private encoding: string | undefined;
-  private readonly replyFlow: ReplyFlowControl;
+  readonly replyFlow: ReplyFlowControl;
   private readonly requestBudget: RequestBudget;
   private readonly method: UnaryRow;
   private readonly responder: UnaryResponder;
@@ -159,6 +160,7 @@ export class UnaryCall
     const { clock, limits, deadlines } = this.replyFlow.terms;
     this.mayBeLarge = largeReplyPaths.has(head.path);
     this.path = head.path;
+    this.previousAttempts = head.previousAttempts;
     this.access = head.access;
     this.reauthorize = head.reauthorize;
     this.forwarded = head.forwarded && head.access === undefined;
@@ -289,7 +291,20 @@ export class UnaryCall
   }
 
   fail(error: KvError): void {
-    if (this.markEnded()) this.responder.sendError(error);
+    if (this.markEnded()) this.responder.sendError(adaptErrorToAttempt(error, this));
+  }
+
+  /**
+   * Ends the call before its deadline, so that its client tries another node. The outcome of a write
+   * is unknown, because its handler may still be at work.
+   */
+  abandon(message: string): void {
+    const mayWrite = this.mayHaveApplied || rpcsByPath.get(this.path)?.mayWrite === true;
+    this.fail(
+      mayWrite
+        ? new KvError(message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' })
+        : new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' }),
+    );
   }
 
   evict(error: KvError): void {
@@ -297,7 +312,7 @@ export class UnaryCall
   }
 
   private rejectEarly(error: KvError): void {
-    if (this.markEnded()) this.responder.sendErrorAfterRequest(error);
+    if (this.markEnded()) this.responder.sendErrorAfterRequest(adaptErrorToAttempt(error, this));
   }
 
   private dropChunks(): void {

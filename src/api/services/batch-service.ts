@@ -17,6 +17,8 @@ import {
 } from '../../../proto/messages.js';
 import type { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
+import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
+import { adaptRetriedResult } from '../grpc/retried-call.js';
 import type { Write } from '../../shard/apply/command.js';
 import { growsData, readsLeaseMembers } from '../../shard/apply/commands/write-slot.js';
 import type { ReplyBudget } from '../../shard/shard.js';
@@ -90,6 +92,7 @@ export interface BatchServiceOptions extends RpcEnvironment {
   readonly dispatch: Dispatch;
   /** Called when a client's batch starts. Returns a callback for the end of the batch. */
   readonly onBatch?: () => (operations: number, errors: number) => void;
+  readonly onUnsafeRetry?: UnsafeRetryReporter;
 }
 
 export class BatchService {
@@ -115,14 +118,31 @@ export class BatchService {
     }
     call.reservation?.grow((request.operations?.length ?? 0) * operationOverheadBytes);
     const bytesMax = getReplyBytesMax(request.header, this.options.limits);
-    this.executeBatch(
-      request,
-      call,
-      (reply) =>
-        sendResults(replyCodec, reply, { bytesMax, clock: this.options.clock, call, done }),
-      done,
-    );
+    const send = (reply: BatchReply): void =>
+      sendResults(replyCodec, reply, { bytesMax, clock: this.options.clock, call, done });
+    if (call.previousAttempts) this.executeRetriedBatch(request, call, send, done);
+    else this.executeBatch(request, call, send, done);
   };
+
+  /** Executes a batch that a gRPC library has sent before, so its writes may already have been applied. */
+  private executeRetriedBatch(
+    request: BatchRequest,
+    call: CallContext,
+    done: (reply: BatchReply) => void,
+    reject: UnaryDone,
+  ): void {
+    const writes = (request.operations ?? [])
+      .map(unwrapOperation)
+      .map((body) => (body && isWrite(body) ? body.request : undefined));
+    for (const write of writes)
+      if (write && !write.session) this.options.onUnsafeRetry?.(call.access?.user);
+    const onReply = ({ results = [], ...reply }: BatchReply): void =>
+      done({
+        ...reply,
+        results: results.map((each, n) => (writes[n] ? adaptRetriedResult(each) : each)),
+      });
+    this.executeBatch(request, call, onReply, reject);
+  }
 
   /**
    * Handles the Pipeline RPC. Each batch is answered as soon as it is done, so replies may be out

@@ -7,6 +7,7 @@ import { type RpcMethod } from '../../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../../proto/messages.js';
 import { KvError, invalid, messageOf } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
+import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
 import type { Write } from '../../shard/apply/command.js';
 import { listWriteKeys, readsLeaseMembers } from '../../shard/apply/commands/write-slot.js';
 import type { SlotPosition } from '../../shard/reads/slot-position.js';
@@ -91,17 +92,20 @@ export class KvService {
   private readonly txnAdmission: TxnAdmission | undefined;
   private readonly limits: ApiLimits;
   private readonly clock: Clock;
+  private readonly onUnsafeRetry: UnsafeRetryReporter | undefined;
 
   constructor(options: {
     readonly dispatch: Dispatch;
     readonly limits: ApiLimits;
     readonly clock: Clock;
     readonly txnAdmission?: TxnAdmission;
+    readonly onUnsafeRetry?: UnsafeRetryReporter;
   }) {
     this.dispatch = options.dispatch;
     this.txnAdmission = options.txnAdmission;
     this.limits = options.limits;
     this.clock = options.clock;
+    this.onUnsafeRetry = options.onUnsafeRetry;
     const guarded = (method: UnaryMethod): UnaryMethod => catchErrors(method.bind(this));
     this.unaryMethods = new Map([
       [rpc.get.path, guarded(this.handleGet)],
@@ -255,6 +259,7 @@ export class KvService {
 
   private dispatchWrite(call: CallContext, writeCall: WriteCall, done: UnaryDone): void {
     const { header, write, key, reply } = writeCall;
+    if (call.previousAttempts && lacksSession(write)) this.onUnsafeRetry?.(call.access?.user);
     if (readsLeaseMembers(write.operation)) this.dispatch.requireLeases();
     // A write ignores the positions in a session token, but must still reject a token from another
     // cluster.
@@ -291,6 +296,13 @@ export class KvService {
     const mapVersion = this.dispatch.mapVersion();
     return token === undefined ? { mapVersion, logTimeMs } : { mapVersion, logTimeMs, token };
   }
+}
+
+/** Returns true if a write needs a session to be retried safely. A read-only transaction needs none. */
+function lacksSession({ session, operation }: Write): boolean {
+  if (session !== undefined) return false;
+  if (operation.kind !== 'transaction') return true;
+  return [...operation.then, ...operation.else].some(({ kind }) => kind !== 'get');
 }
 
 /**

@@ -28,6 +28,7 @@ const readManifest = (directory: string): Manifest =>
 
 const exportsProgram = `
 require.resolve('quorate-client/proto/quorate/v1/kv.proto');
+require.resolve('quorate-client/proto/service-config.json');
 require.resolve('quorate-client/package.json');
 console.log(JSON.stringify(Object.keys(require('quorate-client'))));
 `;

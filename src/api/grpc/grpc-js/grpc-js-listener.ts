@@ -33,6 +33,11 @@ import {
   type ListenerOptions,
 } from '../listener.js';
 import { ReplyFlowControl } from '../reply-flow.js';
+import {
+  adaptErrorToAttempt,
+  parsePreviousAttempts,
+  previousAttemptsHeader,
+} from '../retried-call.js';
 import { isBidirectional } from '../stream-methods.js';
 import { WatchAllowance } from '../watch-allowance.js';
 import type { GrpcJsServer } from './grpc-js-server.js';
@@ -130,6 +135,7 @@ export class GrpcJsListener implements Listener {
       authorization: headers.authorization,
       timeout: headers['grpc-timeout']?.toString(),
       forwarded: headers[forwardedHeader] !== undefined,
+      previousAttempts: parsePreviousAttempts(headers[previousAttemptsHeader]?.toString()),
     };
     const recordStatus = this.options.onCall(incoming.path, incoming.forwarded);
     stream.on('error', () => {
@@ -171,11 +177,11 @@ export class GrpcJsListener implements Listener {
         },
       });
     } catch (error) {
-      this.rejectCall(stream, incoming.path, toKvError(error));
+      this.rejectCall(stream, incoming.path, adaptErrorToAttempt(toKvError(error), incoming));
     }
   }
 
-  /** Lets grpc-js serve a stream. Throws KvError if its timeout is malformed. */
+  /** Lets grpc-js serve a stream. Throws KvError if the call is not admitted. */
   private handOver(
     stream: ServerHttp2Stream,
     headers: IncomingHttpHeaders,

@@ -21,6 +21,7 @@ import type { MethodTable } from '../method-table.js';
 import { getMessageBytesMax } from '../stream-methods.js';
 import { registerMethod, toGrpcJsStatus, type AdmittedCall } from './handlers.js';
 import { Health } from './health.js';
+import { HealthWatches, healthWatchPath } from './health-watches.js';
 import { addReflection } from './reflection.js';
 import { publicMessageBytesMax } from './request-guard.js';
 
@@ -32,6 +33,7 @@ const timeoutHoursMax = 24 * 24;
 
 export class GrpcJsServer {
   readonly health = new Health();
+  readonly healthWatches = new HealthWatches();
   private readonly methods: MethodTable;
   /** The size limit of a message, unless its RPC is public or has a higher limit. */
   private readonly messageBytesMax: number;
@@ -58,7 +60,7 @@ export class GrpcJsServer {
 
   /**
    * Announces a call, and adapts its headers for grpc-js. Returns the function to call when its
-   * stream has ended. Throws KvError if its timeout is malformed.
+   * stream has ended. Throws KvError if its timeout is malformed, or if there are too many health watches.
    */
   admit(call: AdmittedCall, headers: OutgoingHttpHeaders): () => void {
     const timeoutMs = parseTimeoutMs(call.timeout) ?? 0;
@@ -67,11 +69,13 @@ export class GrpcJsServer {
       headers['grpc-timeout'] = undefined;
     else if (timeoutMs > timeoutHoursMax * 3_600_000)
       headers['grpc-timeout'] = `${timeoutHoursMax}H`;
+    if (call.path === healthWatchPath) this.healthWatches.add(call);
     const id = String(++this.admittedCount);
     headers[callHeader] = id;
     this.admittedCalls.set(id, call);
     return () => {
       this.admittedCalls.delete(id);
+      if (call.path === healthWatchPath) this.healthWatches.remove(call);
     };
   }
 

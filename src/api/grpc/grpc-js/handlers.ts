@@ -13,10 +13,11 @@ import { asBuffer, KiB } from '../../../bytes.js';
 import { KvError } from '../../../errors.js';
 import { UnreadReplies } from '../../../router/call-memory.js';
 import { toKvError, toStatusTrailers } from '../../../wire/status.js';
-import { tooLargeError, type CallStatus } from '../call-status.js';
+import { pushbackTrailer, tooLargeError, type CallStatus } from '../call-status.js';
 import type { ListenerOptions } from '../listener.js';
 import type { AdminRow, MethodRow, UnaryRow } from '../method-table.js';
 import type { ReplyFlowControl } from '../reply-flow.js';
+import { adaptErrorToAttempt } from '../retried-call.js';
 import { queuedBytesMax, StreamingCall, type StreamResponder } from '../streaming-call.js';
 import { UnaryCall, type UnaryCallHeaders } from '../unary-call.js';
 import { readRequests } from './read-requests.js';
@@ -33,6 +34,8 @@ export interface AdmittedCall extends UnaryCallHeaders {
   reset(): void;
   /** Ends a call that has no reply yet. `GrpcJsServer` sets this when the headers reach grpc-js. */
   sendStatus?: (status: CallStatus) => void;
+  /** True for the one health watch that every connection may have. `HealthWatches` sets this. */
+  isFirstHealthWatch?: boolean;
 }
 
 interface HandlerHost extends Pick<ListenerOptions, 'terms' | 'requestBudget'> {
@@ -97,7 +100,8 @@ function serveUnary(
   // The guard has seen only the compressed size, and the limit of grpc-js is higher than this one.
   const size = request.request.length;
   if (size > row.messageBytesMax) {
-    sendError(tooLargeError('request', size, row.messageBytesMax, '--request-bytes-max'));
+    const error = tooLargeError('request', size, row.messageBytesMax, '--request-bytes-max');
+    sendError(adaptErrorToAttempt(error, call));
     return;
   }
   const unary = new UnaryCall(call.flow, host.requestBudget, row, {
@@ -196,9 +200,10 @@ class GrpcJsResponder implements StreamResponder {
   }
 }
 
-export function toGrpcJsStatus({ code, message, details }: CallStatus): StatusObject {
+export function toGrpcJsStatus({ code, message, details, pushbackMs }: CallStatus): StatusObject {
   const metadata = new Metadata();
   if (details !== undefined) metadata.set('grpc-status-details-bin', Buffer.from(details));
+  if (pushbackMs !== undefined) metadata.set(pushbackTrailer, String(pushbackMs));
   // The round trip through UTF-8 replaces lone surrogates, on which grpc-js would throw.
   return { code, details: Buffer.from(message).toString(), metadata };
 }

@@ -34,9 +34,6 @@ type WatchCall = ServerWritableStream<HealthRequest, HealthReply>;
 /** The health service names that refer to the node as a whole. */
 const nodeServices = ['', 'quorate.v1.KV'];
 
-/** The maximum number of Watch streams, across all service names. */
-export const watchersMax = 1000;
-
 /** The properties of a shard replica that determine its health. */
 export interface ReplicaState {
   readonly id: number;
@@ -71,11 +68,6 @@ export class Health {
         callback(null, { statuses: Object.fromEntries(statuses) });
       },
     });
-  }
-
-  /** The number of open Watch streams. */
-  get watcherCount(): number {
-    return this.watchers.size;
   }
 
   /**
@@ -126,10 +118,6 @@ export class Health {
   }
 
   private watch(call: WatchCall): void {
-    if (this.watchers.size >= watchersMax) {
-      call.emit('error', { code: status.RESOURCE_EXHAUSTED, details: 'too many watchers' });
-      return;
-    }
     this.watchers.add(call);
     const removeWatcher = (): void => {
       this.watchers.delete(call);

@@ -11,6 +11,7 @@ import { tooLargeError, toRejectionStatus, type CallStatus } from '../call-statu
 import type { ListenerOptions } from '../listener.js';
 import type { MethodRow } from '../method-table.js';
 import type { Evictable } from '../request-budget.js';
+import { adaptErrorToAttempt, type CallAttempt } from '../retried-call.js';
 import { computeDeadline, deadlineError } from '../unary-call.js';
 import type { AdmittedCall } from './handlers.js';
 
@@ -36,7 +37,7 @@ export class RequestGuard implements Evictable {
   readonly isPublic: boolean;
   deadlineMs = 0;
   private readonly options: ListenerOptions;
-  private readonly path: string;
+  private readonly call: CallAttempt;
   private readonly method: MethodRow | undefined;
   private readonly rejectCall: (status: CallStatus) => void;
   private isClosed = false;
@@ -50,13 +51,10 @@ export class RequestGuard implements Evictable {
    * The `reject` callback must end the gRPC call. It is invoked at most once, and never from this
    * constructor.
    */
-  constructor(
-    options: ListenerOptions,
-    { path, isAnonymous, timeout, startedMs }: AdmittedCall,
-    reject: (status: CallStatus) => void,
-  ) {
+  constructor(options: ListenerOptions, call: AdmittedCall, reject: (status: CallStatus) => void) {
+    const { path, isAnonymous, isFirstHealthWatch = false, timeout, startedMs } = call;
     this.options = options;
-    this.path = path;
+    this.call = call;
     this.method = options.methods.get(path);
     this.rejectCall = reject;
     this.isPublic = isPublicRpc(path);
@@ -67,7 +65,7 @@ export class RequestGuard implements Evictable {
       this.setDeadline(computeDeadline(timeoutMs, startedMs, options.terms.limits));
     else if (this.method?.kind === 'serverStream' && timeoutMs !== undefined)
       this.setDeadline(startedMs + timeoutMs);
-    if (isAnonymous) options.requestBudget.addAnonymous(this);
+    if (isAnonymous && !isFirstHealthWatch) options.requestBudget.addAnonymous(this);
   }
 
   /**
@@ -124,7 +122,7 @@ export class RequestGuard implements Evictable {
 
   evict(error: KvError): void {
     this.close();
-    this.rejectCall(toRejectionStatus(this.path, error));
+    this.rejectCall(toRejectionStatus(this.call.path, adaptErrorToAttempt(error, this.call)));
   }
 
   expire(): void {

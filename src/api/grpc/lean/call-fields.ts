@@ -6,15 +6,18 @@ import { clusterHeader } from '../../../router/cluster-guard.js';
 import { forwardedHeader } from '../../../router/unary.js';
 import type { RequestHead } from '../../http2/request-head.js';
 import type { IncomingCall } from '../auth-interceptor.js';
+import { parsePreviousAttempts, previousAttemptsHeader } from '../retried-call.js';
 import type { UnaryCallHeaders } from '../unary-call.js';
 
 export interface GrpcCallHeaders
-  extends IncomingCall, Pick<UnaryCallHeaders, 'timeout' | 'encoding' | 'forwarded'> {
+  extends
+    IncomingCall,
+    Pick<UnaryCallHeaders, 'timeout' | 'encoding' | 'forwarded' | 'previousAttempts'> {
   readonly contentType: string | undefined;
 }
 
 export function extractGrpcCallHeaders({ path, fields }: RequestHead): GrpcCallHeaders {
-  let contentType, timeout, encoding, cluster, authorization;
+  let contentType, timeout, encoding, cluster, authorization, attempts;
   let forwarded = false;
   for (const { name, value, isRegular } of fields) {
     if (!isRegular) continue;
@@ -24,6 +27,17 @@ export function extractGrpcCallHeaders({ path, fields }: RequestHead): GrpcCallH
     else if (name === clusterHeader) cluster ??= value;
     else if (name === 'authorization') authorization ??= value;
     else if (name === forwardedHeader) forwarded = true;
+    else if (name === previousAttemptsHeader) attempts ??= value;
   }
-  return { path, contentType, timeout, encoding, cluster, authorization, forwarded };
+  const previousAttempts = parsePreviousAttempts(attempts);
+  return {
+    path,
+    contentType,
+    timeout,
+    encoding,
+    cluster,
+    authorization,
+    forwarded,
+    previousAttempts,
+  };
 }

@@ -31,6 +31,7 @@ import {
 } from '../listener.js';
 import type { StreamRow } from '../method-table.js';
 import { ReplyFlowControl } from '../reply-flow.js';
+import { adaptErrorToAttempt, type CallAttempt } from '../retried-call.js';
 import { isBidirectional } from '../stream-methods.js';
 import { WatchAllowance } from '../watch-allowance.js';
 import { extractGrpcCallHeaders, type GrpcCallHeaders } from './call-fields.js';
@@ -156,7 +157,7 @@ export class LeanListener implements Listener {
     try {
       access = interceptor.authorize(incoming);
     } catch (error) {
-      return this.rejectCall(stream, head, toKvError(error), recordStatus);
+      return this.rejectCall(stream, incoming, toKvError(error), recordStatus);
     }
     const httpStatus = findNonGrpcHttpStatus(head.method, incoming.contentType);
     if (httpStatus !== undefined) {
@@ -176,6 +177,7 @@ export class LeanListener implements Listener {
       timeout: incoming.timeout,
       encoding: incoming.encoding,
       forwarded: incoming.forwarded,
+      previousAttempts: incoming.previousAttempts,
       access,
       reauthorize: access && (() => interceptor.authorize(incoming)),
     });
@@ -231,7 +233,7 @@ export class LeanListener implements Listener {
         relayed = new StreamRelay({ stream, upstream, relay, listener, call, fragments, onStatus });
     } catch (error) {
       release?.();
-      return this.rejectCall(stream, head, toKvError(error), recordStatus);
+      return this.rejectCall(stream, incoming, toKvError(error), recordStatus);
     }
     if (relayed !== undefined) return relayed;
     onStatus(undefined);
@@ -241,15 +243,15 @@ export class LeanListener implements Listener {
 
   private rejectCall(
     stream: ServerStream,
-    { path }: RequestHead,
+    call: CallAttempt,
     error: KvError,
     recordStatus: (code: string) => void,
   ): StreamConsumer {
     recordStatus(toGrpcStatusName(error.code));
     const send = (): void => {
-      stream.end(encodeTrailersOnlyResponse(toStatusTrailers(error)));
+      stream.end(encodeTrailersOnlyResponse(toStatusTrailers(adaptErrorToAttempt(error, call))));
     };
-    if (!isBidirectional(path))
+    if (!isBidirectional(call.path))
       return discardRequest(stream, this.options.requestBudget.deferRejection(send));
     send();
     return discardRequest(stream);

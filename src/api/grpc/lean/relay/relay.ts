@@ -19,7 +19,9 @@ import { LoopbackSession } from './loopback-session.js';
 const sessionStreamsMax = 2 ** 29;
 
 /**
- * Unauthenticated calls are rejected while this many health and reflection streams are open.
+ * Unauthenticated calls are rejected while this many health and reflection streams are open, not
+ * counting the first health watch of each connection.
+ *
  * Eviction alone is not enough: an evicted call takes several event-loop ticks to close, and each
  * connection can open a thousand new calls per tick.
  */
@@ -57,7 +59,8 @@ export class Relay {
    */
   request(headers: OutgoingHttpHeaders, isAnonymous: boolean): ClientHttp2Stream | undefined {
     const session = this.getSession(String(headers[':path']));
-    if (isAnonymous && session.openStreams >= publicStreamsMax)
+    const streamsMax = publicStreamsMax + this.grpcJs.healthWatches.connectionCount;
+    if (isAnonymous && session.openStreams >= streamsMax)
       throw new KvError('too many unauthenticated calls at once: try again', {
         code: 'KV_OVERLOADED',
         outcome: 'notApplied',

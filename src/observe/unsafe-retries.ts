@@ -1,0 +1,32 @@
+/**
+ * Reports the writes that a gRPC library has retried although they have no session, and which may
+ * therefore take effect twice (D401). The node still serves them, because a program may know that
+ * its writes are idempotent.
+ */
+import type { Clock } from './clock.js';
+import type { Log } from './log.js';
+import type { Meters } from './meters.js';
+
+const warningIntervalMs = 60_000;
+
+/** Reports one such write. `user` is undefined if access control is off. */
+export type UnsafeRetryReporter = (user: string | undefined) => void;
+
+/** Returns a reporter that counts every write, and logs at most one warning a minute. */
+export function createUnsafeRetryReporter(
+  meters: Meters,
+  log: Log,
+  clock: Clock,
+): UnsafeRetryReporter {
+  let nextWarningMs = -Infinity;
+  return (user) => {
+    meters.retriedWritesWithoutSession.inc();
+    if (clock.monotonicMs() < nextWarningMs) return;
+    nextWarningMs = clock.monotonicMs() + warningIntervalMs;
+    log(
+      'warn',
+      { user },
+      'a gRPC client has retried a write that has no session, so it may be applied twice: give every write a session',
+    );
+  };
+}
