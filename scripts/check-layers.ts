@@ -30,6 +30,7 @@ const layers: readonly (readonly string[])[] = [
   ['src/cluster'],
   ['src/router'],
   ['src/watch'],
+  ['src/locks'],
   ['src/api/grpc'],
   ['src/api/services', 'src/resp'],
   ['src/dashboard'],
@@ -134,7 +135,7 @@ const importRules: readonly ImportRule[] = [
 
 /** Request handlers may reach the log and the engine only through `shard/` and `meta/`. */
 const restrictedImports = {
-  from: ['src/router', 'src/watch', 'src/api', 'src/resp'],
+  from: ['src/router', 'src/watch', 'src/locks', 'src/api', 'src/resp'],
   to: ['raft', 'storage'],
 } as const;
 

@@ -82,6 +82,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'instances/',
       'jepsen/',
       'testing/',
+      'locks/',
       'node/',
       'observe/',
       'overview/',

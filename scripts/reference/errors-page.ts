@@ -46,6 +46,10 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
     'The session token or resume token is from another cluster or a lost state: start a new one',
   ],
   KV_COMPACTED: ['notApplied', 'A strict watch has lost events: start it again with `current`'],
+  KV_LOCK_HELD: [
+    'notApplied',
+    'TryLock has found that another client holds the lock: try again later, or wait with Lock',
+  ],
   KV_EXISTS: [
     'notApplied',
     "The key passed to the library's `lease()` exists: wait until it is gone, choose another, or omit it",

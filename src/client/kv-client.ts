@@ -39,6 +39,7 @@ import {
   LeaseKeeper,
   type Lease,
 } from './coordination/lease.js';
+import { LockCalls, lockCallsByClient } from './coordination/lock-calls.js';
 import { renewLeases } from './coordination/renewal.js';
 import { Watch, WatchCursor, type KeyWatch, type KeyWatchEvent } from './coordination/watch.js';
 import { LogTimeFetcher, type RequestContext } from './log-time.js';
@@ -122,6 +123,11 @@ export abstract class KvClient extends AdminClient {
     const findShard = (key: Uint8Array): number | undefined =>
       routes.findShard(routes.findSlot(key));
     this.leases = new LeaseKeeper({ calls: this, closed: connections.closed, findShard });
+    const createContext = (operationOptions: OperationOptions): RequestContext => {
+      this.topologyCache.open();
+      return this.createContext(operationOptions);
+    };
+    lockCallsByClient.set(this, new LockCalls({ calls: this.calls, routes, createContext }));
     this.logTimeFetcher = new LogTimeFetcher(this.sessions, (key, deadline) =>
       this.fetchLogTime(key, { deadline, signal: undefined }),
     );

@@ -31,6 +31,11 @@ export interface RetriedCallOptions {
   /** Lengthens the timeout of each attempt for a request that is known to be slow. */
   readonly attemptMsMin?: number;
   /**
+   * The timeout of each attempt of a request that waits at its node. If the node ends the wait, the
+   * request is repeated, and that does not count as a failure of the node.
+   */
+  readonly longPollMs?: number;
+  /**
    * Spreads requests round-robin over the replicas of the slot's shard, or over all nodes if there
    * is no slot.
    */
@@ -83,7 +88,7 @@ export class RetryingRpcCaller {
       try {
         const reply = await callUnary(this.connections, method, withFields(request, { header }), {
           deadline,
-          attemptMs: Math.max(attempts.timeoutMs, attemptMsMin),
+          attemptMs: options.longPollMs ?? Math.max(attempts.timeoutMs, attemptMsMin),
           endpoint,
           signal,
         });
@@ -94,6 +99,8 @@ export class RetryingRpcCaller {
         return reply;
       } catch (reason) {
         const error = asKvError(reason);
+        const hasWaitEnded = error.code === 'KV_DEADLINE' && error.fields.unreachable !== true;
+        if (options.longPollMs !== undefined && hasWaitEnded && Date.now() < deadline) continue;
         const waitMs = attempts.recordFailure(endpoint, error, deadline);
         routes.onFailure(slot, endpoint, error);
         hint =

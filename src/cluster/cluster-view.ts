@@ -14,7 +14,7 @@ import {
 } from '../meta/topology/topology.js';
 import { diffLists, listInserted } from '../meta/topology/list-edits.js';
 import { hashSlotOfPin, toPinRule } from '../meta/topology/pins.js';
-import { isPin, Pins, findSegment } from '../slots/pins.js';
+import { isPin, Pins, findSegment, type PinRule } from '../slots/pins.js';
 import { findSlotRange, type SlotMap } from '../slots/slot-map.js';
 import type { Slot } from '../slots/slot.js';
 import { iterateSlots, type SlotSpan } from '../slots/slot-spans.js';
@@ -121,6 +121,11 @@ export class ClusterView {
   findOwningShard(slot: Slot): ShardRecord | undefined {
     const owner = this.findOwner(slot);
     return owner === undefined ? undefined : findShard(this.topology, owner.shard);
+  }
+
+  /** Lists the pins that were split off a hash slot. */
+  listPins(hashSlot: Slot): readonly PinRule[] {
+    return this.pins.listRulesInHashSlot(hashSlot);
   }
 
   /** Lists the shards that own these hash slots or their pins. */

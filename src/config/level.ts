@@ -81,6 +81,7 @@ export const features = {
     summary: 'Nodes forward requests on their Raft connection, as soon as both support this level',
   },
   leasedValues: { level: 6, summary: 'A key that is attached to a lease names that lease' },
+  lockRpcs: { level: 6, summary: 'The RPCs Lock, TryLock, KeepLock, Unlock and GetLeader' },
   resumableListings: { level: 6, summary: 'A watch continues its listing on another node' },
   largeResults: { level: 6, summary: 'The retry of a large transaction returns all its results' },
   woundedVotes: {

@@ -199,6 +199,7 @@ export class ClientPort {
           { queue: 'unfinished_request_bytes', length: bytes, limit: bytesMax },
           { queue: 'grpc_call_bytes', length: callMemory.bytes, limit: callMemory.bytesMax },
           ...services.views.listQueues(),
+          ...services.locks.mirrors.listQueues(),
         ];
       },
       shardTimes: () => status.shardTimes,

@@ -17,6 +17,7 @@ import { toMethodLabel } from '../api/grpc/method-labels.js';
 import { PeerEndpoint } from '../api/grpc/peer-endpoint.js';
 import { KvService } from '../api/services/kv-service.js';
 import { LeaseService } from '../api/services/lease-service.js';
+import { LockService } from '../api/services/lock-service.js';
 import { defaultLimits, stepBytesMax, type ApiLimits } from '../config/limits.js';
 import { streamRange } from '../api/services/range-service.js';
 import { createTransactionMethods } from '../router/transactions/service.js';
@@ -84,6 +85,7 @@ export class ClientServices {
   /** Opens the views of shards that ranges and watches read. */
   readonly views: RangeViews;
   readonly watches: WatchService;
+  readonly locks: LockService;
   private readonly options: ClientServicesOptions;
   /** Returns this node's sections of INFO for forwarded scripts. The Redis ports set it. */
   buildRedisInfo: JobHost['info'] = () => ({});
@@ -121,8 +123,10 @@ export class ClientServices {
     const atEndOfTick = clock.atEndOfTick.bind(clock);
     this.jobs = new JobRouter(dispatch, { clock, link, atEndOfTick, random: Math.random });
     this.deadlines = deadlines;
+    this.locks = this.createLockService();
     this.unaryMethods = new Map([
       ...kv.unaryMethods,
+      ...this.locks.unaryMethods,
       ...new LeaseService({ dispatch, limits, clock }).unaryMethods,
       [rpc.batch.path, batches.handleUnaryBatch] as const,
       [rpc.scanPage.path, scans.handleScanPage] as const,
@@ -150,6 +154,20 @@ export class ClientServices {
       watchKeys: (request, sink) => this.watches.open(request, sink),
     };
     this.peerEndpoint = this.createPeerEndpoint();
+  }
+
+  private createLockService(): LockService {
+    const { dispatch, limits, watches, callMemory: memory } = this;
+    const { clock, config, view } = this.options.components;
+    return new LockService({
+      dispatch,
+      limits,
+      watches,
+      memory,
+      clock,
+      listPins: (hashSlot) => view.listPins(hashSlot),
+      canWatch: config.watchHistoryMib !== 0,
+    });
   }
 
   private createPeerEndpoint(): PeerEndpoint {

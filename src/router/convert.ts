@@ -84,7 +84,7 @@ export function checkKey(key: Uint8Array, limits: ApiLimits): void {
   }
 }
 
-function checkValue(value: Uint8Array, limits: ApiLimits): void {
+export function checkValue(value: Uint8Array, limits: ApiLimits): void {
   if (value.length > limits.valueBytesMax) {
     throw overLimitError(
       'value length in bytes',
@@ -169,9 +169,13 @@ export function parseLeaseId(message: LeaseId | null | undefined, limits: ApiLim
 
 export function parseGrant({ key, ttlMs }: GrantRequest, limits: ApiLimits): LeaseOperation {
   checkKey(key, limits);
+  checkLeaseTtl(ttlMs);
+  return { kind: 'grant', key, ttlMs };
+}
+
+export function checkLeaseTtl(ttlMs: number): void {
   if (ttlMs < leaseTtlMsMin || ttlMs > leaseTtlMsMax)
     throw invalid(`ttl_ms must be from ${leaseTtlMsMin} to ${leaseTtlMsMax}, got ${ttlMs}`);
-  return { kind: 'grant', key, ttlMs };
 }
 
 function parseDelete(request: DeleteRequest, limits: ApiLimits): KeyOperation {

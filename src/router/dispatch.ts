@@ -5,7 +5,7 @@
  * arrives during an election is retried every 15 ms, so the client sees a delay, not an error.
  */
 import type { ErrorDetail } from '../../proto/messages.js';
-import { checkClusterLevel, features, hasFeature } from '../config/level.js';
+import { checkClusterLevel, features, hasFeature, type Feature } from '../config/level.js';
 import { KvError, type ErrorCode } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
 import { growsData, listWriteKeys } from '../shard/apply/commands/write-slot.js';
@@ -164,9 +164,14 @@ export class Dispatch {
 
   /** Throws KvError below the level of leases, where an older leader would ignore a put's lease. */
   requireLeases(): void {
+    this.requireFeature('leases', 'a lease');
+  }
+
+  /** Throws KvError below the cluster level of a feature. `what` is the subject of the error message. */
+  requireFeature(feature: Feature, what: string): void {
     const has = this.options.clusterLevel?.() ?? 0;
     if (has === 0) throw notLeaderError(undefined, undefined);
-    const refusal = checkClusterLevel('a lease', { has, needs: features.leases.level });
+    const refusal = checkClusterLevel(what, { has, needs: features[feature].level });
     if (refusal !== undefined) throw refusal;
   }
 

@@ -115,3 +115,18 @@ export function isOperationOutcome(outcome: WriteOutcome): outcome is OperationO
   const { kind } = outcome;
   return kind !== 'transaction' && kind !== 'grant' && kind !== 'renew' && kind !== 'revoke';
 }
+
+/**
+ * Narrows a write's result to the expected kind. A different kind is a bug, and is reported as an
+ * internal error.
+ */
+export function expectKind<K extends WriteOutcome['kind']>(
+  result: WriteOutcome,
+  kind: K,
+): Extract<WriteOutcome, { kind: K }> {
+  if (result.kind === kind) return result as Extract<WriteOutcome, { kind: K }>;
+  throw new KvError(`internal error: a ${kind} returned a result of kind ${result.kind}`, {
+    code: 'KV_INTERNAL',
+    outcome: 'unknown',
+  });
+}

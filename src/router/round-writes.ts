@@ -7,9 +7,26 @@ import type { Write } from '../shard/apply/command.js';
 import { findLease, listChangedKeys, listWriteKeys } from '../shard/apply/commands/write-slot.js';
 import { writeInRound } from '../shard/transactions/grpc/txn-executor.js';
 import { slotOf, type Slot } from '../slots/slot.js';
-import type { Dispatch, Done, RoutedRequest } from './dispatch.js';
+import type { Dispatch, Done, RoutedRequest, WriteRequest } from './dispatch.js';
 import { buildForwardedWrites } from './forwarded-request.js';
-import { toWriteResults, type WriteResults } from './outcomes.js';
+import { roundNeeded, toWriteResults, type WriteResults } from './outcomes.js';
+
+/** Executes the only write of a request, in a round if it needs one. */
+export function routeWrite(
+  dispatch: Dispatch,
+  request: WriteRequest,
+  write: Write,
+  done: Done<WriteResults>,
+): void {
+  if (isKnownToSpanSlots(dispatch, write)) coordinateWrite(dispatch, request, write, done);
+  else
+    dispatch.write(request, (error, result) => {
+      if (result?.results[0] === roundNeeded && dispatch.hasTransactions) {
+        request.call.mayHaveApplied = false;
+        coordinateWrite(dispatch, request, write, done);
+      } else done(error, result);
+    });
+}
 
 /** Returns whether this node knows that the keys of a write are in several slots. */
 export function isKnownToSpanSlots(dispatch: Dispatch, { operation }: Write): boolean {

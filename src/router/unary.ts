@@ -53,6 +53,10 @@ export interface CallContext {
   isMerged?: boolean;
   /** The call's part of the node's memory, if it is counted. */
   readonly reservation?: CallReservation | undefined;
+  /** Returns a restricted caller's current permissions. Throws KvError if its credentials are no longer valid. */
+  readonly reauthorize?: (() => UserPermissions | undefined) | undefined;
+  /** A handler that waits sets this function, which the client port calls when `ended` becomes true. */
+  onEnded?: (() => void) | undefined;
 }
 
 export type UnaryDone = (error: KvError | undefined, reply: Uint8Array | undefined) => void;

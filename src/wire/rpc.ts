@@ -58,6 +58,11 @@ export const rpc = {
   renew: defineRpc('KV/Renew', { permission: 'keys', mayWrite: true }),
   revoke: defineRpc('KV/Revoke', { permission: 'keys', mayWrite: true }),
   showLease: defineRpc('KV/ShowLease', { permission: 'keys' }),
+  lock: defineRpc('KV/Lock', { permission: 'keys' }),
+  tryLock: defineRpc('KV/TryLock', { permission: 'keys' }),
+  keepLock: defineRpc('KV/KeepLock', { permission: 'keys' }),
+  unlock: defineRpc('KV/Unlock', { permission: 'keys' }),
+  getLeader: defineRpc('KV/GetLeader', { permission: 'keys' }),
 
   watchTopology: defineRpc('Topology/Watch', { permission: 'user' }),
 

@@ -118,7 +118,8 @@ export class UnaryCall
   waiterIndex = 0;
   forwarded = false;
   access: UserPermissions | undefined;
-  private reauthorize: UnaryCallHeaders['reauthorize'];
+  reauthorize: UnaryCallHeaders['reauthorize'];
+  onEnded: CallContext['onEnded'];
   ended = false;
   mayHaveApplied = false;
   /** True if the call returns values, so that its reply may be large. */
@@ -236,7 +237,7 @@ export class UnaryCall
       return;
     }
     // The first node has admitted a forwarded call, and a refused renewal could end a healthy lease.
-    if (!this.forwarded && this.path !== rpc.renew.path)
+    if (!this.forwarded && this.path !== rpc.renew.path && this.path !== rpc.keepLock.path)
       this.reservation = this.replyFlow.terms.memory?.reserve(request.length);
     if (this.failIfRefused()) return;
     const { queue } = this.replyFlow;
@@ -350,6 +351,7 @@ export class UnaryCall
     // The call lives on until the client has read the reply, and must not keep its request that long.
     this.request = undefined;
     this.reservation?.release();
+    this.onEnded?.();
     return true;
   }
 }

@@ -5,7 +5,7 @@
  */
 import { type RpcMethod } from '../../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../../proto/messages.js';
-import { KvError, invalid, messageOf } from '../../errors.js';
+import { invalid, messageOf } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
 import type { Write } from '../../shard/apply/command.js';
@@ -40,9 +40,9 @@ import type { WriteKind, WriteBody } from '../../wire/operations.js';
 import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { sumValueBytes, writeKinds } from '../../wire/operations.js';
-import { roundNeeded, type WriteOutcome, type WriteResults } from '../../router/outcomes.js';
+import { expectKind, type WriteOutcome, type WriteResults } from '../../router/outcomes.js';
 import { readRequestOptions } from './request-header.js';
-import { coordinateWrite, isKnownToSpanSlots } from '../../router/round-writes.js';
+import { routeWrite } from '../../router/round-writes.js';
 
 /**
  * Decodes a request, and reports a failure as the client's error (KV_INVALID) instead of an
@@ -270,11 +270,7 @@ export class KvService {
     const onWritten: Done<WriteResults> = (error, result) => {
       const first = result?.results[0];
       const failed = first?.kind === 'failed' ? first.error : error;
-      if (first === roundNeeded && this.dispatch.hasTransactions) {
-        call.mayHaveApplied = false;
-        coordinateWrite(this.dispatch, request, write, onWritten);
-      } else if (failed !== undefined)
-        done(this.dispatch.addOwnerHint(failed, destination), undefined);
+      if (failed !== undefined) done(this.dispatch.addOwnerHint(failed, destination), undefined);
       else if (result === undefined || first === undefined)
         done(toKvError(new Error('a command of one write has no result')), undefined);
       else {
@@ -282,9 +278,7 @@ export class KvService {
         reply(first, this.buildReplyHeader(header, result.logTimeMs, seen), done);
       }
     };
-    if (isKnownToSpanSlots(this.dispatch, write))
-      coordinateWrite(this.dispatch, request, write, onWritten);
-    else this.dispatch.write(request, onWritten);
+    routeWrite(this.dispatch, request, write, onWritten);
   }
 
   private buildReplyHeader(
@@ -303,19 +297,4 @@ function lacksSession({ session, operation }: Write): boolean {
   if (session !== undefined) return false;
   if (operation.kind !== 'transaction') return true;
   return [...operation.then, ...operation.else].some(({ kind }) => kind !== 'get');
-}
-
-/**
- * Narrows a write's result to the expected kind. A different kind is a bug, and is reported as an
- * internal error.
- */
-function expectKind<K extends WriteOutcome['kind']>(
-  result: WriteOutcome,
-  kind: K,
-): Extract<WriteOutcome, { kind: K }> {
-  if (result.kind === kind) return result as Extract<WriteOutcome, { kind: K }>;
-  throw new KvError(`internal error: a ${kind} returned a result of kind ${result.kind}`, {
-    code: 'KV_INTERNAL',
-    outcome: 'unknown',
-  });
 }

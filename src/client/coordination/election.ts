@@ -5,6 +5,7 @@ import { asBuffer } from '../store/codecs.js';
 import { checkOptions, requestRules, type RequestOptions } from '../store/options.js';
 import { toOperationOptions, type Scope } from '../store/scope.js';
 import { cancelledError } from '../unary-call.js';
+import { getLockCalls } from './lock-calls.js';
 import { encodeQueuePrefix } from './lock.js';
 import {
   connectionRules,
@@ -14,6 +15,8 @@ import {
 } from './watch.js';
 
 export interface ObserveOptions extends RequestOptions, ConnectionListeners {}
+
+const observeRules = { ...requestRules, ...connectionRules };
 
 export interface Leader<V> {
   /** The value that the leader passed to `elect`. */
@@ -27,6 +30,18 @@ export async function readLeader<V>(
   name: string,
   options: RequestOptions,
 ): Promise<Leader<V> | undefined> {
+  checkOptions(options, observeRules, "leader('name', { timeoutMs: 1000 })");
+  const prefix = encodeQueuePrefix(scope, name);
+  const request = { namespace: scope.prefix, name };
+  const reply = await getLockCalls(scope.client).getLeader(
+    prefix,
+    request,
+    toOperationOptions(scope, options),
+  );
+  if (reply !== 'unsupported') {
+    const { fence, value } = reply;
+    return fence === 0 ? undefined : { value: scope.codec.decode(value, prefix.toString()), fence };
+  }
   for await (const leader of observeLeader(scope, name, options)) return leader;
   throw options.signal?.aborted === true ? cancelledError('notApplied') : closedError('notApplied');
 }
@@ -39,11 +54,7 @@ export function observeLeader<V>(
 ): AsyncGenerator<Leader<V> | undefined, void> {
   let watch: Watch<KeyWatchEvent> | undefined;
   const leaders = followQueue(scope, () => {
-    checkOptions(
-      options,
-      { ...requestRules, ...connectionRules },
-      "observeLeader('name', { signal })",
-    );
+    checkOptions(options, observeRules, "observeLeader('name', { signal })");
     const { onDisconnect, onReconnect } = options;
     const request = {
       prefix: encodeQueuePrefix(scope, name),

@@ -1,6 +1,7 @@
 /**
- * Fair locks with fencing tokens. Each contender writes a key `lock/{NAME}/ID` under a lease, and the key with the
- * lowest revision holds the lock. A waiter watches only the key before its own, so a release wakes one client.
+ * Fair locks with fencing tokens. Each contender has a key `lock/{NAME}/ID` under a lease, and the key with the lowest
+ * revision holds the lock. The client grants, renews and revokes that lease like any other. The RPCs Lock and TryLock
+ * write the key and wait for its turn. Below cluster level 6 the client does that too, by watching the key before its own.
  *
  * The lease is stored as `lock/{NAME}.lease/ID`, outside the queue's prefix. Revisions count per slot, so the
  * cluster rejects a pin that would divide a queue (D159).
@@ -29,6 +30,7 @@ import { encodeKey, toOperationOptions, type Scope } from '../store/scope.js';
 import { KvTransaction } from '../store/transaction.js';
 import { asKvError, cancelledError } from '../unary-call.js';
 import { defaultLeaseTtlMs, type Lease } from './lease.js';
+import { getLockCalls, waitMsMax } from './lock-calls.js';
 
 /** `signal` cancels the wait, and has no effect once the lock is held. `timeoutMs` applies to each request. */
 export interface LockOptions extends LeaseOptions {
@@ -36,7 +38,6 @@ export interface LockOptions extends LeaseOptions {
   readonly waitMs?: number | undefined;
 }
 
-const waitMsMax = 2 ** 31 - 1;
 /** A holder watches its own key only after this time, which saves short critical sections a call. */
 const ownKeyWatchDelayMs = 200;
 /** A contender that gives up waits this long to leave the queue. After that, it leaves in the background. */
@@ -170,7 +171,8 @@ class Contender<V> {
   private readonly prefix: Buffer;
   /** Aborts when the caller cancels, or `waitMs` has passed. */
   private readonly controller = new AbortController();
-  private hasQueued = false;
+  /** True once a lease was granted. From then on, a waiter outlasts outages. */
+  private hasReachedCluster = false;
 
   constructor(scope: Scope<V>, request: LockRequest) {
     this.scope = scope;
@@ -198,7 +200,7 @@ class Contender<V> {
         } catch (reason) {
           this.controller.signal.throwIfAborted();
           const error = asKvError(reason);
-          const outlastsError = waits && this.hasQueued && isOutage(error);
+          const outlastsError = waits && this.hasReachedCluster && isOutage(error);
           if (error.code !== 'KV_LEASE_GONE' && !outlastsError) throw reason;
         }
       }
@@ -210,7 +212,7 @@ class Contender<V> {
 
   private async queueOnce(waits: boolean): Promise<Lock<V> | undefined> {
     const { scope, prefix } = this;
-    const { name, value, options } = this.request;
+    const { name, options } = this.request;
     const { ttlMs = defaultLeaseTtlMs, timeoutMs } = options;
     const timeout = timeoutMs === undefined ? {} : { timeoutMs };
     const id = freeIds.pop() ?? randomBytes(12).toString('hex');
@@ -218,6 +220,7 @@ class Contender<V> {
       { key: encodeKey(scope, `lock/{${name}}.lease/${id}`, ''), ttlMs },
       { ...timeout, signal: this.controller.signal },
     );
+    this.hasReachedCluster = true;
     // From here on, the lease's signal stands for every reason to stop.
     const abandon = (): void => {
       lease.abandon();
@@ -228,22 +231,60 @@ class Contender<V> {
     try {
       this.controller.signal.throwIfAborted();
       const key = Buffer.concat([prefix, Buffer.from(id)]);
-      const { revision } = await scope.client.put({ key, value, lease: lease.id }, callOptions);
-      this.hasQueued = true;
-      const ticket = { id, lease, key, revision };
-      for (;;) {
-        const predecessor = await this.findPredecessor(ticket, callOptions);
-        lease.signal.throwIfAborted();
-        if (predecessor === undefined) return (lock = new Lock(scope, ticket));
-        if (!waits) return undefined;
-        await waitUntilGone(scope.client, predecessor, callOptions);
-      }
+      const entry = { id, lease, key };
+      let revision = await this.queueAtNode(entry, waits, callOptions);
+      if (revision === 'unsupported')
+        revision = await this.queueWithKeys(entry, waits, callOptions);
+      lease.signal.throwIfAborted();
+      if (revision !== undefined) lock = new Lock(scope, { ...entry, revision });
+      return lock;
     } catch (error) {
       lease.signal.throwIfAborted();
       throw error;
     } finally {
       unwatchAbort(this.controller.signal, abandon);
       if (lock === undefined) await leaveQueue(id, lease);
+    }
+  }
+
+  /** Acquires the lock with an RPC. Returns the fencing token, or undefined if a try finds the lock held. */
+  private async queueAtNode(
+    { id, lease }: Omit<Ticket, 'revision'>,
+    waits: boolean,
+    options: OperationOptions,
+  ): Promise<number | undefined | 'unsupported'> {
+    const { client, prefix: namespace } = this.scope;
+    const { name, value } = this.request;
+    const request = { namespace, name, id, value, leaseRevision: lease.id.revision };
+    const calls = getLockCalls(client);
+    try {
+      const reply = await (waits
+        ? calls.lock(this.prefix, request, lease.signal)
+        : calls.tryLock(this.prefix, request, options));
+      return reply === 'unsupported' ? reply : reply.fence;
+    } catch (error) {
+      if (asKvError(error).code === 'KV_LOCK_HELD') return undefined;
+      throw error;
+    }
+  }
+
+  /** Works like `queueAtNode` in a cluster that lacks the lock RPCs. */
+  private async queueWithKeys(
+    { id, lease, key }: Omit<Ticket, 'revision'>,
+    waits: boolean,
+    options: OperationOptions,
+  ): Promise<number | undefined> {
+    const { client } = this.scope;
+    const { revision } = await client.put(
+      { key, value: this.request.value, lease: lease.id },
+      options,
+    );
+    for (;;) {
+      const predecessor = await this.findPredecessor({ id, lease, key, revision }, options);
+      lease.signal.throwIfAborted();
+      if (predecessor === undefined) return revision;
+      if (!waits) return undefined;
+      await waitUntilGone(client, predecessor, options);
     }
   }
 

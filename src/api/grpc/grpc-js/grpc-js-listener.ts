@@ -21,7 +21,6 @@ import { copyBytes } from '../../../bytes.js';
 import type { KvError } from '../../../errors.js';
 import { clusterHeader } from '../../../router/cluster-guard.js';
 import { forwardedHeader } from '../../../router/unary.js';
-import { rpc } from '../../../wire/rpc.js';
 import { hasRedirectDetail, toKvError, toStatusTrailers } from '../../../wire/status.js';
 import { TokenBucket, describeResetLimit } from '../../http2/limits.js';
 import { AuthInterceptor, type ClosableConnection } from '../auth-interceptor.js';
@@ -39,7 +38,7 @@ import {
   previousAttemptsHeader,
 } from '../retried-call.js';
 import { isBidirectional } from '../stream-methods.js';
-import { WatchAllowance } from '../watch-allowance.js';
+import { isLongLivedCall, StreamAllowance } from '../stream-allowance.js';
 import type { GrpcJsServer } from './grpc-js-server.js';
 import type { AdmittedCall } from './handlers.js';
 import { RequestGuard } from './request-guard.js';
@@ -56,7 +55,7 @@ interface OpenSession {
   readonly resets: TokenBucket;
   readonly interceptor: AuthInterceptor;
   readonly flow: ReplyFlowControl;
-  readonly watches: WatchAllowance;
+  readonly allowance: StreamAllowance;
 }
 
 export class GrpcJsListener implements Listener {
@@ -117,7 +116,7 @@ export class GrpcJsListener implements Listener {
           closeForOverload(session, reason);
         },
       }),
-      watches: new WatchAllowance((extra) => {
+      allowance: new StreamAllowance((extra) => {
         session.settings({ maxConcurrentStreams: terms.limits.streamsMax + extra });
       }),
     });
@@ -149,7 +148,7 @@ export class GrpcJsListener implements Listener {
     const connection = session && this.sessions.get(session);
     // The connection has already closed.
     if (connection === undefined) return;
-    const { interceptor, flow, watches } = connection;
+    const { interceptor, flow, allowance } = connection;
     try {
       const access = interceptor.authorize(incoming);
       const httpStatus = findNonGrpcHttpStatus(headers[':method'], headers['content-type']);
@@ -157,12 +156,7 @@ export class GrpcJsListener implements Listener {
         respondWithHeadersOnly(stream, { ':status': httpStatus });
         return;
       }
-      if (incoming.path === rpc.watch.path) {
-        watches.onWatchOpened();
-        stream.once('close', () => {
-          watches.onWatchClosed();
-        });
-      }
+      if (isLongLivedCall(incoming.path)) stream.once('close', allowance.addCall());
       this.handOver(stream, headers, {
         ...incoming,
         access,

@@ -33,7 +33,7 @@ import type { StreamRow } from '../method-table.js';
 import { ReplyFlowControl } from '../reply-flow.js';
 import { adaptErrorToAttempt, type CallAttempt } from '../retried-call.js';
 import { isBidirectional } from '../stream-methods.js';
-import { WatchAllowance } from '../watch-allowance.js';
+import { isLongLivedCall, StreamAllowance } from '../stream-allowance.js';
 import { extractGrpcCallHeaders, type GrpcCallHeaders } from './call-fields.js';
 import { FragmentBudget } from './fragment-budget.js';
 import { encodeTrailersOnlyResponse } from './header-blocks.js';
@@ -58,7 +58,7 @@ interface ConnectionContext {
   /** Delays calls while the client has too many unread replies. */
   readonly flow: ReplyFlowControl;
   readonly interceptor: AuthInterceptor;
-  readonly watches: WatchAllowance;
+  readonly allowance: StreamAllowance;
 }
 
 interface AuthorizedCall {
@@ -120,7 +120,7 @@ export class LeanListener implements Listener {
         connection.closeForOverload(reason);
       },
     });
-    const watches = new WatchAllowance((extra) => {
+    const allowance = new StreamAllowance((extra) => {
       connection.raiseStreamLimit(this.limits.streamsMax + extra);
     });
     const connection: ServerConnection = new ServerConnection({
@@ -130,7 +130,7 @@ export class LeanListener implements Listener {
       slab: this.slab,
       deferInput: (chunk) => this.pacer.defer(socket, chunk),
       onStream: (stream, head) =>
-        this.onStream(stream, head, { fragments, flow, interceptor, watches }),
+        this.onStream(stream, head, { fragments, flow, interceptor, allowance }),
       onClosed: () => {
         this.open.delete(connection);
       },
@@ -152,7 +152,7 @@ export class LeanListener implements Listener {
     const { methods, onCall, requestBudget: budget } = this.options;
     this.pacer.countCall();
     const incoming = extractGrpcCallHeaders(head);
-    const recordStatus = onCall(head.path, incoming.forwarded);
+    let recordStatus = onCall(head.path, incoming.forwarded);
     let access: UserPermissions | undefined;
     try {
       access = interceptor.authorize(incoming);
@@ -165,6 +165,13 @@ export class LeanListener implements Listener {
       recordStatus('CANCELLED');
       stream.end(encodeHeaderBlock([[':status', String(httpStatus)]]));
       return discardRequest(stream);
+    }
+    if (isLongLivedCall(head.path)) {
+      const [removeCall, recordInMetrics] = [context.allowance.addCall(), recordStatus];
+      recordStatus = (...status) => {
+        removeCall();
+        recordInMetrics(...status);
+      };
     }
     const method = methods.get(head.path);
     if (method?.servedBy !== 'lean')
@@ -187,10 +194,9 @@ export class LeanListener implements Listener {
   private serveStream(
     method: StreamRow,
     { stream, incoming, recordStatus }: AuthorizedCall,
-    { interceptor, watches }: ConnectionContext,
+    { interceptor }: ConnectionContext,
   ): StreamConsumer {
     const isWatch = incoming.path === rpc.watch.path;
-    if (isWatch) watches.onWatchOpened();
     return new MessageStream({
       stream,
       incoming,
@@ -198,10 +204,7 @@ export class LeanListener implements Listener {
       isWatch,
       listener: this.options,
       reauthorize: () => interceptor.authorize(incoming),
-      recordStatus: (code) => {
-        if (isWatch) watches.onWatchClosed();
-        recordStatus(code);
-      },
+      recordStatus,
     });
   }
 

@@ -1,0 +1,194 @@
+/**
+ * Implements Lock, TryLock, KeepLock, Unlock and GetLeader. The node that receives a call serves it, and
+ * routes only its reads and writes to the lock's shard. So a waiting call outlasts elections and migrations.
+ */
+import type {
+  GetLeaderReply,
+  GetLeaderRequest,
+  KeepLockReply,
+  KeepLockRequest,
+  LockReply,
+  LockRequest,
+  RequestHeader,
+  UnlockReply,
+  UnlockRequest,
+} from '../../../proto/messages.js';
+import type { RpcMethod } from '../../../proto/rpc-method.js';
+import { noBytes } from '../../bytes.js';
+import type { ApiLimits } from '../../config/limits.js';
+import { invalid, KvError } from '../../errors.js';
+import { Acquisition } from '../../locks/acquisition.js';
+import {
+  checkQueueIsWhole,
+  parseContenderKeys,
+  parseQueuePrefix,
+  type ContenderKeys,
+} from '../../locks/lock-names.js';
+import { LockStore, ticketGoneError } from '../../locks/lock-store.js';
+import { QueueMirrors, type QueueMirrorsOptions } from '../../locks/queue-mirrors.js';
+import { Waiter } from '../../locks/waiter.js';
+import { checkLeaseTtl, checkValue, parseLeaseId } from '../../router/convert.js';
+import { decodeToken } from '../../router/session-token.js';
+import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import type { PinRule } from '../../slots/pins.js';
+import { slotOf, type Slot } from '../../slots/slot.js';
+import { rpc } from '../../wire/rpc.js';
+import { toKvError } from '../../wire/status.js';
+import { decodeRequest } from './kv-service.js';
+
+const ttlMsDefault = 10_000;
+
+export interface LockServiceOptions extends QueueMirrorsOptions {
+  readonly limits: ApiLimits;
+  /** Lists the pins that were split off a hash slot. */
+  readonly listPins: (hashSlot: Slot) => readonly PinRule[];
+  /** False with `--watch-history-mib 0`, where no watch can follow a queue. */
+  readonly canWatch: boolean;
+}
+
+interface LockCall {
+  readonly call: CallContext;
+  readonly store: LockStore;
+  readonly requestBytes: number;
+}
+
+export class LockService {
+  readonly mirrors: QueueMirrors;
+  readonly unaryMethods: UnaryMethods;
+  private readonly options: LockServiceOptions;
+
+  constructor(options: LockServiceOptions) {
+    this.options = options;
+    this.mirrors = new QueueMirrors(options);
+    this.unaryMethods = new Map([
+      this.defineMethod(rpc.lock, (request, call) =>
+        this.acquireLock(request, call, 'waitForLock'),
+      ),
+      this.defineMethod(rpc.tryLock, (request, call) => this.acquireLock(request, call, 'tryLock')),
+      this.defineMethod(rpc.keepLock, (request, call) => this.keepLock(request, call)),
+      this.defineMethod(rpc.unlock, (request, call) => this.releaseLock(request, call)),
+      this.defineMethod(rpc.getLeader, (request, call) => this.getLeader(request, call)),
+    ]);
+  }
+
+  private async acquireLock(
+    request: LockRequest,
+    { call, store, requestBytes }: LockCall,
+    mode: 'waitForLock' | 'tryLock',
+  ): Promise<LockReply> {
+    const { limits, clock } = this.options;
+    const { value = noBytes, leaseRevision: revision = 0 } = request;
+    const keys = parseContenderKeys(request, limits);
+    const ttlMs = (revision === 0 && request.ttlMs) || ttlMsDefault;
+    const callersLease =
+      revision === 0 ? undefined : parseLeaseId({ key: keys.leaseKey, revision }, limits);
+    checkLeaseTtl(ttlMs);
+    checkValue(value, limits);
+    const waiter = this.createWaiter(call, keys.prefix, () => authorizeContender(call, keys));
+    const held = await this.mirrors.withMirror(waiter, { ...keys, requestBytes }, (mirror) => {
+      const host = { store, mirror, waiter, clock };
+      return new Acquisition({ ...keys, value, ttlMs, callersLease }, host)[mode]();
+    });
+    return { fence: held.ticket.revision, guard: held.ticket, ttlMs: held.ttlMs };
+  }
+
+  private async keepLock(
+    request: KeepLockRequest,
+    { call, store }: LockCall,
+  ): Promise<KeepLockReply> {
+    const keys = parseContenderKeys(request, this.options.limits);
+    if (request.fence === 0) throw invalid('fence is missing: pass the one that Lock returned');
+    authorizeContender(call, keys);
+    const lease = await store.findLease(keys.leaseKey);
+    if (lease === undefined) throw ticketGoneError();
+    const ttlMs = await store.renewLease(lease);
+    await store.requireTicket({ key: keys.ticketKey, revision: request.fence });
+    return { ttlMs };
+  }
+
+  private async releaseLock(
+    request: UnlockRequest,
+    { call, store }: LockCall,
+  ): Promise<UnlockReply> {
+    const keys = parseContenderKeys(request, this.options.limits);
+    authorizeContender(call, keys);
+    const lease = await store.findLease(keys.leaseKey);
+    if (lease !== undefined) await store.revokeLease(lease);
+    return {};
+  }
+
+  private getLeader(
+    request: GetLeaderRequest,
+    { call, store, requestBytes }: LockCall,
+  ): Promise<GetLeaderReply> {
+    const { knownFence } = request;
+    const prefix = parseQueuePrefix(request, this.options.limits);
+    const waiter = this.createWaiter(call, prefix, () => {
+      (call.reauthorize?.() ?? call.access)?.requireKey('read', prefix);
+    });
+    return this.mirrors.withMirror(waiter, { prefix, requestBytes }, async (mirror) => {
+      for (; ; await waiter.sleep()) {
+        if ((mirror.first?.revision ?? 0) === knownFence) continue;
+        const { revision: fence = 0, value = noBytes } = (await mirror.readHolder()) ?? {};
+        // A mirror without a holder may merely lag, so only a scan shows that there is none (D381).
+        if (fence === knownFence || (fence === 0 && !(await store.isQueueEmpty(prefix)))) continue;
+        // One change of the leader sends its value to all observers at once.
+        call.reservation?.grow(value.length);
+        if (call.reservation?.isRefused === true) throw call.reservation.createError();
+        return { fence, value };
+      }
+    });
+  }
+
+  /** Throws KvError if the caller may not use the queue, or if this node cannot follow it. */
+  private createWaiter(call: CallContext, prefix: Uint8Array, checkAccess: () => void): Waiter {
+    const { listPins, canWatch, clock } = this.options;
+    checkAccess();
+    checkQueueIsWhole(prefix, listPins(slotOf(prefix)));
+    if (canWatch) return new Waiter(call, clock, checkAccess);
+    throw new KvError('the lock RPCs need watches: start this node without --watch-history-mib 0', {
+      code: 'KV_UNIMPLEMENTED',
+      outcome: 'notApplied',
+    });
+  }
+
+  private defineMethod<Q extends { header?: RequestHeader | null | undefined }, R extends object>(
+    method: RpcMethod<Q, R>,
+    handle: (request: Q, call: LockCall) => Promise<NoInfer<R>>,
+  ): [string, UnaryMethod] {
+    const { dispatch } = this.options;
+    const serve = async (bytes: Uint8Array, call: CallContext): Promise<Uint8Array> => {
+      const request = decodeRequest(method, bytes);
+      decodeToken(request.header, dispatch.clusterId);
+      dispatch.requireFeature('lockRpcs', 'a lock RPC');
+      const store = new LockStore(this.options, call);
+      const reply = await handle(request, { call, store, requestBytes: bytes.length });
+      return method.reply.encode({ ...reply, header: { mapVersion: dispatch.mapVersion() } });
+    };
+    const handler: UnaryMethod = (bytes, call, done) => {
+      serve(bytes, call).then(
+        (reply) => done(undefined, reply),
+        (error: unknown) => done(withCallOutcome(toKvError(error), call), undefined),
+      );
+    };
+    return [method.path, handler];
+  }
+}
+
+/** Requires the permissions with which the caller could read the queue and write its own keys. */
+function authorizeContender(
+  call: CallContext,
+  { prefix, ticketKey, leaseKey }: ContenderKeys,
+): void {
+  const access = call.reauthorize?.() ?? call.access;
+  access?.requireKey('write', leaseKey);
+  access?.requireKey('write', ticketKey);
+  access?.requireKey('read', prefix);
+}
+
+/** A call that fails after a write may leave a ticket behind, unless the error says that there is none (D04). */
+function withCallOutcome(error: KvError, { mayHaveApplied }: CallContext): KvError {
+  const hasNoTicket = error.code === 'KV_LOCK_HELD' || error.code === 'KV_LEASE_GONE';
+  if (!mayHaveApplied || hasNoTicket) return error;
+  return new KvError(error.message, { ...error.fields, outcome: 'unknown' });
+}

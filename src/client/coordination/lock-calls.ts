@@ -1,0 +1,92 @@
+/**
+ * Sends the lock RPCs of one client. Below cluster level 6 its methods return 'unsupported', and their
+ * callers then work on the keys of the queue themselves.
+ */
+import assert from 'node:assert';
+import type {
+  GetLeaderReply,
+  GetLeaderRequest,
+  LockReply,
+  LockRequest,
+} from '../../../proto/messages.js';
+import { rpc } from '../../wire/rpc.js';
+import type { OperationOptions } from '../client-options.js';
+import type { RequestContext } from '../log-time.js';
+import type { RetryingRpcCaller } from '../retried-calls.js';
+import type { Routes } from '../routing/routes.js';
+import { asKvError } from '../unary-call.js';
+
+/** A waiter repeats its Lock call after this time, so that it notices a node that hangs. */
+const longPollMs = 10_000;
+/** The longest delay of a Node.js timer, which is almost 25 days. */
+export const waitMsMax = 2 ** 31 - 1;
+
+export interface LockCallsOptions {
+  readonly calls: RetryingRpcCaller;
+  readonly routes: Pick<Routes, 'mapVersion'>;
+  readonly createContext: (options: OperationOptions) => RequestContext;
+}
+
+/** The lock calls of each client. They are kept here because they are no part of its public type. */
+export const lockCallsByClient = new WeakMap<object, LockCalls>();
+
+export function getLockCalls(client: object): LockCalls {
+  const calls = lockCallsByClient.get(client);
+  assert(calls !== undefined, 'every client registers its lock calls');
+  return calls;
+}
+
+/** Each method takes the prefix of the lock's queue as `key`, and prefers the leader of its shard. */
+export class LockCalls {
+  private readonly options: LockCallsOptions;
+  /** The version of the topology at which a node lacked the RPCs. An upgrade changes that version. */
+  private unsupportedAtVersion: number | undefined;
+
+  constructor(options: LockCallsOptions) {
+    this.options = options;
+  }
+
+  /** Waits for a lock, and retries during an outage, until the signal of the waiter's lease aborts. */
+  lock(
+    key: Uint8Array,
+    request: LockRequest,
+    signal: AbortSignal,
+  ): Promise<LockReply | 'unsupported'> {
+    const context = { deadline: Date.now() + waitMsMax, signal, key, longPollMs };
+    return this.sendIfSupported(() => this.options.calls.call(rpc.lock, request, context));
+  }
+
+  /** Rejects with KV_LOCK_HELD if the lock is not free. */
+  tryLock(
+    key: Uint8Array,
+    request: LockRequest,
+    options: OperationOptions,
+  ): Promise<LockReply | 'unsupported'> {
+    const { calls, createContext } = this.options;
+    return this.sendIfSupported(() =>
+      calls.call(rpc.tryLock, request, { ...createContext(options), key }),
+    );
+  }
+
+  getLeader(
+    key: Uint8Array,
+    request: GetLeaderRequest,
+    options: OperationOptions,
+  ): Promise<GetLeaderReply | 'unsupported'> {
+    const { calls, createContext } = this.options;
+    const context = { ...createContext(options), key, isRead: true };
+    return this.sendIfSupported(() => calls.call(rpc.getLeader, request, context));
+  }
+
+  private async sendIfSupported<R>(send: () => Promise<R>): Promise<R | 'unsupported'> {
+    const { mapVersion } = this.options.routes;
+    if (mapVersion === this.unsupportedAtVersion) return 'unsupported';
+    try {
+      return await send();
+    } catch (error) {
+      if (asKvError(error).code !== 'KV_UNIMPLEMENTED') throw error;
+      this.unsupportedAtVersion = mapVersion;
+      return 'unsupported';
+    }
+  }
+}

@@ -1,0 +1,232 @@
+/**
+ * Reads and writes the leases and tickets of locks, from any node. Each step is an ordinary request that
+ * `Dispatch` routes. All steps are idempotent, so one whose outcome is unknown is simply repeated.
+ */
+import { KiB } from '../bytes.js';
+import { KvError } from '../errors.js';
+import type { Clock } from '../observe/clock.js';
+import { missingResultError } from '../router/convert.js';
+import { isReplyLost } from '../router/dispatch-errors.js';
+import {
+  isTransientError,
+  type Dispatch,
+  type Done,
+  type RequestContext,
+} from '../router/dispatch.js';
+import { expectKind, type WriteOutcome, type WriteResults } from '../router/outcomes.js';
+import { routeWrite } from '../router/round-writes.js';
+import type { CallContext } from '../router/unary.js';
+import type { KeyValue, LeaseId, Write } from '../shard/apply/command.js';
+import type { ReadResult, ScanPage } from '../shard/shard.js';
+import { slotOf } from '../slots/slot.js';
+import { toKvError } from '../wire/status.js';
+
+/** A ticket is a contender's key in the queue of a lock. Its revision is its place and its fencing token. */
+export type Ticket = Pick<KeyValue, 'key' | 'revision'>;
+
+/**
+ * The timeouts of the attempts of one step. They are much shorter than a waiting call, so that a
+ * leader that hangs does not cost a waiter its lease.
+ */
+const attemptTimeoutsMs = [2000, 2000, 4000];
+const scanPageBytes = 64 * KiB;
+const level = { kind: 'linearizable' } as const;
+
+export interface LockStoreOptions {
+  readonly dispatch: Dispatch;
+  readonly clock: Clock;
+}
+
+type StoreCaller = Pick<CallContext, 'ended' | 'mayHaveApplied'>;
+
+/** Executes the steps of one call, and starts none after the call has ended. All methods reject with KvError. */
+export class LockStore {
+  private readonly dispatch: Dispatch;
+  private readonly clock: Clock;
+  private readonly caller: StoreCaller;
+
+  constructor({ dispatch, clock }: LockStoreOptions, caller: StoreCaller) {
+    this.dispatch = dispatch;
+    this.clock = clock;
+    this.caller = caller;
+  }
+
+  /** Grants a lease, or returns undefined if its key exists. */
+  async grantLease(key: Uint8Array, ttlMs: number): Promise<LeaseId | undefined> {
+    const outcome = await this.write(key, { kind: 'grant', key, ttlMs });
+    const { applied, revision } = expectKind(outcome, 'grant');
+    return applied ? { key, revision } : undefined;
+  }
+
+  /** Returns the lease that is stored under a key. It needs a scan, because a point read rejects leases. */
+  async findLease(key: Uint8Array): Promise<LeaseId | undefined> {
+    const first = await this.findFirstKey(key, { collections: true });
+    const isLease = first?.type === 'lease' && first.key.length === key.length;
+    return isLease ? { key, revision: first.revision } : undefined;
+  }
+
+  /** Returns the lease's TTL, or rejects with KV_LEASE_GONE. */
+  async renewLease({ key, revision }: LeaseId): Promise<number> {
+    return expectKind(await this.write(key, { kind: 'renew', key, revision }), 'renew').ttlMs;
+  }
+
+  /** Ends a lease and deletes its ticket, unless the lease has already ended. */
+  async revokeLease({ key, revision }: LeaseId): Promise<void> {
+    try {
+      await this.write(key, { kind: 'revoke', key, revision, ifRenewal: 0 });
+    } catch (error) {
+      if (toKvError(error).code !== 'KV_LEASE_GONE') throw error;
+    }
+  }
+
+  /** Appends a ticket to its queue. A ticket that exists keeps its place and its value (K2). */
+  async putTicket(key: Uint8Array, value: Uint8Array, lease: LeaseId): Promise<Ticket> {
+    const condition = { kind: 'absent' } as const;
+    const put = {
+      kind: 'put',
+      key,
+      value,
+      lease,
+      condition,
+      ttlMs: 0,
+      returnPrevious: false,
+    } as const;
+    return { key, revision: expectKind(await this.write(key, put), 'put').revision };
+  }
+
+  /**
+   * Deletes a ticket if an earlier one still exists, and returns whether that was so. The condition
+   * proves that no other attempt can have acquired the lock with this ticket (K2).
+   */
+  async withdrawTicket({ key, revision }: Ticket, earlier: Ticket): Promise<boolean> {
+    const outcome = await this.write(earlier.key, {
+      kind: 'transaction',
+      compare: [{ kind: 'revision', key: earlier.key, revision: earlier.revision }],
+      then: [
+        { kind: 'delete', key, condition: { kind: 'revision', revision }, returnPrevious: false },
+      ],
+      else: [],
+    });
+    return expectKind(outcome, 'transaction').succeeded;
+  }
+
+  /** Reads a ticket linearizably. A Redis collection under its key counts as no ticket. */
+  async readTicket(key: Uint8Array, { withoutValue = true } = {}): Promise<KeyValue | undefined> {
+    const destination = this.dispatch.findDestination(key);
+    try {
+      const { values } = await this.runStep<ReadResult>((context, done) => {
+        const request = { ...context, destination, keys: [key], level, withoutValue };
+        this.dispatch.read(request, (error, result) => {
+          done(error ?? result?.keyErrors.get(0), result);
+        });
+      });
+      return values[0];
+    } catch (error) {
+      if (toKvError(error).code === 'KV_WRONG_TYPE') return undefined;
+      throw error;
+    }
+  }
+
+  /** Rejects with KV_LEASE_GONE unless the ticket still has its revision. */
+  async requireTicket({ key, revision }: Ticket): Promise<void> {
+    if ((await this.readTicket(key))?.revision !== revision) throw ticketGoneError();
+  }
+
+  async isQueueEmpty(prefix: Uint8Array): Promise<boolean> {
+    return (await this.findFirstKey(prefix, { collections: false })) === undefined;
+  }
+
+  private async findFirstKey(
+    prefix: Uint8Array,
+    { collections }: { readonly collections: boolean },
+  ): Promise<KeyValue | undefined> {
+    const query = { prefix, slot: slotOf(prefix), collections, keysOnly: true, level };
+    for (let cursor: Uint8Array | undefined; ;) {
+      const page = { ...query, cursor, afterKey: undefined, lengthMax: 1, bytesMax: scanPageBytes };
+      const found: ScanPage = await this.runStep<ScanPage>((context, done) => {
+        this.dispatch.scan({ ...context, page }, done);
+      });
+      if (found.done || found.kvs.length > 0) return found.kvs[0];
+      cursor = found.cursor;
+    }
+  }
+
+  private async write(firstKey: Uint8Array, operation: Write['operation']): Promise<WriteOutcome> {
+    const destination = this.dispatch.findDestination(firstKey);
+    const write = { operation, session: undefined };
+    return this.runStep<WriteOutcome>((context, done) => {
+      const onWritten: Done<WriteResults> = (error, written) => {
+        const outcome = written?.results[0];
+        done(outcome?.kind === 'failed' ? outcome.error : error, outcome);
+      };
+      this.caller.mayHaveApplied = true;
+      routeWrite(this.dispatch, { ...context, destination, writes: [write] }, write, onWritten);
+    });
+  }
+
+  private async runStep<T>(send: (context: RequestContext, done: Done<T>) => void): Promise<T> {
+    let problem = 'the call has ended';
+    for (const timeoutMs of attemptTimeoutsMs) {
+      if (this.caller.ended) break;
+      try {
+        return await this.attemptStep(send, timeoutMs);
+      } catch (thrown) {
+        const error = toKvError(thrown);
+        if (!isTransientError(error) && !isReplyLost(error) && error.code !== 'KV_DEADLINE')
+          throw error;
+        problem = error.message;
+      }
+    }
+    throw lockUnavailableError(problem);
+  }
+
+  private attemptStep<T>(
+    send: (context: RequestContext, done: Done<T>) => void,
+    timeoutMs: number,
+  ): Promise<T> {
+    const { caller, clock } = this;
+    let hasTimedOut = false;
+    const call: CallContext = {
+      deadlineMs: clock.monotonicMs() + timeoutMs,
+      forwarded: false,
+      mayHaveApplied: false,
+      get ended() {
+        return hasTimedOut || caller.ended;
+      },
+    };
+    return new Promise((resolve, reject) => {
+      const cancelTimer = clock.after(timeoutMs, () => {
+        hasTimedOut = true;
+        reject(
+          new KvError('its shard does not answer', { code: 'KV_DEADLINE', outcome: 'unknown' }),
+        );
+      });
+      const context = {
+        call,
+        redirect: false,
+        mapVersion: 0,
+        wantPositions: false,
+        waitsForRoom: true,
+      };
+      send(context, (error, result) => {
+        cancelTimer();
+        if (error === undefined && result !== undefined) resolve(result);
+        else reject(error ?? missingResultError());
+      });
+    });
+  }
+}
+
+export function ticketGoneError(): KvError {
+  return new KvError(
+    'this id has lost the lock or its place in the queue, by expiry, Unlock or deletion: call Lock with a new id',
+    { code: 'KV_LEASE_GONE', outcome: 'notApplied' },
+  );
+}
+
+export function lockUnavailableError(problem: string): KvError {
+  return new KvError(
+    `this node cannot serve the lock (${problem}): repeat the request, on another node if possible`,
+    { code: 'KV_UNAVAILABLE', outcome: 'notApplied' },
+  );
+}

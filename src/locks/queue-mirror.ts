@@ -1,0 +1,144 @@
+/**
+ * Keeps a copy of one lock's queue in memory, from a watch of its prefix. All calls for that lock on this
+ * node share it, and a handover wakes only the next contender, so its cost does not grow with the queue.
+ *
+ * Invariant (K1): the mirror may lag, but it receives tickets in the order of their revisions. So if it
+ * shows a ticket as the first, all earlier ones are gone for good. That ticket holds the lock if a
+ * linearizable read still finds it.
+ */
+import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
+import { copyBytes } from '../bytes.js';
+import type { Clock } from '../observe/clock.js';
+import type { KeyValue } from '../shard/apply/command.js';
+import { toMapKey } from '../shard/values/packed.js';
+import type { LockStore, Ticket } from './lock-store.js';
+import type { Waiter } from './waiter.js';
+
+/** The memory of a mirrored ticket, apart from the two copies of its key. */
+const ticketOverheadBytes = 256;
+/** Waiters that follow the holder are listed under this name, which no ticket can have. */
+const holderTopic = '';
+
+export class QueueMirror {
+  readonly prefix: Uint8Array;
+  /** The estimated memory of the tickets. */
+  bytes = 0;
+  /** False while the watch lists the existing tickets, which arrive in key order. */
+  isSynced = false;
+  /** Settles when the TryLock call that has found the queue empty knows its result. */
+  pendingTry: Promise<unknown> | undefined;
+  /** The tickets by key. Once the mirror is synced, their order in the map is that of the queue. */
+  private tickets = new Map<string, Ticket>();
+  private firstTicket: Ticket | undefined;
+  /** The waiters by the key of their ticket, or under `holderTopic`. */
+  private readonly waiters = new Map<string, Set<Waiter>>();
+  /** The read of the holder that has not begun yet. A call that arrives now can still share it. */
+  private nextHolderRead: Promise<KeyValue | undefined> | undefined;
+  private readonly store: Pick<LockStore, 'readTicket'>;
+  private readonly clock: Clock;
+
+  constructor(prefix: Uint8Array, store: QueueMirror['store'], clock: Clock) {
+    this.prefix = prefix;
+    this.store = store;
+    this.clock = clock;
+  }
+
+  /** The ticket with the lowest revision, or undefined if the mirror is empty or not synced. */
+  get first(): Ticket | undefined {
+    return this.firstTicket;
+  }
+
+  get hasWaiters(): boolean {
+    return this.waiters.size > 0;
+  }
+
+  findRevision(key: Uint8Array): number | undefined {
+    return this.tickets.get(toMapKey(key))?.revision;
+  }
+
+  /**
+   * Wakes a waiter whenever its ticket appears, vanishes or becomes the first. A waiter without a ticket
+   * is woken whenever the first ticket changes. Returns a function that removes the waiter.
+   */
+  addWaiter(waiter: Waiter, ticketKey: Uint8Array | undefined): () => void {
+    const topic = ticketKey === undefined ? holderTopic : toMapKey(ticketKey);
+    const waiters = this.waiters.get(topic) ?? new Set();
+    this.waiters.set(topic, waiters.add(waiter));
+    return () => {
+      waiters.delete(waiter);
+      if (waiters.size === 0) this.waiters.delete(topic);
+    };
+  }
+
+  listWaiters(): readonly Waiter[] {
+    return [...this.waiters.values()].flatMap((waiters) => [...waiters]);
+  }
+
+  applyEvent({ kind, kv }: KeyEvent): void {
+    if (kind === KeyEventKind.RESET) {
+      this.isSynced = false;
+      this.firstTicket = undefined;
+      this.tickets.clear();
+      this.bytes = 0;
+    } else if (kind === KeyEventKind.SYNCED) {
+      this.tickets = new Map([...this.tickets].sort(([, a], [, b]) => a.revision - b.revision));
+      this.isSynced = true;
+      this.updateFirstTicket();
+      for (const waiter of this.listWaiters()) waiter.wake();
+    } else if (kv) {
+      const isTicket = kind === KeyEventKind.PUT && !kv.type;
+      this.replaceTicket(kv.key, isTicket ? kv.revision : undefined);
+    }
+  }
+
+  /** Removes a ticket that a read or a write has found to be gone, ahead of its event. */
+  forgetTicket({ key, revision }: Ticket): void {
+    if (this.findRevision(key) === revision) this.replaceTicket(key, undefined);
+  }
+
+  /**
+   * Returns the ticket that holds the lock at some moment after this call, with its value. Returns
+   * undefined if the mirror knows no such ticket, which does not prove that the lock is free.
+   */
+  readHolder(): Promise<KeyValue | undefined> {
+    if (this.first === undefined) return Promise.resolve(undefined);
+    return (this.nextHolderRead ??= this.startHolderRead());
+  }
+
+  private async startHolderRead(): Promise<KeyValue | undefined> {
+    await new Promise<void>((resolve) => this.clock.atEndOfTick(resolve));
+    this.nextHolderRead = undefined;
+    for (let ticket = this.first; ticket !== undefined && this.hasWaiters; ticket = this.first) {
+      const stored = await this.store.readTicket(ticket.key, { withoutValue: false });
+      if (stored?.revision === ticket.revision) return stored;
+      this.forgetTicket(ticket);
+    }
+    return undefined;
+  }
+
+  /** Removes the ticket with this key, and appends a new one if `revision` is given. */
+  private replaceTicket(key: Uint8Array, revision: number | undefined): void {
+    const name = toMapKey(key);
+    const bytes = ticketOverheadBytes + 2 * key.length;
+    if (this.tickets.delete(name)) this.bytes -= bytes;
+    if (revision !== undefined) {
+      this.tickets.set(name, { key: copyBytes(key), revision });
+      this.bytes += bytes;
+    }
+    if (!this.isSynced) return;
+    this.wakeWaiters(name);
+    this.updateFirstTicket();
+  }
+
+  private updateFirstTicket(): void {
+    const [first] = this.tickets.values();
+    if (first === this.firstTicket) return;
+    this.firstTicket = first;
+    this.wakeWaiters(holderTopic);
+    if (first !== undefined) this.wakeWaiters(toMapKey(first.key));
+  }
+
+  private wakeWaiters(topic: string): void {
+    for (const waiter of this.waiters.get(topic) ?? []) waiter.wake();
+  }
+}

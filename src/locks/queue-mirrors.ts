@@ -1,0 +1,178 @@
+/**
+ * Opens a mirror for each lock that has callers on this node, and bounds the mirrors and their waiters.
+ * Both count toward the memory of gRPC calls. They may stay for long, so each gets only a share of it,
+ * which leaves room for the requests of other clients (D380).
+ */
+import { KiB } from '../bytes.js';
+import { KvError } from '../errors.js';
+import type { Cancel } from '../observe/clock.js';
+import type { QueueSample } from '../observe/metrics.js';
+import { CallReservation, type CallMemory } from '../router/call-memory.js';
+import { toMapKey } from '../shard/values/packed.js';
+import type { WatchService } from '../watch/watch-service.js';
+import type { Watch, WatchReply } from '../watch/watch-types.js';
+import { LockStore, lockUnavailableError, type LockStoreOptions } from './lock-store.js';
+import { QueueMirror } from './queue-mirror.js';
+import type { Waiter } from './waiter.js';
+
+/** The most calls of Lock, TryLock and GetLeader that a node serves at once. */
+export const lockWaitersMax = 10_000;
+const [waiterMemoryShare, mirrorMemoryShare] = [1 / 4, 1 / 8];
+/** The memory of a waiting call, apart from its request. */
+const waiterOverheadBytes = 4 * KiB;
+/** A mirror outlives its last call, so that a lock that is used again soon needs no new listing. */
+export const idleMirrorMs = 5000;
+const idleMirrorsMax = 256;
+
+export interface QueueMirrorsOptions extends LockStoreOptions {
+  readonly watches: Pick<WatchService, 'open'>;
+  readonly memory: CallMemory;
+}
+
+export interface WaiterRequest {
+  readonly prefix: Uint8Array;
+  /** The waiter's own ticket. It is absent for a waiter that follows the holder. */
+  readonly ticketKey?: Uint8Array;
+  readonly requestBytes: number;
+}
+
+interface OpenMirror {
+  readonly mirror: QueueMirror;
+  readonly watch: Watch;
+  readonly reservation: CallReservation;
+}
+
+export class QueueMirrors {
+  private readonly options: QueueMirrorsOptions;
+  private readonly store: LockStore;
+  private readonly open = new Map<string, OpenMirror>();
+  /** The mirrors without waiters, oldest first, with the timers that will close them. */
+  private readonly idle = new Map<OpenMirror, Cancel>();
+  private waiterCount = 0;
+  private waiterBytes = 0;
+  private mirrorBytes = 0;
+  private readonly waiterBytesMax: number;
+  private readonly mirrorBytesMax: number;
+
+  constructor(options: QueueMirrorsOptions) {
+    this.options = options;
+    this.store = new LockStore(options, { ended: false, mayHaveApplied: false });
+    this.waiterBytesMax = Math.floor(options.memory.bytesMax * waiterMemoryShare);
+    this.mirrorBytesMax = Math.floor(options.memory.bytesMax * mirrorMemoryShare);
+  }
+
+  listQueues(): readonly QueueSample[] {
+    return [
+      { queue: 'lock_waiters', length: this.waiterCount, limit: lockWaitersMax },
+      { queue: 'lock_waiter_bytes', length: this.waiterBytes, limit: this.waiterBytesMax },
+      { queue: 'lock_queue_bytes', length: this.mirrorBytes, limit: this.mirrorBytesMax },
+    ];
+  }
+
+  /** Runs `work` with the synced mirror of a queue. Rejects with KvError as soon as the waiter fails. */
+  async withMirror<T>(
+    waiter: Waiter,
+    { prefix, ticketKey, requestBytes }: WaiterRequest,
+    work: (mirror: QueueMirror) => Promise<T>,
+  ): Promise<T> {
+    if (this.waiterCount >= lockWaitersMax)
+      throw overloadedError(
+        `this node already has ${lockWaitersMax} calls that wait for locks: use another node`,
+      );
+    if (this.waiterBytes >= this.waiterBytesMax)
+      throw overloadedError(describeShortage('the calls that wait for locks', this.waiterBytesMax));
+    const opened = this.open.get(toMapKey(prefix)) ?? this.openMirror(prefix);
+    const { mirror } = opened;
+    const removeWaiter = mirror.addWaiter(waiter, ticketKey);
+    this.cancelIdleTimer(opened);
+    this.waiterCount++;
+    this.waiterBytes += requestBytes + waiterOverheadBytes;
+    try {
+      while (!mirror.isSynced) await waiter.sleep();
+      const result = await Promise.race([work(mirror), waiter.failure]);
+      if (result instanceof KvError) throw result;
+      return result;
+    } finally {
+      this.waiterCount--;
+      this.waiterBytes -= requestBytes + waiterOverheadBytes;
+      removeWaiter();
+      if (!mirror.hasWaiters && this.isOpen(opened)) this.startIdleTimer(opened);
+    }
+  }
+
+  private openMirror(prefix: Uint8Array): OpenMirror {
+    const { watches, memory, clock } = this.options;
+    const watch = watches.open(
+      { key: prefix, prefix: true, current: true, keysOnly: true },
+      {
+        send: (reply) => {
+          this.applyReply(opened, reply);
+          return true;
+        },
+        // A node ends its watches when it stops or is cut off, and so ends its waiting calls too.
+        end: ({ message }) => {
+          this.failMirror(opened, lockUnavailableError(message));
+        },
+      },
+    );
+    const mirror = new QueueMirror(prefix, this.store, clock);
+    const opened: OpenMirror = { mirror, watch, reservation: new CallReservation(memory) };
+    this.open.set(toMapKey(prefix), opened);
+    return opened;
+  }
+
+  private applyReply({ mirror, reservation }: OpenMirror, { events }: WatchReply): void {
+    for (const event of events) mirror.applyEvent(event);
+    const addedBytes = mirror.bytes - reservation.bytes;
+    reservation.grow(addedBytes);
+    this.mirrorBytes += addedBytes;
+    if (this.mirrorBytes <= this.mirrorBytesMax) return;
+    // Only the largest queue is given up, so that it cannot keep the node from serving other locks.
+    const largest = [...this.open.values()].reduce((a, b) =>
+      b.mirror.bytes > a.mirror.bytes ? b : a,
+    );
+    this.failMirror(
+      largest,
+      overloadedError(describeShortage('the queues of locks', this.mirrorBytesMax)),
+    );
+  }
+
+  private failMirror(opened: OpenMirror, error: KvError): void {
+    this.closeMirror(opened);
+    for (const waiter of opened.mirror.listWaiters()) waiter.fail(error);
+  }
+
+  private closeMirror(opened: OpenMirror): void {
+    this.open.delete(toMapKey(opened.mirror.prefix));
+    this.cancelIdleTimer(opened);
+    this.mirrorBytes -= opened.reservation.bytes;
+    opened.reservation.release();
+    opened.watch.cancel();
+  }
+
+  private isOpen(opened: OpenMirror): boolean {
+    return this.open.get(toMapKey(opened.mirror.prefix)) === opened;
+  }
+
+  private startIdleTimer(opened: OpenMirror): void {
+    this.idle.set(
+      opened,
+      this.options.clock.after(idleMirrorMs, () => this.closeMirror(opened)),
+    );
+    const [oldest = opened] = this.idle.keys();
+    if (this.idle.size > idleMirrorsMax) this.closeMirror(oldest);
+  }
+
+  private cancelIdleTimer(opened: OpenMirror): void {
+    this.idle.get(opened)?.();
+    this.idle.delete(opened);
+  }
+}
+
+function describeShortage(users: string, bytesMax: number): string {
+  return `${users} have reached their limit of ${bytesMax} bytes on this node: use fewer waiters, or raise --memory-mib`;
+}
+
+function overloadedError(message: string): KvError {
+  return new KvError(message, { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 1000 });
+}
