@@ -5,10 +5,11 @@
 import { existsSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
 import { Command, InvalidArgumentError } from 'commander';
+import { buildCommit } from '../scripts/build-commit.js';
 import type { RequiredEffects } from './coverage.js';
 import { nemeses } from './nemesis/all.js';
 import { determineConclusion, writeReport } from './report/report.js';
-import { executePlan, http2Kinds, type RunOutcome, type RunPlan } from './run.js';
+import { executePlan, http2Kinds, type OldClient, type RunOutcome, type RunPlan } from './run.js';
 import { rerunInSandbox } from './sandbox.js';
 import { smokeFaults, smokeOptions } from './smoke.js';
 import { workloads } from './workloads/all.js';
@@ -34,6 +35,7 @@ interface CommandLineFlags {
   readonly leases?: boolean;
   /** The HTTP/2 implementation of the nodes: their --http2 option. */
   readonly http2?: string;
+  readonly oldClient?: OldClient;
   /** Multiplies the pauses between faults. */
   readonly gap: number;
   /** For each kind of fault, how many must have an effect for the run to count. */
@@ -67,6 +69,13 @@ function parseNemesisNames(text: string): readonly string[] {
   if (text === 'all') return [...nemeses.keys()];
   const known = createChoiceParser([...nemeses.keys()]);
   return [...new Set(text.split(',').map((name) => known(name.trim())))];
+}
+
+/** The build is cached, so only the first process installs packages, before it enters the sandbox. */
+function buildOldClient(commit: string): OldClient {
+  const build = buildCommit(commit);
+  if (typeof build === 'string') throw new InvalidArgumentError(`${build}.`);
+  return { commit, path: build.client };
 }
 
 function createCommand(): Command {
@@ -116,10 +125,15 @@ function createCommand(): Command {
     .option('--timeout <ms>', 'time limit of an operation', createIntegerParser(100, 45_000), 3000)
     .option('--gap <n>', 'factor for the pauses between faults', createIntegerParser(1, 100), 1)
     .option('--leases', 'enable leases; every other client uses lease reads')
+    .option(
+      '--old-client <commit>',
+      'in the lock workload, every fourth client uses the library of this commit',
+      buildOldClient,
+    )
     .option('--http2 <kind>', "the nodes' --http2 option", createChoiceParser(http2Kinds))
     .option(
       '--smoke',
-      'short run for CI (about a minute, 3 nodes, faults that suit the workload); uses only --workload, --seed, --http2 and --report',
+      'short run for CI (about a minute, 3 nodes, faults that suit the workload); uses only --workload, --seed, --http2, --old-client and --report',
     )
     .option('--no-sandbox', 'use proxies on loopback instead of network namespaces')
     .option(
@@ -202,11 +216,12 @@ function reportOutcome(outcome: RunOutcome): number {
 
 /** Builds the command line that repeats the run. */
 function formatRepeatCommand(plan: RunPlan): string {
-  const endpoint = plan.http2 === undefined ? [] : [`--http2 ${plan.http2}`];
+  const variants = plan.http2 === undefined ? [] : [`--http2 ${plan.http2}`];
+  if (plan.oldClient !== undefined) variants.push(`--old-client ${plan.oldClient.commit}`);
   if (plan.effectsWanted === smokeOptions.effectsWanted)
     return [
       `npm run jepsen -- --smoke --workload ${plan.workload} --seed ${plan.seed}`,
-      ...endpoint,
+      ...variants,
     ].join(' ');
   const flags: Readonly<Record<string, string | number>> = {
     nodes: plan.nodes,
@@ -223,7 +238,7 @@ function formatRepeatCommand(plan: RunPlan): string {
   };
   const words = Object.entries(flags).map(([name, value]) => `--${name} ${value}`);
   const leases = plan.leases ? ['--leases'] : [];
-  return ['npm run jepsen --', ...words, ...leases, ...endpoint].join(' ');
+  return ['npm run jepsen --', ...words, ...leases, ...variants].join(' ');
 }
 
 async function main(): Promise<number> {

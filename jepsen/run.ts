@@ -25,12 +25,20 @@ import { Volumes } from './volumes.js';
 import { workloads } from './workloads/all.js';
 import type { Workload } from './workloads/workload.js';
 
+/** The client library of an earlier commit. */
+export interface OldClient {
+  readonly commit: string;
+  /** The library's entry point. */
+  readonly path: string;
+}
+
 export interface RunPlan {
   readonly nodes: number;
   readonly shards: number;
   readonly replicas: number;
   readonly durationMs: number;
   readonly workload: string;
+  readonly oldClient?: OldClient;
   /** The names of the kinds of fault to inject. */
   readonly nemeses: readonly string[];
   readonly seed: number;
@@ -169,10 +177,10 @@ function mergeNemesisEnvironments(
   return Object.assign({}, ...each, joined) as Readonly<Record<string, string>>;
 }
 
-function createWorkload({ workload, seed }: RunPlan): Workload {
+function createWorkload({ workload, seed, oldClient }: RunPlan): Workload {
   const make = workloads.get(workload);
   if (make === undefined) throw new RangeError(`unknown workload '${workload}'`);
-  return make(new Random(String(seed)).split('keys'), activeKeyCount);
+  return make(new Random(String(seed)).split('keys'), activeKeyCount, oldClient?.path);
 }
 
 async function openNetwork(

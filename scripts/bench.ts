@@ -50,6 +50,7 @@ import { tracePut } from './bench/scenarios/trace.js';
 import { measureStreams } from './bench/scenarios/streams.js';
 import { measureViewers } from './bench/scenarios/viewers.js';
 import { measureTransactions } from './bench/scenarios/transactions.js';
+import { measureLockQueues } from './bench/coordination/lock-queues.js';
 import { measureLocks } from './bench/coordination/locks.js';
 import { measureRanges } from './bench/coordination/ranges.js';
 import { measureWatchCost } from './bench/coordination/watch-cost.js';
@@ -135,6 +136,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
   watchers: measureWatchCost,
   ranges: measureRanges,
   locks: measureLocks,
+  'lock-queues': measureLockQueues,
   transactions: measureTransactions,
   memory: measureMemory,
   neighbours: measureNeighbours,
@@ -363,7 +365,7 @@ function defineProgram(): Command {
     )
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of watch, watchers, ranges, locks, memory and neighbours, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of watch, watchers, ranges, locks, lock-queues, memory and neighbours, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )

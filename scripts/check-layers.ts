@@ -130,7 +130,17 @@ const importRules: readonly ImportRule[] = [
   },
   { from: 'jepsen/checkers', may: ['src/testing/history'] },
   { from: 'jepsen/report', may: ['src/testing/history'] },
-  { from: 'jepsen', may: ['src/client', 'src/errors.ts', 'src/config/find-up.ts', 'src/testing'] },
+  {
+    from: 'jepsen',
+    may: [
+      'src/client',
+      'src/errors.ts',
+      'src/config/find-up.ts',
+      'src/testing',
+      'src/wire/rpc.ts',
+      'scripts/build-commit.ts',
+    ],
+  },
 ];
 
 /** Request handlers may reach the log and the engine only through `shard/` and `meta/`. */

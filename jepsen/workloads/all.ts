@@ -16,7 +16,7 @@ import { WatchWorkload } from './watch.js';
 import type { Workload } from './workload.js';
 
 /** Creates a workload that uses `activeKeyCount` keys at the same time. */
-type WorkloadFactory = (random: Random, activeKeyCount: number) => Workload;
+type WorkloadFactory = (random: Random, activeKeyCount: number, oldClientPath?: string) => Workload;
 
 export const workloads: ReadonlyMap<string, WorkloadFactory> = new Map<string, WorkloadFactory>([
   ['append', (random, activeKeyCount) => new AppendWorkload(random, activeKeyCount)],
@@ -38,5 +38,5 @@ export const workloads: ReadonlyMap<string, WorkloadFactory> = new Map<string, W
   ['watch', (_, activeKeyCount) => new WatchWorkload(activeKeyCount)],
   ['txn', (random, activeKeyCount) => new TxnWorkload(random, activeKeyCount)],
   ['txn-large', (random, activeKeyCount) => new LargeTxnWorkload(random, activeKeyCount)],
-  ['lock', () => new LockWorkload()],
+  ['lock', (_random, _activeKeyCount, oldClientPath) => new LockWorkload(oldClientPath)],
 ]);

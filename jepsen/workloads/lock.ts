@@ -1,13 +1,31 @@
 /**
  * Increments counters by a read and a later write, which only a lock and its fence protect. Some
- * owners stall beyond their lease between the two. Every fourth client instead renews leases by
- * hand, often at the last moment, and observes when they end.
+ * owners stall beyond their lease between the two.
+ *
+ * Of every four clients, one uses the library, one calls the lock RPCs itself, and one uses the library
+ * of `--old-client`, if that is given. The fourth renews leases by hand, often at the last moment, and
+ * observes when they end.
  */
-import { connect, KvError, type LeaseId, type Lock } from '../../src/client/index.js';
+import { randomUUID } from 'node:crypto';
+import { pathToFileURL } from 'node:url';
+import {
+  connect,
+  KvError,
+  type LeaseId,
+  type Lock,
+  type LockReply,
+} from '../../src/client/index.js';
 import { KvConnection } from '../../src/client/store/connect.js';
+import { rpc } from '../../src/wire/rpc.js';
 import type { FencedCount } from '../checkers/lock.js';
 import { pollUntil, sleep } from '../shell.js';
-import { decodeUtf8, encodeUtf8, type Actor, type Workload } from './workload.js';
+import {
+  decodeUtf8,
+  encodeUtf8,
+  type Actor,
+  type BackgroundContext,
+  type Workload,
+} from './workload.js';
 
 const lockNames = ['a', 'b', 'c', 'd'];
 const ttlMs = 1000;
@@ -25,11 +43,26 @@ export class LockWorkload implements Workload {
   /** The keys whose leases have not been seen to end. */
   private readonly leasedKeys = new Set<string>();
   private leaseCount = 0;
+  private readonly oldClientPath: string | undefined;
+  private oldConnection: Promise<KvConnection> | undefined;
 
-  step(actor: Actor): Promise<void> {
+  constructor(oldClientPath?: string) {
+    this.oldClientPath = oldClientPath;
+  }
+
+  start(context: BackgroundContext): void {
+    if (this.oldClientPath !== undefined)
+      this.oldConnection = connectOldClient(this.oldClientPath, context);
+  }
+
+  async step(actor: Actor): Promise<void> {
     const name = actor.random.pick(lockNames);
-    if (actor.client % 4 === 3) return this.observeLease(actor, name);
-    return actor.random.chance(stallChance) ? incrementLate(actor, name) : increment(actor, name);
+    const role = actor.client % 4;
+    if (role === 3) return this.observeLease(actor, name);
+    if (actor.random.chance(stallChance)) return incrementLate(actor, name);
+    if (role === 1) return incrementWithRpcs(actor, name);
+    const oldConnection = role === 2 ? await this.oldConnection : undefined;
+    return increment(actor, oldConnection ?? new KvConnection(actor.kv, undefined), name);
   }
 
   async finish(actor: Actor): Promise<void> {
@@ -79,8 +112,52 @@ export class LockWorkload implements Workload {
   }
 }
 
-async function increment(actor: Actor, name: string): Promise<void> {
-  const lock = await acquire(actor, new KvConnection(actor.kv, undefined), name);
+async function connectOldClient(
+  path: string,
+  { endpoints, signal }: BackgroundContext,
+): Promise<KvConnection> {
+  const library = (await import(pathToFileURL(path).href)) as { connect: typeof connect };
+  const connection = library.connect({ endpoints });
+  signal.addEventListener('abort', () => connection.close());
+  return connection;
+}
+
+/** Sends each Lock or TryLock to two nodes at once, and uses the first success, while the other copy runs on. */
+async function incrementWithRpcs(actor: Actor, name: string): Promise<void> {
+  const { kv, random, endpoints } = actor;
+  const request = { name, id: randomUUID(), ttlMs };
+  const method = random.chance(0.3) ? rpc.tryLock : rpc.lock;
+  const send = (): Promise<LockReply> => kv.at(random.pick(endpoints), method, request, {});
+  let held: LockReply | undefined;
+  await actor.record({ op: 'lock', key: name }, async () => {
+    const [original, copy] = [send(), send()];
+    // If both fail, the error of the original is recorded.
+    held = await Promise.any([original, copy]).catch(() => original);
+    return held.fence;
+  });
+  const { fence = 0, guard } = held ?? {};
+  if (guard)
+    await incrementCounter(actor, formatCounterKey(name), { fence }, async (key, value) => {
+      await kv.at(random.pick(endpoints), rpc.keepLock, { ...request, fence }, {});
+      return putIfGuardHolds(actor, guard, key, value);
+    });
+  await actor.record({ op: 'unlock', key: name, value: fence }, async () => {
+    await kv.at(random.pick(endpoints), rpc.unlock, request, {});
+  });
+}
+
+async function putIfGuardHolds(
+  { kv }: Actor,
+  guard: Lock['guard'],
+  key: string,
+  value: string,
+): Promise<boolean> {
+  const put = { key: encodeUtf8(key), value: encodeUtf8(value) };
+  return (await kv.txn({ compare: [guard], then: [{ put }] })).succeeded;
+}
+
+async function increment(actor: Actor, store: KvConnection, name: string): Promise<void> {
+  const lock = await acquire(actor, store, name);
   if (lock === undefined) return;
   await incrementCounter(actor, formatCounterKey(name), lock, async (key, value) => {
     return (await lock.txn().put(key, value).commit()).succeeded;
@@ -98,8 +175,7 @@ async function incrementLate(actor: Actor, name: string): Promise<void> {
   if (lock === undefined) return;
   await incrementCounter(actor, formatCounterKey(name), lock, async (key, value) => {
     await sleep(actor.random.integer(0.8 * ttlMs, 2 * ttlMs));
-    const put = { key: encodeUtf8(key), value: encodeUtf8(value) };
-    return (await actor.kv.txn({ compare: [lock.guard], then: [{ put }] })).succeeded;
+    return putIfGuardHolds(actor, lock.guard, key, value);
   });
 }
 
@@ -115,7 +191,7 @@ async function acquire(actor: Actor, store: KvConnection, name: string): Promise
 async function incrementCounter(
   actor: Actor,
   key: string,
-  { fence }: Lock,
+  { fence }: Pick<Lock, 'fence'>,
   writeIfLocked: (key: string, value: string) => Promise<boolean>,
 ): Promise<void> {
   const old = await readCounter(actor, key);

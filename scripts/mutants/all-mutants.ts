@@ -10,6 +10,7 @@ import { eventMutants } from './event-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
 import { leaseMutants } from './lease-mutants.js';
+import { lockRpcMutants } from './lock-rpc-mutants.js';
 import { lockGateMutants } from './lock-gate-mutants.js';
 import { autopilotMutants } from './autopilot-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
@@ -62,6 +63,7 @@ export const allMutants: readonly Mutant[] = [
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...bootstrapMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...txnExecutorMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...lockRpcMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...leaseMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...roundLogMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

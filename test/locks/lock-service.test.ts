@@ -247,15 +247,14 @@ describe('the lock service', () => {
 
   it('requires the permissions of the keys, also after a wait', async () => {
     const keys = ['lock/{jobs}'];
-    const control = new TestControl(
-      rightsOf({
-        owner: { read: keys, write: keys },
-        reader: { read: keys },
-        writer: { write: keys },
-      }),
-    );
+    const rights = rightsOf({
+      owner: { read: keys, write: keys },
+      reader: { read: keys },
+      writer: { write: keys },
+    });
+    const control = new TestControl({ rights });
     const logIn = (user: string): void => {
-      a.access = LOGIN;
+      a.access = new Caller(control, () => undefined).access(`Bearer ${tokenOf(user)}`);
     };
     const sendAll = async (request: LockRequest): Promise<string> =>
       listStatuses(

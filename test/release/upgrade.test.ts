@@ -1,3 +1,4 @@
+import { randomUUID } from 'node:crypto';
 import { dirname, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { expect } from 'chai';
@@ -127,6 +128,10 @@ async function whileCoordinating(
     const lock = await released.lock('upgrade', { ttlMs: 600_000 });
     const watch = released.watch({ key: 'watched' });
     await watch.ready;
+    const waiting = today.lock('upgrade', { ttlMs: 600_000 });
+    // If `run` fails, closing the client rejects the wait, which must not hide that failure.
+    void Promise.allSettled([waiting]);
+    expect((await today.leader('upgrade'))?.fence).to.equal(lock.fence);
     await run();
     expect(await today.tryLock('upgrade')).to.equal(undefined);
     expect((await lock.txn().put('watched', 'done').commit()).succeeded).to.equal(true);
@@ -138,7 +143,48 @@ async function whileCoordinating(
     }
     expect(seen).to.equal('done');
     await lock.release();
+    await (await waiting).release();
     expect((await today.tryLock('upgrade'))?.fence).to.be.above(lock.fence);
+  } finally {
+    released.close();
+    today.close();
+  }
+}
+
+/** Lets the release's client, today's client and plain lock RPCs increment a counter that only their lock protects. */
+async function expectLockClientsExcludeEachOther(
+  library: typeof client,
+  { endpoints, admin }: LocalCluster,
+): Promise<void> {
+  const options = { endpoints, timeoutMs: 20_000 };
+  const [released, today] = [library.connect(options), client.connect(options)];
+  const [namespace, name, ttlMs] = ['app/', 'mixed', 600_000];
+  type HeldLock = Pick<client.Lock, 'fence' | 'release'>;
+  const lockWithRpc = async (endpoint: string): Promise<HeldLock> => {
+    const request = { namespace, name, ttlMs, id: randomUUID() };
+    const { fence } = await admin.at(endpoint, rpc.lock, request, { timeoutMs: 45_000 });
+    return { fence, release: async () => void (await admin.at(endpoint, rpc.unlock, request, {})) };
+  };
+  const fences: number[] = [];
+  const incrementFiveTimes = async (acquire: () => Promise<HeldLock>): Promise<void> => {
+    for (let n = 0; n < 5; n++) {
+      const lock = await acquire();
+      fences.push(lock.fence);
+      for (const store of [released, today])
+        expect((await store.namespace(namespace).leader(name))?.fence).to.equal(lock.fence);
+      await today.put('mixed', String(Number((await today.get('mixed')) ?? 0) + 1));
+      await lock.release();
+    }
+  };
+  try {
+    await Promise.all([
+      ...[released, released, today].map((store) =>
+        incrementFiveTimes(() => store.namespace(namespace).lock(name, { ttlMs })),
+      ),
+      ...endpoints.map((endpoint) => incrementFiveTimes(() => lockWithRpc(endpoint))),
+    ]);
+    expect(await today.get('mixed')).to.equal('30');
+    expect(fences).to.deep.equal(fences.toSorted((a, b) => a - b));
   } finally {
     released.close();
     today.close();
@@ -220,6 +266,7 @@ for (const version of testedVersions)
         await counting.goesOn(cluster);
         await expectRedisServes(cluster);
         await expectTransactionsServe(cluster);
+        if (level >= 5) await expectLockClientsExcludeEachOther(releasedClient, cluster);
         for (const { redisAddress } of cluster.nodes) {
           const redis = new RedisClient(Number(redisAddress?.split(':').at(-1)));
           expect(await redis.ask('PING')).to.equal('PONG');

@@ -10,8 +10,11 @@ const sessionMemoryMb = 256;
 export class GrpcConnection {
   private readonly session: ClientHttp2Session;
   private isClosed = false;
+  private readonly headers: Readonly<Record<string, string>>;
 
-  constructor(address: string) {
+  /** `headers` are sent with every call. */
+  constructor(address: string, headers: GrpcConnection['headers'] = {}) {
+    this.headers = headers;
     this.session = connect(`http://${address}`, { maxSessionMemory: sessionMemoryMb });
     // Each open call fails with the session's error, and reports it.
     this.session.on('error', () => undefined);
@@ -39,6 +42,7 @@ export class GrpcConnection {
       ':path': method.path,
       'content-type': 'application/grpc',
       te: 'trailers',
+      ...this.headers,
     });
     let failure: string | undefined = 'the call ended without a status';
     for (const event of ['response', 'trailers'])

@@ -25,7 +25,7 @@ import {
 
 const contenderCount = 8;
 const attachedKeyCount = 1000;
-const leaseTtlSeconds = 3600;
+export const leaseTtlSeconds = 3600;
 const lockName = 'contended';
 
 async function grantWithKeys(
@@ -89,13 +89,14 @@ async function measureQuorateLock({ addresses }: ComparedStore, seconds: number)
 }
 
 /** Returns a function that acquires and releases the lock. */
-async function createEtcdContender(
+export async function createEtcdContender(
   connection: GrpcConnection,
   lease: number,
+  name = lockName,
 ): Promise<() => Promise<unknown>> {
   await connection.call(etcdMethods.grant, { ttl: leaseTtlSeconds, id: lease });
   return async () => {
-    const { key } = await connection.call(etcdMethods.lock, { name: Buffer.from(lockName), lease });
+    const { key } = await connection.call(etcdMethods.lock, { name: Buffer.from(name), lease });
     return connection.call(etcdMethods.unlock, { key });
   };
 }

@@ -371,7 +371,7 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
   revoke: [
     defineCall(rpc.revoke, 'of a full lease', (client) => grantFullLease(client, 'revoked')),
   ],
-  lock: 'It writes one lease and one key. `--only locks` measures long queues.',
+  lock: 'It writes one lease and one key. `--only lock-queues` measures long queues.',
   tryLock: 'It writes one lease and one key.',
   keepLock: 'It renews one lease, and reads one key.',
   unlock: 'It revokes a lease with one key.',

@@ -11,6 +11,7 @@ import {
   type ListOptions,
   type Lock,
 } from '../../../src/client/index.js';
+import { getLockCalls } from '../../../src/client/coordination/lock-calls.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
 import { bytes, leaderOf, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
@@ -44,6 +45,12 @@ describe('locks, elections and leases of the client', function () {
       30_000,
       async () => (await readQueue(name)).length === length,
     );
+
+  /** Makes the client queue by itself, as it does below cluster level 6. */
+  function disableLockRpcs(): void {
+    const calls = getLockCalls(kv.client);
+    calls.lock = calls.tryLock = () => Promise.resolve('unsupported');
+  }
 
   /** Ends a contender's lease behind its back, as expiry does. */
   async function revokeContender(name: string, position: number): Promise<void> {
@@ -104,28 +111,30 @@ describe('locks, elections and leases of the client', function () {
     }
   });
 
-  it('D165: keeps waiting when its predecessor was only a waiter, and queues again when its own lease has ended', async () => {
-    // With this TTL, no renewal reveals the end of a lease.
-    const options = { ttlMs: 600_000 };
-    const order: string[] = [];
-    const contend = async (who: string): Promise<void> => {
-      const lock = await kv.lock('gaps', options);
-      order.push(`${who} ${await increment(lock, '{gaps}count')}`);
-      await lock.release();
-    };
-    const holder = await kv.lock('gaps', options);
-    const waiters = [contend('revoked')];
-    await untilQueued('gaps', 2);
-    waiters.push(contend('next'));
-    await untilQueued('gaps', 3);
-    await revokeContender('gaps', 1);
-    expect(await kv.tryLock('gaps')).to.equal(undefined);
-    expect(await increment(holder, '{gaps}count')).to.equal(true);
-    order.push('holder');
-    await holder.release();
-    await Promise.all(waiters);
-    expect(order).to.deep.equal(['holder', 'next true', 'revoked true']);
-  });
+  for (const mode of ['with', 'without'])
+    it(`D165: keeps waiting when its predecessor was only a waiter, and queues again when its own lease has ended, ${mode} the lock RPCs`, async () => {
+      if (mode === 'without') disableLockRpcs();
+      // With this TTL, no renewal reveals the end of a lease.
+      const options = { ttlMs: 600_000 };
+      const order: string[] = [];
+      const contend = async (who: string): Promise<void> => {
+        const lock = await kv.lock('gaps', options);
+        order.push(`${who} ${await increment(lock, '{gaps}count')}`);
+        await lock.release();
+      };
+      const holder = await kv.lock('gaps', options);
+      const waiters = [contend('revoked')];
+      await untilQueued('gaps', 2);
+      waiters.push(contend('next'));
+      await untilQueued('gaps', 3);
+      await revokeContender('gaps', 1);
+      expect(await kv.tryLock('gaps')).to.equal(undefined);
+      expect(await increment(holder, '{gaps}count')).to.equal(true);
+      order.push('holder');
+      await holder.release();
+      await Promise.all(waiters);
+      expect(order).to.deep.equal(['holder', 'next true', 'revoked true']);
+    });
 
   it('leaves the queue when the wait is cancelled, bounded or not wanted', async () => {
     const holder = await kv.lock('busy');
@@ -147,6 +156,7 @@ describe('locks, elections and leases of the client', function () {
   });
 
   it('queues again after an outage that lasts longer than the timeout of a request', async () => {
+    disableLockRpcs();
     const scan = kv.client.scan.bind(kv.client);
     kv.client.scan = () => {
       kv.client.scan = scan;
@@ -154,6 +164,17 @@ describe('locks, elections and leases of the client', function () {
     };
     const { fence } = await kv.lock('outage');
     expect((await readQueue('outage')).map(({ revision }) => revision)).to.deep.equal([fence]);
+  });
+
+  it('acquires and reads a lock without reading its queue, and lets one of 32 tries win', async () => {
+    kv.client.scan = kv.client.watch = () => expect.fail('the client has read the queue');
+    const tries = await Promise.all(Array.from({ length: 32 }, () => kv.tryLock('tries')));
+    const winners = tries.filter((lock) => lock !== undefined);
+    expect(winners).to.have.length(1);
+    const waiting = kv.elect('tries', 'next');
+    await winners[0]?.release();
+    const { fence } = await waiting;
+    expect(await kv.leader('tries')).to.deep.equal({ value: 'next', fence });
   });
 
   it('tells a holder that its key was deleted', async () => {

@@ -29,6 +29,8 @@ export interface ClusterOptions {
   readonly replicas?: number;
   /** If true, the nodes serve Redis clients. */
   readonly redis?: boolean;
+  /** If true, elections take as long as in production, so that a heavy load causes none. */
+  readonly hasDefaultTimers?: boolean;
   readonly flags?: Readonly<Record<string, string>>;
   /** The path of the server entry point. Default: the current build. */
   readonly program?: string;
@@ -46,7 +48,7 @@ export interface RunningCluster extends Fixture {
 /** Starts a cluster that several tests share. */
 export async function startCluster(options: ClusterOptions): Promise<RunningCluster> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
-  const flags = { ...quickFlags, ...options.flags };
+  const flags = { ...(options.hasDefaultTimers === true ? {} : quickFlags), ...options.flags };
   const removeData = (): void => {
     rmSync(directory, { recursive: true, force: true });
   };

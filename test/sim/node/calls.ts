@@ -324,6 +324,7 @@ function serve(
 class ServedCall implements CallContext, DeadlineWaiter {
   ended = false;
   mayHaveApplied = false;
+  onEnded: CallContext['onEnded'];
   readonly deadlineMs: number;
   readonly forwarded: boolean;
   private readonly deadlines: Deadlines;
@@ -344,6 +345,7 @@ class ServedCall implements CallContext, DeadlineWaiter {
     if (this.ended) return;
     this.ended = true;
     this.deadlines.remove(this);
+    this.onEnded?.();
     this.done(error, reply);
   }
 }

@@ -23,6 +23,7 @@ describe('the simulation of watches, ranges and leases', () => {
       'expiry seen',
       'range ok',
       'lease expired',
+      'lock acquired',
       'slot handed over',
     ];
     for (const what of wanted) expect(coverage.counts[what], what).to.be.greaterThan(0);

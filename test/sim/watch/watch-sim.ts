@@ -1,5 +1,5 @@
 /**
- * Simulates watches, ranges and leases on whole nodes, while slots migrate, keys are pinned, and
+ * Simulates watches, ranges, leases and locks on whole nodes, while slots migrate, keys are pinned, and
  * shards split and merge. After healing, every watcher must have replayed its way to the stored keys.
  */
 import { KiB } from '../../../src/bytes.js';
@@ -13,6 +13,7 @@ import { runPlan, type NodeRunOptions, type Script } from '../node/node-sim.js';
 import type { SimNode } from '../node/sim-node.js';
 import { SimRandom } from '../random.js';
 import { LeaseHolder } from './lease-holder.js';
+import { LockContender } from './lock-contender.js';
 import { RangeReader } from './range-reader.js';
 import type { WatchedNames } from './replay.js';
 import { WatchClient } from './watch-client.js';
@@ -59,6 +60,7 @@ class WatchScript implements Script {
   private readonly calls: ClientCalls;
   private readonly watchers: readonly WatchClient[];
   private readonly holders: readonly LeaseHolder[];
+  private readonly contenders: readonly LockContender[];
   private readonly ranges: RangeReader;
   private work: Promise<unknown> = Promise.resolve();
 
@@ -73,6 +75,9 @@ class WatchScript implements Script {
     this.watchers = Array.from(
       { length: watcherCount },
       (_, n) => new WatchClient(world, n, this.drawKeys(n), random.split()),
+    );
+    this.contenders = [3, 4, 5].map(
+      (n) => new LockContender(world, firstPlace + n, random.split()),
     );
   }
 
@@ -93,6 +98,7 @@ class WatchScript implements Script {
       this.repeat(() => this.write()),
       this.repeat(() => this.ranges.readRandomRange()),
       ...this.holders.map((holder) => this.repeat(() => holder.holdOneLease())),
+      ...this.contenders.map((contender) => this.repeat(() => contender.contendOnce())),
     ]).catch((error: unknown) => {
       this.world.sim.fail(error);
     });
@@ -107,12 +113,12 @@ class WatchScript implements Script {
       if (timeline.now > untilMs) throw new Error(`not within ${catchUpMsMax} ms: ${missing}`);
       await this.calls.pause(200);
     }
-    for (const holder of this.holders) holder.check();
+    for (const holder of [...this.holders, ...this.contenders]) holder.check();
   }
 
   /** The watchers agree with the change log, and the range shows that this agrees with the engines. */
   private async findMissing(): Promise<string | undefined> {
-    const missing = [...this.watchers, ...this.holders]
+    const missing = [...this.watchers, ...this.holders, ...this.contenders]
       .map((each) => each.findMissing())
       .find(Boolean);
     if (missing !== undefined) return missing;

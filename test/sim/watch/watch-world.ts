@@ -27,6 +27,8 @@ export const watchCovered = [
   'lease renewed',
   'lease revoked',
   'lease expired',
+  'lock acquired',
+  'lock found held',
 ] as const;
 
 /**
