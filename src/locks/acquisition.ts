@@ -14,6 +14,7 @@ import type { QueueMirror } from './queue-mirror.js';
 import type { Waiter } from './waiter.js';
 
 const renewalsPerTtl = 3;
+const renewalBatchesPerTtl = 24;
 
 export interface AcquisitionRequest extends ContenderKeys {
   readonly value: Uint8Array;
@@ -56,7 +57,9 @@ export class Acquisition {
   async waitForLock(): Promise<HeldLock> {
     const { store, mirror, waiter, clock } = this.host;
     const mayBeQueued = mirror.findRevision(this.request.ticketKey) !== undefined;
-    const place = (mayBeQueued ? await this.findPlace() : undefined) ?? (await this.joinQueue());
+    const place =
+      (mayBeQueued ? await this.findPlace() : undefined) ??
+      (await mirror.joinInTurn(waiter, () => this.joinQueue()));
     const { ticket, lease } = place;
     while (mirror.first?.revision !== ticket.revision) {
       // Only a read can tell whether the ticket is gone, or the mirror has not received it yet.
@@ -126,7 +129,7 @@ export class Acquisition {
     const { leaseKey, ttlMs } = this.request;
     const startMs = clock.monotonicMs();
     const granted = await store.grantLease(leaseKey, ttlMs);
-    if (granted !== undefined) this.renewalDueMs = startMs + ttlMs / renewalsPerTtl;
+    if (granted !== undefined) this.renewalDueMs = computeRenewalTime(startMs, ttlMs);
     const lease = granted ?? (await store.findLease(leaseKey));
     if (lease === undefined) throw ticketGoneError();
     return lease;
@@ -135,7 +138,7 @@ export class Acquisition {
   private async renewLease(lease: LeaseId): Promise<number> {
     const startMs = this.host.clock.monotonicMs();
     const ttlMs = await this.host.store.renewLease(lease);
-    this.renewalDueMs = startMs + ttlMs / renewalsPerTtl;
+    this.renewalDueMs = computeRenewalTime(startMs, ttlMs);
     return ttlMs;
   }
 
@@ -149,6 +152,12 @@ export class Acquisition {
   private isMirrored({ key, revision }: Ticket): boolean {
     return this.host.mirror.findRevision(key) === revision;
   }
+}
+
+/** Rounds the time of the next renewal down, so that the renewals of many waiters share a log entry. */
+function computeRenewalTime(renewedMs: number, ttlMs: number): number {
+  const dueMs = renewedMs + ttlMs / renewalsPerTtl;
+  return dueMs - (dueMs % Math.floor(ttlMs / renewalBatchesPerTtl));
 }
 
 const lockHeldError = new KvError(

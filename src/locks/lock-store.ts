@@ -25,10 +25,10 @@ import { toKvError } from '../wire/status.js';
 export type Ticket = Pick<KeyValue, 'key' | 'revision'>;
 
 /**
- * The timeouts of the attempts of one step. They are much shorter than a waiting call, so that a
- * leader that hangs does not cost a waiter its lease.
+ * The timeouts of the attempts of one step. The first is short, so that a leader that hangs does not
+ * cost a waiter its lease. The others leave time for a shard that is merely slow.
  */
-const attemptTimeoutsMs = [2000, 2000, 4000];
+const attemptTimeoutsMs = [2000, 4000, 8000];
 const scanPageBytes = 64 * KiB;
 const level = { kind: 'linearizable' } as const;
 

@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import type { LockRequest } from '../../proto/messages.js';
 import { Caller } from '../../src/auth/access.js';
 import { KiB, MiB } from '../../src/bytes.js';
+import { concurrentJoinsMax } from '../../src/locks/queue-mirror.js';
 import { idleMirrorMs, lockWaitersMax } from '../../src/locks/queue-mirrors.js';
 import { toSlotOrPin } from '../../src/slots/slot.js';
 import { unavailableError } from '../../src/watch/event-source.js';
@@ -84,6 +85,16 @@ describe('the lock service', () => {
       expect(world.requests).to.deep.equal(['scan', 'revoke', 'renew', 'read']);
       expect(calls.filter(({ status }) => status === 'OK')).to.have.length(2);
     });
+
+  it('lets a crowd join a queue in portions, and skips the calls that have ended meanwhile', async () => {
+    a.delayed.add('put');
+    const calls = Array.from({ length: 200 }, (_, n) => a.send(rpc.lock, createRequest(n)));
+    await world.clock.settle();
+    expect(world.requests).to.deep.equal(Array(concurrentJoinsMax).fill('grant'));
+    for (const call of calls.slice(100, 150)) call.cancel();
+    await a.catchUp();
+    expect(world.list(prefix)).to.have.length(150);
+  });
 
   it('renews a waiter until shortly before its deadline, and a repeated call at once', async () => {
     await a.call(rpc.lock, first);
@@ -230,7 +241,7 @@ describe('the lock service', () => {
     for (const node of [a, b]) node.delayed.add('put');
     const calls = [await a.call(rpc.lock, first), await b.call(rpc.lock, second)];
     a.delayed.clear();
-    for (const ms of [2000, 2000, 4000]) await advance(ms);
+    for (const ms of [2000, 4000, 8000]) await advance(ms);
     expect(listStatuses(...calls)).to.equal('OK,KV_UNAVAILABLE');
   });
 
@@ -254,7 +265,7 @@ describe('the lock service', () => {
     });
     const control = new TestControl({ rights });
     const logIn = (user: string): void => {
-      a.access = new Caller(control, () => undefined).access(`Bearer ${tokenOf(user)}`);
+      a.access = new Caller(control, () => undefined).access(tokenOf(user));
     };
     const sendAll = async (request: LockRequest): Promise<string> =>
       listStatuses(

@@ -20,13 +20,18 @@ const readStatus = (call: Promise<unknown>): Promise<string> =>
   );
 
 describe('the lock RPCs', function () {
-  this.timeout(180_000);
+  this.timeout(300_000);
   const network = new LoopbackNetwork();
   const channels = new Map<number, Client>();
   let running: RunningCluster;
 
   before(async () => {
-    running = await startCluster({ network, redis: true, hasDefaultTimers: true });
+    running = await startCluster({
+      network,
+      redis: true,
+      hasDefaultTimers: true,
+      flags: { 'redis-flush': 'true' },
+    });
   });
   afterEach(() => {
     for (const channel of channels.values()) channel.close();
@@ -57,6 +62,14 @@ describe('the lock RPCs', function () {
     });
   }
 
+  /** Repeats Lock whenever its wait reaches the deadline, as kv.proto tells callers to. */
+  function waitForLock(node: number, request: LockRequest): Promise<LockReply> {
+    return call(node, rpc.lock, request).catch((error: ServiceError) => {
+      if (error.code !== status.DEADLINE_EXCEEDED) throw error;
+      return waitForLock(node, request);
+    });
+  }
+
   function waitForWaiters(node: number, count: number): Promise<void> {
     const { cluster } = running;
     return cluster.waitFor(`${count} waiters`, 60_000, async () => {
@@ -81,8 +94,8 @@ describe('the lock RPCs', function () {
     const opener = createRequest('crowd');
     const fences = [(await call(node, rpc.lock, opener)).fence];
     const contend = async (): Promise<void> => {
-      const request = { name: 'crowd', id: randomUUID() };
-      fences.push((await call(node, rpc.lock, request)).fence);
+      const request = createRequest('crowd');
+      fences.push((await waitForLock(node, request)).fence);
       await call(node, rpc.unlock, request);
     };
     const contenders = Promise.all(Array.from({ length: 1000 }, contend));
