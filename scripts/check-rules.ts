@@ -8,8 +8,8 @@ import { basename, join } from 'node:path';
 import { projectRoot } from './project-root.js';
 
 const rulesPagePath = 'docs/internals/rules.md';
-const ruleCodePattern = /\b(?:[DR]\d{2,3}|[WLT][1-9])\b/g;
-const ruleDefinitionPattern = /^\| ([DR]\d{2,3}|[WLT][1-9]) \| .+ \| `(.+)` \|$/gm;
+const ruleCodePattern = /\b(?:[DR]\d{2,3}|[KWLT][1-9])\b/g;
+const ruleDefinitionPattern = /^\| ([DR]\d{2,3}|[KWLT][1-9]) \| .+ \| `(.+)` \|$/gm;
 const testTitlePattern = /\b(?:it|describe)\(\s*(['"`])((?:\\.|(?!\1)[\s\S])*?)\1/g;
 
 /** Lists hand-written files only, because recorded data may contain such codes by chance. */

@@ -107,7 +107,10 @@ groups:
           description: Look for a slow disk, a slow network or stalls of the event loop.
 
       - alert: QuorateGrpcErrors
-        expr: rate(quorate_client_requests_total{code!~"OK|CANCELLED"}[5m]) > 1
+        # A held lock and a wait that reaches its deadline are normal results of the lock RPCs.
+        expr: >-
+          rate(quorate_client_requests_total{code!~"OK|CANCELLED"}[5m]) > 1
+          unless quorate_client_requests_total{method=~"Lock|TryLock|GetLeader", code=~"DEADLINE_EXCEEDED|FAILED_PRECONDITION"}
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -69,6 +69,7 @@ import {
 } from '../../src/shard/values/stored-elements.js';
 import { databaseCount } from '../../src/slots/databases.js';
 import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
+import { lockWaitersMax } from '../../src/locks/queue-mirrors.js';
 import { keyWatchersMax } from '../../src/watch/watch-service.js';
 import { formatCode, renderPage, renderTable } from './markdown.js';
 import { jobBudget, oneEntryLimits } from '../../src/config/job-budget.js';
@@ -212,6 +213,7 @@ const transactions: readonly Row[] = [
 ];
 
 const coordination: readonly Row[] = [
+  ['calls that wait for a lock or a leader, per node', count(lockWaitersMax), overloaded],
   ['watches per node', count(keyWatchersMax), overloaded],
   [
     'history from which watches resume, per node',

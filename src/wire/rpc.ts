@@ -15,6 +15,8 @@ export interface RpcOptions<GroupField = string> {
   readonly permission: RpcPermission;
   /** True for a unary RPC of the KV service that can change data. */
   readonly mayWrite?: boolean;
+  /** True for a write that is safe to repeat without a session. */
+  readonly isIdempotent?: boolean;
   /** If true, the node that a caller contacts writes the request to its audit log. */
   readonly audited?: boolean;
   /**
@@ -58,10 +60,10 @@ export const rpc = {
   renew: defineRpc('KV/Renew', { permission: 'keys', mayWrite: true }),
   revoke: defineRpc('KV/Revoke', { permission: 'keys', mayWrite: true }),
   showLease: defineRpc('KV/ShowLease', { permission: 'keys' }),
-  lock: defineRpc('KV/Lock', { permission: 'keys' }),
-  tryLock: defineRpc('KV/TryLock', { permission: 'keys' }),
-  keepLock: defineRpc('KV/KeepLock', { permission: 'keys' }),
-  unlock: defineRpc('KV/Unlock', { permission: 'keys' }),
+  lock: defineRpc('KV/Lock', { permission: 'keys', mayWrite: true, isIdempotent: true }),
+  tryLock: defineRpc('KV/TryLock', { permission: 'keys', mayWrite: true, isIdempotent: true }),
+  keepLock: defineRpc('KV/KeepLock', { permission: 'keys', mayWrite: true, isIdempotent: true }),
+  unlock: defineRpc('KV/Unlock', { permission: 'keys', mayWrite: true, isIdempotent: true }),
   getLeader: defineRpc('KV/GetLeader', { permission: 'keys' }),
 
   watchTopology: defineRpc('Topology/Watch', { permission: 'user' }),

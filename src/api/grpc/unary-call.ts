@@ -300,12 +300,10 @@ export class UnaryCall
    * is unknown, because its handler may still be at work.
    */
   abandon(message: string): void {
-    const mayWrite = this.mayHaveApplied || rpcsByPath.get(this.path)?.mayWrite === true;
-    this.fail(
-      mayWrite
-        ? new KvError(message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' })
-        : new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' }),
-    );
+    const { mayWrite = false, isIdempotent = false } = rpcsByPath.get(this.path) ?? {};
+    const outcome = mayWrite || this.mayHaveApplied ? 'unknown' : 'notApplied';
+    const code = outcome === 'unknown' && !isIdempotent ? 'KV_UNKNOWN_OUTCOME' : 'KV_UNAVAILABLE';
+    this.fail(new KvError(message, { code, outcome }));
   }
 
   evict(error: KvError): void {
