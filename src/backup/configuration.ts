@@ -11,7 +11,10 @@ import { runWorkers } from './parallel.js';
 
 const stringList = z.array(z.string()).readonly();
 
-/** This is a part of the manifest's format, so it must keep accepting what earlier versions wrote. */
+/**
+ * The configuration as a manifest stores it. The schema must keep accepting what earlier versions
+ * wrote.
+ */
 export const configurationSchema = z.object({
   settings: z.record(z.string(), z.number()),
   roles: z.array(
@@ -33,9 +36,15 @@ export type Configuration = z.output<typeof configurationSchema>;
 export type RestoreTarget = Pick<QuorateClient, 'topology' | 'rights' | 'changeCluster'>;
 type Notify = (line: string) => void;
 
-/** These settings describe the new cluster's layout, which the options of the restore determine. */
+/**
+ * These settings are not restored, because the options of the restore determine the new cluster's
+ * layout.
+ */
 const layoutSettings: ReadonlySet<string> = new Set(['replicas', 'shardsMin']);
-/** With the value 0, these settings pause work during maintenance that the new cluster is not part of. */
+/**
+ * These settings are not restored if they are 0. That value pauses work during maintenance of the
+ * old cluster, and must not pause the new one.
+ */
 const pauseSettings: ReadonlySet<string> = new Set(['repairsMax', 'migrationsMax']);
 const concurrentCommands = 8;
 
@@ -47,7 +56,8 @@ export async function restoreSettings(
   const current = new Map(
     (await client.topology()).settings.map((each) => [each.name, each.value]),
   );
-  // The cluster demands after each command that suspectAfterMs is not above downAfterMs.
+  // The order of the changes matters, because the cluster rejects any command that would leave
+  // `suspectAfterMs` above `downAfterMs`.
   const isRaising = (settings['downAfterMs'] ?? 0) > (current.get('downAfterMs') ?? 0);
   const first = isRaising ? 'downAfterMs' : 'suspectAfterMs';
   const changes = Object.entries(settings)
@@ -91,7 +101,10 @@ export async function restoreUsers(
   notify(`restored roles: ${roleDiff.missing.length}, users: ${newUsers.length}`);
 }
 
-/** Restores the tokens of the users who exist, and have no permission that they lack in the backup. */
+/**
+ * Restores the backup's tokens. It skips a token whose user does not exist, or has a permission now
+ * that the user lacks in the backup.
+ */
 export async function restoreTokens(
   client: RestoreTarget,
   { roles, users, tokens }: Configuration,

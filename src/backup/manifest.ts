@@ -57,9 +57,15 @@ const backupSchema = z.object({
   /** The cluster's identity. Versions before 0.4.0 do not write this field, and ignore it. */
   identity: z.string().exactOptional(),
   takenMs: nonNegativeInt,
-  /** When the cut had ended. Like `identity`, this and the next two fields are new in 0.4.0. */
+  /**
+   * The time at which all snapshots were open, in Unix milliseconds. Manifests from before 0.4.0
+   * lack this field and the next three.
+   */
   cutEndMs: nonNegativeInt.exactOptional(),
-  /** How far the rolling verification had got, if `backup run` took this backup (scrub.ts). */
+  /**
+   * The time up to which all packs that were due have been scrubbed (scrub.ts). Only `backup run`
+   * sets it.
+   */
   scrubbedUntilMs: nonNegativeInt.exactOptional(),
   /** The earlier backups in which the rolling verification has found damage so far. */
   damagedBackups: z.array(z.string()).readonly().exactOptional(),

@@ -59,7 +59,8 @@ interface ListedBackup {
 
 /**
  * Deletes old backups of the cluster that wrote the latest one, and the packs that no remaining
- * backup references. It keeps the last `keep` backups, and the last one of `keepDaily` days.
+ * backup references. It keeps the last `keep` backups, and the last backup of each of the last
+ * `keepDaily` days that have one.
  */
 export async function pruneBackups(
   repository: BackupRepository,
@@ -111,7 +112,7 @@ function chooseOldBackups(
 ): readonly ListedBackup[] {
   const own = originals.filter(({ isForeign }) => !isForeign);
   const listRetained = (backups: readonly ListedBackup[]): readonly ListedBackup[] => {
-    // Only days (in UTC) that have a backup count, so an outage expires nothing (D361).
+    // Days (in UTC) without a backup are not counted, so an outage expires no backup (D361).
     const lastByDay = new Map(
       backups.map((backup) => [Math.floor(backup.takenMs / dayMs), backup]),
     );

@@ -13,11 +13,14 @@ import { scrubRepository, type ScrubResult } from './scrub.js';
 import type { WriteOptions, WrittenBackup } from './write-backup.js';
 
 const retryMsMin = 5000;
-/** No pause is longer, so that a repaired location or a changed clock is noticed. */
+/**
+ * The longest pause between rounds. It bounds the time until a repaired repository or a changed
+ * clock is noticed.
+ */
 const pauseMsMax = 15 * 60_000;
 const failureLengthMax = 1000;
 
-/** The cluster, as one round sees it. */
+/** The connection to the cluster that one round uses. */
 export interface ScheduledCluster {
   readonly identity: string | undefined;
   takeBackup(repository: BackupRepository, options: WriteOptions): Promise<WrittenBackup>;
@@ -42,7 +45,10 @@ export class BackupScheduler {
   private readonly options: SchedulerOptions;
   /** The newest backup that is known to be from this cluster. */
   private latest: Pick<Manifest, 'id' | 'takenMs' | 'identity'> | undefined;
-  /** A scrub that no manifest records yet. Keeping it spares the retries from reading the packs again. */
+  /**
+   * The result of the last scrub, until a manifest records it. It is kept so that the retry of a
+   * failed backup does not read the packs again.
+   */
   private scrub: ScrubResult | undefined;
   /** Describes the damage that the last backup has found, or is empty. */
   private damage = '';
@@ -75,7 +81,8 @@ export class BackupScheduler {
   }
 
   private async workAndReport(cluster: ScheduledCluster): Promise<void> {
-    // Backups go on while the metadata group, which receives the reports, has no quorum.
+    // A failed report is only a warning here, so that backups go on while the metadata group, which
+    // receives the reports, has no quorum.
     const tryReport = (failure: string): Promise<void> =>
       this.report(cluster, failure).catch((error: unknown) => {
         this.options.warn(`warning: the cluster did not get the report: ${messageOf(error)}`);
@@ -139,7 +146,10 @@ export class BackupScheduler {
     this.mayPrune = true;
   }
 
-  /** Returns the time until a backup is due. One with a time in the future postpones nothing. */
+  /**
+   * Returns the time until the next backup is due. That is 0 if the latest backup is dated in the
+   * future, which means that a clock was wrong.
+   */
   private computeWaitMs(): number {
     if (this.latest === undefined) return 0;
     const ageMs = this.options.wallMs() - this.latest.takenMs;

@@ -32,7 +32,8 @@ export async function scrubRepository(
     try {
       await readAndVerifyPack(repository.store, sha256);
     } catch (error) {
-      // A new listing tells a bad file from an outage, and from the work of a concurrent prune.
+      // The failure may not mean damage, so the backups are listed again. In an outage the listing
+      // fails too, and after a concurrent prune it lacks the backups that used the pack.
       const { manifests } = await repository.list();
       const affected = backups.filter((name) => manifests.includes(name));
       for (const name of affected) damagedBackups.add(name);

@@ -108,7 +108,10 @@ export async function writeBackup(
   }
 }
 
-/** Listens only until `ended`, because a listener would keep each backup of `backup run` in memory. */
+/**
+ * Rejects with the reason of `signal` when that is aborted. The caller aborts `ended` to remove the
+ * listener, which would otherwise keep every backup of `backup run` in memory.
+ */
 async function rejectOnAbort(
   ended: AbortSignal,
   signal = new AbortController().signal,

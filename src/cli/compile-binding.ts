@@ -17,7 +17,10 @@ import {
 } from '../config/host-platform.js';
 import { messageOf } from '../errors.js';
 
-/** Preprocessing this shows which headers the compiler finds, and their version of RocksDB. */
+/**
+ * C++ source that is only preprocessed. The resulting macros show which headers the compiler finds,
+ * and their version of RocksDB.
+ */
 const probeSource = `
 #if __has_include(<node_api.h>)
 #define QUORATE_HAS_NODE_HEADERS 1
@@ -27,7 +30,10 @@ const probeSource = `
 #endif
 `;
 
-/** This wraps the package's source in an entry point that also exports the version of RocksDB. */
+/**
+ * The C++ source of the binding. It wraps the package's source in an entry point that also exports
+ * the version of RocksDB.
+ */
 const bindingSource = `
 #define NAPI_VERSION 8
 #include <node_api.h>

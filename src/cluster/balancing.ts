@@ -74,8 +74,9 @@ export function getLastManualChangeMs(
 }
 
 /**
- * Returns how much longer a manual change at `changedMs` keeps optional moves away from its shard.
- * While the autopilot is off, the balancer ignores manual changes, as it does in release 0.3.0.
+ * Returns the remaining time of a *hold*: the period after a manual change at `changedMs` in which
+ * optional moves leave the shard alone. There are no holds while the autopilot is off, so that the
+ * balancer behaves as in release 0.3.0.
  */
 export function getHoldLeftMs({ settings }: Topology, changedMs: number, wallMs: number): number {
   if (changedMs === 0 || getAutopilotMode(settings) === 'off') return 0;
@@ -125,7 +126,8 @@ export function nextReplicaMove(
     const candidates = donor.shards
       .filter((shard) => !moving.has(shard.id) && mayMove(shard))
       .map((shard) => ({ shard, replica: placement.describeReplica(shard, from) }));
-    // Unequal zones leave many lighter nodes that can take nothing, so each zone is checked only once.
+    // This set remembers the zones that cannot take any of the donor's replicas. If zones differ in
+    // size, many receivers are in such a zone, and they are then skipped cheaply.
     const closedZones = new Set<string>();
     for (const receiver of lighter) {
       const {

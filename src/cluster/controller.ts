@@ -98,7 +98,10 @@ export class Controller {
     return this.sampler?.figures;
   }
 
-  /** Returns undefined unless this node leads the metadata group of a cluster. */
+  /**
+   * Returns the autopilot's plan and problems, or undefined unless this node leads the metadata
+   * group of an initialized cluster.
+   */
   describeAutopilot(): AutopilotStatus | undefined {
     const { metadata, view } = this.options;
     if (!metadata.isLeader || view.topology.version === 0) return undefined;

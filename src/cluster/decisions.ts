@@ -204,7 +204,10 @@ function findReplacementFailure(
     : undefined;
 }
 
-/** A full node refuses snapshots, so a move to it would never end. An operator's own move keeps waiting. */
+/**
+ * Returns a reason to abort an automatic move if its destination's disk is full. That node refuses
+ * snapshots, so the move would never end. A move that an operator started keeps waiting instead.
+ */
 function findFullDisk(
   { input, topology }: CommandPlan,
   { reason }: OperationRecord,
@@ -236,7 +239,10 @@ function describeReplacementProgress(
  */
 const hostShutdownMsMax = 10_000;
 
-/** The reason `full` applies only to a new replica, which a full disk keeps from ever catching up. */
+/**
+ * The reason why a replica must be replaced. `full` applies only to a new replica, which cannot
+ * catch up because its disk is full.
+ */
 type ReplacementReason = 'lost' | 'full' | 'draining';
 
 interface ReplacementCandidate {

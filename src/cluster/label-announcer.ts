@@ -27,7 +27,10 @@ export interface LabelAnnouncerOptions {
 
 export class LabelAnnouncer {
   readonly close: Cancel;
-  /** One sentence for each option that has no effect. */
+  /**
+   * The warnings about labels or a weight in the options that differ from the topology, and so have
+   * no effect.
+   */
   warnings: readonly string[] = [];
   private readonly options: LabelAnnouncerOptions;
   private isAnnouncing = false;

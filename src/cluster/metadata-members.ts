@@ -112,7 +112,11 @@ class MemberChoice {
       .filter((id) => withDisks.rank(id, { others: [], bytes: 0 }) < Infinity);
   }
 
-  /** Returns the largest size that survives the loss of a zone, or else the largest possible, or 0. */
+  /**
+   * Returns the number of members that the group should have. That is the largest possible size
+   * that survives the loss of a zone, or else the largest possible size. Returns 0 if there are too
+   * few hosts for any.
+   */
   chooseSize(): number {
     const [sizeMax = 0] = metadataGroupSizes;
     const possible = metadataGroupSizes.filter((size) => size <= this.grow(sizeMax).length);
@@ -128,7 +132,10 @@ class MemberChoice {
     return this.extend(this.members, this.candidates, size);
   }
 
-  /** The first members may share a host, so the placement alone may not find enough to keep. */
+  /**
+   * Chooses `size` of the current members to keep. The placement picks at most one on each host, so
+   * other members fill the list if some share a host.
+   */
   shrink(size: number): readonly NodeId[] {
     return [...new Set([...this.extend([], this.members, size), ...this.members])].slice(0, size);
   }

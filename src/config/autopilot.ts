@@ -6,13 +6,13 @@ export const autopilotModes = ['off', 'advise', 'on'] as const;
 export type AutopilotMode = (typeof autopilotModes)[number];
 
 /**
- * The two limits on the used share of a disk, each from 0 to 1. The gap between them keeps a replica
- * that has left a node from returning.
+ * The two limits on disk usage, as fractions from 0 to 1. The gap between them keeps a replica that
+ * has left a node from moving back.
  */
 export interface DiskWatermarks {
-  /** Only a repair or a drain may fill a disk beyond this share. */
+  /** Only a repair or a drain may raise a disk's usage above this fraction. */
   readonly low: number;
-  /** Replicas leave a disk that is filled beyond this share. */
+  /** The autopilot moves replicas off a disk whose usage is above this fraction. */
   readonly high: number;
 }
 

@@ -31,14 +31,23 @@ export interface HostPlatform {
   readonly isBindingCompiled: boolean;
 }
 
-/** The loader of the package "rocksdb" prefers a binding at this path to its prebuilt ones. */
+/**
+ * The path of the compiled binding within the package "rocksdb", whose loader prefers it to the
+ * prebuilt ones.
+ */
 export const compiledBindingPath = 'build/Release/system-rocksdb.node';
-/** Where no prebuilt binding loads, the package's install script fails, and npm then removes it. */
+/**
+ * The advice for a missing package "rocksdb". If no prebuilt binding loads, the package's install
+ * script fails, and npm then removes the package.
+ */
 export const reinstallRemedy = 'install Quorate again with --include=optional --ignore-scripts';
 
 /** The version of RocksDB that the package includes. */
 const bundledVersion = '9.7.4';
-/** These releases read each other's files. Run `npm run test:arm64` with another before adding it. */
+/**
+ * The releases of RocksDB that are known to read each other's files. Before adding one, run `npm
+ * run test:arm64` with it.
+ */
 const testedReleases = ['9.7', '9.10'];
 const glibcMin = '2.34';
 /** RHEL 9 has the required glibc, but the binding also needs the libstdc++ of GCC 12. */
@@ -82,7 +91,10 @@ export function readRocksDbVersion(): string {
   return binding.rocksdbVersion ?? bundledVersion;
 }
 
-/** Rejects an untested version of RocksDB, because it may write files that the others cannot read (D357). */
+/**
+ * Returns an error message for an untested version of RocksDB, which may write files that the
+ * tested ones cannot read (D357).
+ */
 export function findVersionProblem(version: string): string | undefined {
   if (testedReleases.some((release) => version.startsWith(`${release}.`))) return undefined;
   return `this system has RocksDB ${version}, and Quorate accepts only ${testedReleases.join(' and ')}, whose files are known to be compatible: use Debian 13, or the image of Quorate's Dockerfile`;

@@ -53,7 +53,10 @@ export class Actions {
   private readonly outcomes = new LRUCache<string, Promise<ActionResult>>({
     max: rememberedOutcomesMax,
   });
-  /** The slot sizes of recent previews, by digest. Writes change the sizes, but must not outdate a preview. */
+  /**
+   * The slot sizes that recent previews used, by the preview's digest. A confirmed action reuses
+   * them, so that writes since the preview do not change its plan.
+   */
   private readonly measurements = new LRUCache<string, MeasuredSlots>({
     max: rememberedMeasurementsMax,
   });

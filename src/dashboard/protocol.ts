@@ -103,7 +103,7 @@ export interface Overview extends Gathered {
   readonly runningOperations: number;
   /** One sentence that says which failures the cluster survives now. */
   readonly faultTolerance: string;
-  /** A disk that is fuller than this is highlighted. */
+  /** The disk usage, in percent, above which the page highlights a disk. */
   readonly diskPercentMax: number;
   readonly autopilot: Autopilot | null;
 }
@@ -155,7 +155,7 @@ export interface NodeProcess extends Gathered {
   readonly rssBytes: number;
   readonly raftLogBytes: number;
   readonly diskFreeBytes: number;
-  /** This is null if the node's release does not report it. */
+  /** The node's disk usage in percent, or null if its release does not report it. */
   readonly diskUsedPercent: number | null;
   readonly diskFull: boolean;
   /** `off`, `prefer` or `require`. */

@@ -1,7 +1,8 @@
 /**
- * Plans a rebalance by size, for shards whose slots differ too much for equal numbers of them to be
- * equally large. A slot that exceeds a shard's share gets a shard to itself, and the other shards
- * divide the remaining bytes by their weights. The functions are pure.
+ * Plans a rebalance by bytes instead of by numbers of slots, for clusters whose slots differ widely
+ * in size. A shard's *share* is the size that it should have, given its weight. A slot that exceeds
+ * a share gets a shard to itself, and the other shards divide the remaining bytes. The functions
+ * are pure.
  */
 import type { Slot } from '../slots/slot.js';
 import { iterateSlots, type SlotSpan } from '../slots/slot-spans.js';
@@ -31,11 +32,15 @@ interface PlannedShard {
   /** The size that the shard should have. */
   share: number;
   movable: readonly Slot[];
-  /** The slots that leave this shard, by their target. */
+  /** The slots that leave this shard, by the id of the shard that receives them. */
   readonly leaving: Map<number, readonly Slot[]>;
 }
 
-/** `tolerance` is the fraction by which a shard may differ from its share. */
+/**
+ * Returns the slot moves that bring each shard close to its share, and the slots that are larger
+ * than a share. A shard counts as balanced if it differs from its share by at most the fraction
+ * `tolerance`.
+ */
 export function planMovesBySize(
   given: readonly ShardSize[],
   sizes: SlotWeights,

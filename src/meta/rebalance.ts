@@ -115,7 +115,10 @@ export function planRebalance(topology: Topology, options: RebalanceOptions = {}
   return { ...bySize, shares };
 }
 
-/** Returns what each shard gains by the moves, which is negative for a shard that loses. */
+/**
+ * Returns the net amount that each shard gains by the moves, in the unit of `measure`. A loss is
+ * negative.
+ */
 function sumByShard(
   moves: readonly SlotMove[],
   measure: (slots: readonly SlotSpan[]) => number,

@@ -6,7 +6,10 @@ import { metadataGroupId, type ClusterOverview } from './overview.js';
 
 export interface AutopilotSummary {
   readonly mode: AutopilotMode;
-  /** This is null if the metadata group has no leader, or its leader runs an earlier release. */
+  /**
+   * The autopilot's next action. It is null if the metadata group has no leader, or its leader runs
+   * an earlier release.
+   */
   readonly plan: Omit<AutopilotStatus, 'problems'> | null;
   /** The running actions and the last ones that ended, newest first. */
   readonly recent: readonly OperationInfo[];
@@ -14,7 +17,10 @@ export interface AutopilotSummary {
 
 const endedActionsMax = 5;
 
-/** Returns null if the topology comes from a node whose release has no autopilot. */
+/**
+ * Returns the autopilot's mode, plan and recent actions, or null if the topology comes from a node
+ * whose release has no autopilot.
+ */
 export function summarizeAutopilot(overview: ClusterOverview): AutopilotSummary | null {
   const mode = findMode(overview.topology);
   if (mode === undefined) return null;
@@ -45,7 +51,10 @@ export function describePlan({ plan }: AutopilotSummary): readonly (readonly [st
   return lines.filter(([, text]) => text !== '');
 }
 
-/** Only the current leader's report counts, because a deposed leader may still send one. */
+/**
+ * Returns the autopilot's status from the current metadata leader. Other replies are ignored,
+ * because a deposed leader may still send a stale status.
+ */
 export function findAutopilotStatus({
   nodes,
   groups,
@@ -55,8 +64,9 @@ export function findAutopilotStatus({
 }
 
 /**
- * Returns a setting that a warning compares the cluster with. There is none until the cluster level
- * allows the operator to change it.
+ * Returns the value of a setting that the cluster is expected to meet. Returns undefined while the
+ * cluster level is too low to change the setting, so that operators get no warning that they cannot
+ * turn off.
  */
 export function findTarget(
   topology: TopologyReply,
@@ -65,7 +75,10 @@ export function findTarget(
   return canEnableAutopilot(topology) ? findSetting(topology, name) : undefined;
 }
 
-/** Returns the remedy for a problem that the autopilot can solve by a task, such as 'move replicas'. */
+/**
+ * Returns the advice for a problem that the autopilot can solve: to wait for it, or to turn it on.
+ * `task` says what it would do, such as 'move replicas'.
+ */
 export function suggestAutopilot(topology: TopologyReply, task: string): string {
   if (findMode(topology) === 'on')
     return `Wait for the autopilot to ${task}. Its status says what it does next, or what it waits for.`;

@@ -21,7 +21,10 @@ function findBackupStatus({ nodes, groups }: Replies): BackupStatus | undefined 
   return source?.reply?.backups ?? undefined;
 }
 
-/** Returns at most one problem, even if a failure has also caused a missed backup. */
+/**
+ * Reports failing or missed backups. It returns at most one problem, even if a failure has also
+ * caused a missed backup.
+ */
 export function listBackupProblems(replies: Replies): BackupProblem[] {
   const status = findBackupStatus(replies);
   if (status === undefined) return [];

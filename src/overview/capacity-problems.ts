@@ -20,10 +20,16 @@ interface CapacityProblem {
   readonly remedy: string;
 }
 
-/** A zone is too small below this share of the next larger one: one disk against two, but not two against three. */
+/**
+ * The smallest zone is reported if its capacity is below this fraction of the next larger zone's.
+ * With equal disks, one against two is reported, but two against three is not.
+ */
 const zoneCapacityShareMin = 0.6;
 
-/** Returns at most one problem, because a small zone causes full disks. */
+/**
+ * Reports disks that are filling up, or else a zone with too little capacity. It never reports
+ * both, because the small zone is often why the disks fill up.
+ */
 export function listCapacityProblems(overview: ClusterOverview): CapacityProblem[] {
   const percentMax = findTarget(overview.topology, 'diskPercentMax') ?? 100;
   if (percentMax === 100) return [];
@@ -77,8 +83,8 @@ function nameNodes(nodes: readonly NodeStatus[]): string {
 }
 
 /**
- * Returns the ids of the sources that have a replica which another node has room for. As in the
- * autopilot's moves, the shard must keep its number of hosts and zones.
+ * Returns the ids of the nodes in `sources` that could move a replica to a node with enough disk
+ * space. As in the autopilot's moves, the shard must keep its number of hosts and zones.
  */
 function findRelievableNodes(
   { nodes, groups }: ClusterOverview,
@@ -108,7 +114,10 @@ function hasRoom(target: NodeStatus, bytes: number, usageMax: number): boolean {
   return isUp(target) && usage <= usageMax && diskFreeBytes - bytes >= 2 * diskReserveBytes;
 }
 
-/** With as many zones as replicas, each zone holds all data, so the smallest one limits the cluster. */
+/**
+ * Reports a zone with much less disk capacity than the others, if there are as many zones as
+ * replicas. Each zone then holds all data, so the smallest one limits the cluster.
+ */
 function findSmallZone({ topology, nodes }: ClusterOverview): CapacityProblem | undefined {
   const staying = listStayingNodes(nodes);
   if (!staying.every((each) => hasZone(each) && each.reply?.diskSizeBytes && !each.reply.diskFull))

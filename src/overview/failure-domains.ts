@@ -35,7 +35,7 @@ export function listStayingNodes(nodes: readonly NodeStatus[]): readonly NodeSta
   return nodes.filter(({ node }) => node.state !== 'draining');
 }
 
-/** The division of some nodes into one kind of failure domain. */
+/** Groups nodes by one kind of failure domain, such as their zone. */
 export class FailureDomains {
   readonly count: number;
   private readonly domainByNode: ReadonlyMap<number, string>;

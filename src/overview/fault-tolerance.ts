@@ -17,12 +17,15 @@ import type { ClusterOverview, GroupOverview } from './overview.js';
 interface ToleratedFailures {
   readonly nodes: number;
   readonly hosts: number;
-  /** This is null if no node has a zone label. */
+  /** The number of zones that may fail, or null if no node has a zone label. */
   readonly zones: number | null;
 }
 
 export interface FaultTolerance extends ToleratedFailures {
-  /** One sentence, with commands in backticks. */
+  /**
+   * A sentence for operators that says which failures the cluster survives. Commands in it are
+   * enclosed in backticks.
+   */
   readonly text: string;
 }
 
@@ -55,7 +58,10 @@ function countSpareVoters({ leader, availableNodes }: GroupOverview): number {
   return availableNodes.length - majority;
 }
 
-/** In the worst case, the domains with the most voters fail first. */
+/**
+ * Counts the failure domains that a group can lose and still have a majority. It assumes the worst
+ * case, in which those with the most voters fail first.
+ */
 function countToleratedByGroup(group: GroupOverview, domains: FailureDomains): number {
   let spare = countSpareVoters(group);
   let tolerated = 0;

@@ -1,6 +1,7 @@
 /**
- * Finds weaknesses in the number of replicas and in their spread over zones. Each is reported once for
- * the whole cluster. Nodes that are down cause none of them, because those are problems of their own.
+ * Finds weaknesses in the number of replicas and in their spread over zones. Each is reported once
+ * for the whole cluster. A node that is down causes no such report, because it is reported
+ * separately.
  */
 import { findTarget, suggestAutopilot } from './autopilot.js';
 import {
@@ -20,7 +21,7 @@ interface PlacementProblem {
   readonly remedy: string;
 }
 
-/** A group with fewer replicas survives no failure, wherever they are. */
+/** The fewest replicas with which a group can survive a failure. */
 const redundantReplicasMin = 3;
 
 export function listPlacementProblems(overview: ClusterOverview): PlacementProblem[] {
@@ -45,7 +46,10 @@ function findLowReplication({ topology, nodes }: ClusterOverview): PlacementProb
   };
 }
 
-/** Returns only the first problem, because each one can cause those after it. */
+/**
+ * Checks for missing zone labels, too few zones, and groups with a majority in one zone. It returns
+ * only the first problem, because each one can cause those after it.
+ */
 function findZoneProblem(overview: ClusterOverview): PlacementProblem | undefined {
   if (!listStayingNodes(overview.nodes).some(hasZone)) return undefined;
   return findMissingLabels(overview) ?? findTooFewZones(overview) ?? findZoneMajorities(overview);
@@ -68,7 +72,10 @@ function countMinority(replicas: number): number {
   return Math.floor((replicas - 1) / 2);
 }
 
-/** Returns the fewest zones among which none needs more than a minority. Three suffice for five replicas. */
+/**
+ * Returns the number of zones that a group needs to survive the loss of any one of them. For
+ * example, five replicas need three zones.
+ */
 function countZonesNeeded(replicas: number): number {
   return Math.ceil(replicas / countMinority(replicas));
 }

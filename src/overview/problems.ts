@@ -148,7 +148,8 @@ function convertAutopilotProblem({ kind, subject: id, text, remedy }: AutopilotP
     return { ...classify(kind), subject: { kind: 'node', id }, text, remedy };
   if (kind === 'slot_too_large')
     return { ...classify(kind), subject: { kind: 'group', id }, text, remedy };
-  // The leader runs a later release, which knows more kinds.
+  // An unknown kind of problem comes from a leader with a later release, and is shown as a general
+  // warning.
   return { ...classify('autopilot_warning'), subject: { kind: 'cluster' }, text, remedy };
 }
 

@@ -8,7 +8,10 @@ export function findDiskUsage(reply: StatusReply | undefined, addedBytes = 0): n
   return (reply.diskSizeBytes - reply.diskFreeBytes + addedBytes) / reply.diskSizeBytes;
 }
 
-/** Rounds up like `df`, so that a disk above a limit never appears to be at the limit. */
+/**
+ * Returns a node's disk usage in percent. It rounds up like `df`, so that a disk above a limit
+ * never appears to be at the limit.
+ */
 export function findDiskPercent(reply: StatusReply | undefined): number | undefined {
   if (!reply?.diskSizeBytes) return undefined;
   return Math.ceil((100 * (reply.diskSizeBytes - reply.diskFreeBytes)) / reply.diskSizeBytes);

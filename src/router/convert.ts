@@ -48,7 +48,11 @@ export const leaseTtlMsMax = 86_400_000;
 /** A put may rewrite all members of its lease, and a migration must send a change in one piece. */
 export const leasesPerTransactionMax = 4;
 
-/** `remedy` names the server option that sets the limit, or says how to stay within it. */
+/**
+ * Creates the KV_TOO_LARGE error for a size that exceeds its limit. The optional `remedy` is
+ * appended to the message, and names the server option that sets the limit or says how to stay
+ * within it.
+ */
 export function overLimitError(
   what: string,
   size: number,

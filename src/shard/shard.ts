@@ -321,9 +321,9 @@ export class Shard {
   }
 
   /**
-   * A flush empties some slots key by key, so a commit on several keys could move data to a key that
-   * the flush has already passed. Such a commit is dropped as a conflict, and its jobs run again after
-   * the flush (D292).
+   * Drops a commit on several keys as a conflict while a flush is running, so that its jobs run
+   * again after the flush (D292). A flush empties some slots key by key, so the commit could move
+   * data to a key that the flush has already passed.
    */
   private deferIfFenced({
     readSet,

@@ -10,11 +10,17 @@ import { iterateSlots, slotsToSpans, splitSlotsEvenly, type SlotSpan } from './s
 /** A weight for each slot. A missing slot weighs 0. */
 export type SlotWeights = ReadonlyMap<number, number>;
 
-/** A slot is heavy if it takes more than this share of a budget. */
+/** `pickSlots` treats a slot as heavy if it takes more than this fraction of the budget. */
 const heavyShare = 0.05;
-/** Equal numbers of slots count as equal in size if they differ by at most this share. */
+/**
+ * A division into equal numbers of slots is accepted if each part is within this fraction of its
+ * target size.
+ */
 export const sizeTolerance = 0.1;
-/** A smaller difference says nothing about how the data will grow. */
+/**
+ * Size differences up to this many bytes are ignored, because they say nothing about how the data
+ * will grow.
+ */
 export const negligibleBytes = 128 * KiB;
 
 export function sumWeights(slots: Iterable<number>, weights: SlotWeights): number {
@@ -32,9 +38,9 @@ export function toSortedSpans(slots: readonly Slot[]): readonly SlotSpan[] {
 }
 
 /**
- * Picks slots that fill the budget without exceeding it: first the heavy ones that fit, heaviest
- * first, and then the light ones from the end of the list, so that they form few ranges.
- * Up to `count` slots are picked even if they weigh little or nothing.
+ * Picks slots whose total weight comes close to `budget` without exceeding it. It first takes the
+ * heavy slots that fit, heaviest first, and then light ones from the end of the list, so that they
+ * form few ranges. Up to `count` slots are picked even if they weigh little or nothing.
  */
 export function pickSlots(
   slots: readonly Slot[],
@@ -63,9 +69,10 @@ export function pickSlots(
 }
 
 /**
- * Divides at least `parts` slots into that many parts of similar size, and returns all but the part
- * that stays. Equal numbers of slots are preferred, because they also grow equally. Otherwise the
- * largest slot stays, so that it is not copied.
+ * Divides a shard's slots into `parts` parts of similar size for a split, and returns the parts
+ * that move to other shards. There must be at least `parts` slots. Equal numbers of slots are
+ * preferred, because they also grow equally. Otherwise the largest slot stays, so that it is not
+ * copied.
  */
 export function divideSlots(
   spans: readonly SlotSpan[],

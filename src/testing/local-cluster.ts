@@ -38,7 +38,10 @@ export const defaultServerEntryPoint = join(
 );
 /** These variables configure the CLI in the user's shell. Nodes must not read them as server options. */
 const clearedCliVariables = { QUORATE_TLS: undefined, QUORATE_TLS_NAME: undefined };
-/** A local cluster keeps the layout that was asked for, however full the disk that its nodes share. */
+/**
+ * These settings make a local cluster keep the layout that was asked for, even if the disk that its
+ * nodes share is nearly full.
+ */
 const fixedLayout = [
   { name: 'autopilot', value: autopilotModes.indexOf('off') },
   { name: 'diskPercentMax', value: 100 },

@@ -33,7 +33,7 @@ export interface RetryEnvironment {
   warn(line: string): void;
 }
 
-/** Returns the real clock and timer. After `signal`, a failed request is not retried. */
+/** Returns the real clock and timer. Once `signal` is aborted, a failed request is not retried. */
 export function createRetryEnvironment(signal?: AbortSignal): RetryEnvironment {
   return {
     monotonicMs: () => performance.now(),

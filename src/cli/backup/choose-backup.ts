@@ -5,13 +5,20 @@ import { findBackupBefore } from '../../backup/point-in-time.js';
 import type { BackupRepository } from '../../backup/repository.js';
 import { formatDuration, UsageError } from '../output.js';
 
-/** The time zone is required, because a wrong guess would select a backup from after the accident. */
+/**
+ * The formats that `--at` accepts. They require a time zone, because a wrong guess could select a
+ * backup that was taken after the data was lost.
+ */
 const timeSchema = z.union([
   z.iso.datetime({ offset: true }),
   z.iso.datetime({ offset: true, precision: z.TimePrecision.Minute }),
 ]);
 
-/** With `at`, prints and returns the gap: the time before `at` whose writes the backup lacks. */
+/**
+ * Reads the manifest of the named backup, or of the last backup before the time `at`. In the second
+ * case it also prints and returns the gap between that backup and `at`, whose writes the backup
+ * lacks.
+ */
 export async function chooseBackup(
   repository: BackupRepository,
   name: string | undefined,

@@ -18,7 +18,10 @@ import {
   type RetentionFlags,
 } from './repository-commands.js';
 
-/** A cut that succeeds within this time, for example after an election, is not reported as a failure. */
+/**
+ * A failed cut (the snapshot of all shards) is retried for this long before it is reported, so that
+ * an election causes no alert.
+ */
 const cutRetryMs = 120_000;
 
 export interface RunFlags extends ClientFlags, RetentionFlags {
@@ -80,7 +83,10 @@ async function connectCluster(
   };
 }
 
-/** A missing directory is not created, because it may belong to a disk that is not mounted. */
+/**
+ * Opens the repository, and rejects if its directory is missing. The directory is not created,
+ * because it may belong to a disk that is not mounted.
+ */
 async function openExistingRepository(
   path: string,
   signal: AbortSignal,

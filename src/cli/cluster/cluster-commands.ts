@@ -199,8 +199,9 @@ function addSettingsCommand(cluster: Command): void {
 }
 
 /**
- * Every setting takes a number, whose range the cluster checks. A setting whose name ends in `Ms` also
- * takes a duration, and a choice takes the name of a value.
+ * Parses the value of a setting. Every setting accepts a number, whose range the cluster checks. A
+ * setting whose name ends in `Ms` also accepts a duration, and an enumerated setting accepts a name
+ * such as 'on'.
  */
 async function parseSettingValue(
   client: QuorateClient,

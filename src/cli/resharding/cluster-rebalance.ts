@@ -26,7 +26,7 @@ import { formatSlotRanges } from '../../overview/slot-list.js';
 
 export interface RebalanceFlags extends ClientFlags {
   readonly weights?: string;
-  /** The percentage by which a shard may differ from its share. */
+  /** The percentage by which a shard may differ from its target size before slots are moved. */
   readonly threshold: string;
   readonly dryRun?: boolean;
   readonly wait?: boolean;

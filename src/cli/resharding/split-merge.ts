@@ -80,7 +80,7 @@ async function warnAboutLargeSlots(
   { shard: shardId, into }: { readonly shard: number; readonly into: number },
 ): Promise<void> {
   const { shards } = await client.topology();
-  // The split itself reports what is wrong with its arguments.
+  // Invalid arguments need no warning, because the cluster will reject the split and say why.
   if (into < 2 || !shards.some((each) => each.shardId === shardId)) return;
   const { slots } = await client.shardFigures({ shardId, withSlots: true });
   for (const warning of listSplitWarnings(toSlotSizes(slots), into)) console.error(warning);

@@ -10,7 +10,10 @@ import type { SlotWeights } from '../../slots/slot-weights.js';
 
 export interface ShardFigures {
   readonly bytes: number;
-  /** The number of hash slots that the shard served, which shows whether the figures are current. */
+  /**
+   * The number of hash slots that the shard served when it was measured. If the slot map has
+   * another number, the figures are stale.
+   */
   readonly slotCount: number;
 }
 
@@ -20,24 +23,36 @@ export interface ClusterFigures extends SpaceFigures {
   readonly shards: ReadonlyMap<number, ShardFigures>;
   /** The size of each slot of the shards that `listShardsNeedingSlots` has named, by shard id. */
   readonly slotSizes: ReadonlyMap<number, SlotWeights>;
-  /** The time for which no node has been busy. */
+  /**
+   * The time since a node was last busy, as sampler.ts defines it. Merges wait until it reaches the
+   * setting `mergeAfterMs`.
+   */
   readonly calmMs: number;
   /** The nodes that keep disconnecting and returning. */
   readonly flappingNodes: readonly number[];
 }
 
-/** Returns true if a node is known to be below its reserve, where it refuses snapshots. */
+/**
+ * Returns true if a node's free disk space is known to be below its reserve. Such a node refuses
+ * snapshots.
+ */
 export function isDiskFull(figures: ClusterFigures | undefined, node: number): boolean {
   const disk = figures?.nodes.get(node);
   return disk !== undefined && disk.freeBytes < disk.reserveBytes;
 }
 
 export interface WaitingTimes {
-  /** How long all nodes must be up, and how long a disk may take to reclaim space: 10 minutes. */
+  /**
+   * The time that all nodes must be up before an optional move, which is also the time that a disk
+   * gets to reclaim space. The default is 10 minutes.
+   */
   readonly stableMs: number;
-  /** The window of the moving average of a node's load: 30 minutes. */
+  /** The window of the moving average of a node's load. The default is 30 minutes. */
   readonly averageMs: number;
-  /** The pause after a failed action, and the window in which flapping is counted: an hour. */
+  /**
+   * The pause after a failed action, which is also the window in which a node's reconnections are
+   * counted. The default is an hour.
+   */
   readonly backoffMs: number;
 }
 

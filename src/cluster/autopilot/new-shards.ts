@@ -1,7 +1,7 @@
 /**
- * Completes the commands that create shards with the nodes and slots of those shards. The proposer
- * does this, because `apply` cannot see figures. A command that `apply` will reject is left as it is,
- * so that the operator gets that rejection's message.
+ * Chooses the nodes and slots of new shards, and adds them to the commands that create those
+ * shards. The proposer does this, because `apply` has no access to disk and shard sizes. An invalid
+ * command is left unchanged, so that `apply` rejects it with its usual message.
  */
 import { autopilotModes } from '../../config/autopilot.js';
 import { hasFeature } from '../../config/level.js';
@@ -12,7 +12,10 @@ import { emptyTopology, type Topology } from '../../meta/topology/topology.js';
 import { listShardSpans } from '../../slots/slot-map.js';
 import { divideSlots, type SlotWeights } from '../../slots/slot-weights.js';
 
-/** Spreads the first shards over the zones, and turns the autopilot on unless the command says otherwise. */
+/**
+ * Adds a placement and default settings to an `init` command. The placement spreads the first
+ * shards over the zones, and the defaults turn the autopilot on.
+ */
 export function completeInit(command: CommandOf<'init'>): CommandOf<'init'> {
   const { topology, result } = applyCommand(emptyTopology, { command });
   if (result.kind === 'refused') return command;
@@ -30,8 +33,8 @@ export function completeInit(command: CommandOf<'init'>): CommandOf<'init'> {
 }
 
 /**
- * Chooses the nodes of new shards. If too few disks have room, the operator's command still stands,
- * and a node that really is full refuses the data.
+ * Adds the nodes of the new shards to a command. A lack of disk space does not fail the command,
+ * because an operator asked for it, and a node that really is full refuses the data.
  */
 export function placeNewShards<C extends CommandOf<'createShard' | 'splitShard'>>(
   topology: Topology,
@@ -52,7 +55,10 @@ export function placeNewShards<C extends CommandOf<'createShard' | 'splitShard'>
     : placeNewShards(topology, command, undefined);
 }
 
-/** Returns true for a valid split that names no slots, at a cluster level at which it can. */
+/**
+ * Returns true if the proposer must choose the slots (`shares`) of the command's new shards. That
+ * applies to a valid split without `shares`, once the cluster level supports that field.
+ */
 export function needsShares(
   topology: Topology,
   command: MetaCommand,
@@ -65,7 +71,10 @@ export function needsShares(
   );
 }
 
-/** Gives a split the slots that divide the shard's bytes equally. Other commands stay as they are. */
+/**
+ * Adds `shares` to a split command, so that the resulting shards hold about equal numbers of bytes.
+ * Other commands are returned unchanged.
+ */
 export function withShares(
   topology: Topology,
   command: MetaCommand,

@@ -1,8 +1,9 @@
 /**
- * The autopilot chooses the cluster's next optional action: everything but repairs and drains. The
- * first rule that has an action ready wins. The controller starts that action, and the status shows
- * it. The plan is a pure function of the topology and the figures, which include the time. With
- * constant figures it reaches a fixed point.
+ * The autopilot chooses the cluster's next optional action, which is any change other than a repair
+ * or a drain. It tries its rules in order, and takes the first action that is ready. The controller
+ * starts that action, and the status shows it. The plan is a pure function of the topology and the
+ * figures (figures.ts), which include the time. If the figures stay the same, the actions come to
+ * an end.
  */
 import type { AutopilotProblem, AutopilotStatus } from '../../../proto/messages.js';
 import { hasFeature } from '../../config/level.js';
@@ -40,11 +41,22 @@ import {
 
 interface Rule {
   readonly listActions: (input: RuleInput) => Iterable<Action>;
-  /** The manual changes that the rule could undo. Rules for slots also wait until nothing else runs. */
+  /**
+   * The kinds of manual changes that the rule's actions could revert. After an operator has made
+   * such a change, the shard is *held*: the rule leaves it alone for `manualHoldMs`. A rule that
+   * lists `slotsMs` moves slots, and also waits until no operation, migration or pin is in
+   * progress.
+   */
   readonly undoes: readonly (keyof ManualChanges)[];
-  /** True if the rule prevents an outage, and so overrides a recent manual change if nothing else helps. */
+  /**
+   * True if the rule may act on a held shard when it finds no action on any other, because it
+   * prevents an outage.
+   */
   readonly overridesHolds?: true;
-  /** True for the balancer, which acts whatever the setting `autopilot` is. */
+  /**
+   * True if the rule belongs to the balancer, which acts even while the setting `autopilot` is not
+   * 'on'.
+   */
   readonly isBalancer?: true;
   /** True if the rule adds redundancy, and therefore does not wait for `spreadAfterMs`. */
   readonly isUrgent?: true;
@@ -65,13 +77,19 @@ const rules: readonly Rule[] = [
 /** The next action, or what the autopilot needs before it can choose one. */
 export type Plan = Action | { readonly kind: 'idle'; readonly waitingFor: string };
 
-/** The controller asks every second, but the topology and the figures change far less often. */
+/**
+ * Caches the last plan for each topology. The controller asks for a plan every second, but the
+ * topology and the figures change far less often.
+ */
 const planCache = new WeakMap<
   Topology,
   { readonly figures: ClusterFigures; readonly plan: Plan }
 >();
 
-/** Waiting times are compared with the time of the figures, so they end up to one sample late. */
+/**
+ * Returns the next action, or what the autopilot is waiting for. The current time is taken from the
+ * figures, so a wait can end up to one sampling interval late.
+ */
 export function planNextAction(topology: Topology, figures: ClusterFigures | undefined): Plan {
   if (figures === undefined)
     return { kind: 'idle', waitingFor: findBalancingObstacle(topology) ?? 'the first figures' };
@@ -87,8 +105,9 @@ export function planNextAction(topology: Topology, figures: ClusterFigures | und
 }
 
 /**
- * Yields the best action of each rule, in the order of the rules. Actions whose own rule makes them
- * wait come last, because a lack of hosts or disks may last, and would hide all other advice.
+ * Yields the best action of each rule, in the order of the rules. Actions that their own rule
+ * reports as waiting come last. They may wait indefinitely, for example for more hosts, and would
+ * hide all other actions from the status.
  */
 function* listActions(cluster: MeasuredCluster): Generator<Action> {
   const { topology, figures } = cluster;
@@ -114,7 +133,10 @@ function* listActions(cluster: MeasuredCluster): Generator<Action> {
   yield* blocked;
 }
 
-/** Makes an action wait if it may not start yet, and says if it overrides a manual change. */
+/**
+ * Returns the action, as a waiting one if it may not start yet. If it overrides a manual change,
+ * that is added to its reason.
+ */
 function addConditions(cluster: MeasuredCluster, rule: Rule, action: Action): Action {
   const { topology, figures } = cluster;
   const getChangedMs = (shard?: ShardRecord): number => getLastManualChangeMs(shard, rule.undoes);
@@ -180,7 +202,10 @@ function findOpenWork(topology: Topology): string | undefined {
   return pin && `pin ${pin.slot} to finish ${pin.state}`;
 }
 
-/** Below cluster level 6, only the balancer acts, and its reasons cannot be recorded. */
+/**
+ * Converts an action to a metadata command that also records its reason. Below cluster level 6,
+ * which cannot store reasons, it returns the plain change.
+ */
 export function toCommand(
   { level }: Topology,
   { what, reason, createChange }: ReadyAction,
@@ -192,7 +217,7 @@ export function toCommand(
     : change;
 }
 
-/** Lists the shards of which the rules need the figures of each slot. */
+/** Lists the shards whose slot sizes the sampler must fetch, because a rule may split them. */
 export function listShardsNeedingSlots(cluster: MeasuredCluster): readonly ShardRecord[] {
   if (getAutopilotMode(cluster.topology.settings) === 'off') return [];
   return [...new Set(listSplitCandidates(cluster))];

@@ -1,7 +1,8 @@
 /**
- * The autopilot's rules for replicas and leaders. No rule undoes an earlier one: a move for space
- * keeps the spread over zones, and a move for equal counts also stays below the low watermark, while
- * only the high one causes a move. The functions are pure.
+ * The autopilot's rules for replicas and leaders. No rule undoes the work of an earlier one. A move
+ * that frees disk space keeps the shard's spread over the zones. A move that balances replica
+ * counts does so too, and leaves the receiving disk below the low watermark, whereas replicas leave
+ * a disk only above the high watermark. The functions are pure.
  */
 import type { NodeId } from '../../../raft/index.js';
 import { Placement } from '../../meta/topology/placement.js';
@@ -28,8 +29,9 @@ import {
 } from './rule.js';
 
 /**
- * Raises shards to the setting `replicas`, or else to the largest odd number that there are hosts for.
- * An even number survives no more failures than the one below it, and has more that can fail.
+ * Adds replicas to shards that have fewer than the setting `replicas`. With too few hosts, it stops
+ * at the largest possible odd number, because one more replica would not let the shard survive more
+ * failures.
  */
 export function* addReplicas(input: RuleInput): Generator<Action> {
   const { topology, figures, placement } = input;
@@ -101,7 +103,10 @@ export function* spreadOverZones(input: RuleInput): Generator<Action> {
     }
 }
 
-/** Moves the largest replica that fits elsewhere off the fullest disk above the high watermark. */
+/**
+ * Moves replicas off the disks that are above the high watermark. It starts with the fullest disk,
+ * and with the largest replica that fits on another node.
+ */
 export function* relieveDisks(input: RuleInput): Generator<Action> {
   const { topology, figures, placement } = input;
   const getBytes = (shard: number): number => figures.shards.get(shard)?.bytes ?? 0;

@@ -19,24 +19,27 @@ export interface RuleInput extends MeasuredCluster {
 }
 
 interface ActionDescription {
-  /** What happens, such as 'split shard 3'. */
+  /** The description of the action for operators, such as 'split shard 3'. */
   readonly what: string;
-  /** Why it happens, with the figures. */
+  /** The reason for the action, including the measurements that led to it. */
   readonly reason: string;
-  /** The shards of which the action may override a manual change. */
+  /** The shards that are checked for manual changes, which the action could revert. */
   readonly shards: readonly ShardRecord[];
 }
 
 export interface ReadyAction extends ActionDescription {
   readonly kind: 'ready';
-  /** The group whose members change. It must first have finished its previous change. */
+  /**
+   * The Raft group whose membership the action changes. The action starts only after the group's
+   * previous membership change has finished.
+   */
   readonly group?: GroupId;
   readonly createChange: (nowMs: number) => CommandOf<'automaticChange'>['change'];
 }
 
 export interface WaitingAction extends ActionDescription {
   readonly kind: 'waiting';
-  /** What must happen first, as words that follow 'waits for'. */
+  /** The condition that delays the action. The text completes the phrase 'waits for'. */
   readonly waitingFor: string;
 }
 
@@ -59,8 +62,9 @@ export function describeMissingRoom({ watermarks }: Placement): string {
 }
 
 /**
- * Returns true if a shard has a single replica, and is to get more. Its data then stays on its host,
- * because spreading it would only add disks whose loss destroys data.
+ * Returns true if a shard has a single replica, and the autopilot is going to add more. Until then
+ * the data stays on its host, because spreading unreplicated data only adds disks whose loss
+ * destroys some of it.
  */
 export function awaitsCopies({ settings }: Topology, { replication }: ShardRecord): boolean {
   return (

@@ -27,10 +27,13 @@ import {
 const parallelCallsMax = 16;
 /** A node is busy if its event loop averages more than this utilization. */
 const busyUtilization = 0.7;
-/** A node flaps once it has returned this often within `backoffMs`. */
+/** A node counts as flapping once it has come back up this many times within `backoffMs`. */
 const flappingReturns = 3;
 
-/** Both calls reject with KvError, at the latest after a few seconds. */
+/**
+ * The calls with which the sampler measures nodes and shards. A call that fails, or gets no answer
+ * within a few seconds, rejects with KvError.
+ */
 export interface FigureSource {
   readonly fetchStatus: (node: NodeId) => Promise<StatusReply>;
   readonly fetchSlots: (shard: number) => Promise<ShardFiguresReply>;
@@ -43,7 +46,10 @@ interface NodeLoad {
   readonly utilization: number;
 }
 
-/** A sampler lives as long as its node leads the metadata group. */
+/**
+ * Samples the cluster periodically, and keeps the latest figures. A sampler lives as long as its
+ * node leads the metadata group.
+ */
 export class Sampler {
   figures: ClusterFigures | undefined;
   private problems: AutopilotProblem[] = [];
@@ -73,7 +79,8 @@ export class Sampler {
       if (state === 'up' && times.at(-1) !== stateSinceMs)
         this.upTimes.set(id, [...times.slice(-flappingReturns), stateSinceMs]);
     }
-    // The margin keeps a timer that fires slightly early from doubling a short interval.
+    // A sample is due after 90 % of the interval. Otherwise a tick that comes slightly early would
+    // postpone it to the next tick.
     const isDue =
       this.clock.monotonicMs() - this.sampledAtMs >= 0.9 * getSampleIntervalMs(topology);
     if (!isDue || this.isSampling || topology.version === 0) return;
@@ -116,7 +123,8 @@ export class Sampler {
     for (const [id, { slots }] of await fetchEach(wanted, source.fetchSlots))
       slotSizes.set(id, toSlotSizes(slots));
     this.figures = figures;
-    // While slots move, their figures and the slot map may be from different moments.
+    // The problems are not updated during a migration, because the slot sizes and the slot map may
+    // then disagree.
     if (!topology.migrations.some(({ state }) => state === 'running'))
       this.problems = listAutopilotProblems({ topology, figures });
   }
@@ -124,7 +132,8 @@ export class Sampler {
   private listFlappingNodes(topology: Topology, wallMs: number): readonly NodeId[] {
     const { stableMs, backoffMs } = getWaitingTimes(topology);
     return topology.nodes.flatMap(({ id, state }) => {
-      // The first time may be that of the node's join, so it does not count as a return.
+      // The first entry may be the time at which the node joined, so it does not count as a
+      // reconnection.
       const returns = (this.upTimes.get(id) ?? []).slice(1).filter((ms) => wallMs - ms < backoffMs);
       const isFlapping =
         returns.length >= flappingReturns && returns.some((ms) => wallMs - ms < stableMs);
@@ -133,13 +142,19 @@ export class Sampler {
   }
 }
 
-/** A small cluster is sampled every 5 seconds, and a large one, whose replies are long, once a minute. */
+/**
+ * Returns the time between samples. It grows from 5 seconds to a minute with the size of the
+ * cluster, because large clusters send long replies.
+ */
 export function getSampleIntervalMs(topology: Topology): number {
   const intervalMs = Math.max(5000, 250 * topology.nodes.length, 50 * topology.shards.length);
   return Math.min(intervalMs, 60_000, getWaitingTimes(topology).stableMs);
 }
 
-/** Updates an exponential moving average that starts at 0. */
+/**
+ * Updates the exponential moving average of a node's event loop utilization from its status. The
+ * average starts at 0.
+ */
 function averageLoad(
   before: NodeLoad | undefined,
   reply: StatusReply,
@@ -158,7 +173,10 @@ function averageLoad(
   };
 }
 
-/** A node of an older release reports only its free space, and whether that is below its reserve. */
+/**
+ * Extracts the disk figures from a node's status. A node of an older release reports only its free
+ * space, and whether that is below its reserve.
+ */
 function readDisk(reply: StatusReply): DiskFigures {
   const { diskFreeBytes: freeBytes, diskSizeBytes = 0, diskReserveBytes = 0, diskFull } = reply;
   return {

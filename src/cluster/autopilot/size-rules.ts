@@ -1,8 +1,9 @@
 /**
- * The autopilot's rules for splits and merges. With S as the setting `shardMibMax`, both parts of a
- * split for size get at least S/4, and the result of a merge stays below S/4. Splits raise the number
- * of shards to that of the nodes, and merges lower it only to twice that. So the rules never undo
- * each other (D372). Pins stay where the operator put them. The functions are pure.
+ * The autopilot's rules for splits and merges, which never undo each other (D372). An oversized
+ * shard is split only if both parts get at least a quarter of the setting `shardMibMax`, and shards
+ * are merged only if the result is smaller than that quarter. Splits for idle nodes stop at one
+ * shard per node, and merges stop at two. Pins stay where the operator put them. The functions are
+ * pure.
  */
 import type { AutopilotProblem } from '../../../proto/messages.js';
 import type { NodeId } from '../../../raft/index.js';
@@ -84,7 +85,10 @@ export function* splitLargeShards(input: RuleInput): Generator<Action> {
   }
 }
 
-/** Splits shards until every node can lead one. This would undo a manual merge of any shard. */
+/**
+ * Splits shards until every node can lead one. A hold on any shard stops this rule, because more
+ * shards would revert a manual merge.
+ */
 export function* splitForIdleNodes(input: RuleInput): Generator<Action> {
   const { topology, isHeld } = input;
   const shard = chooseShardForIdleNode(input);
@@ -94,7 +98,10 @@ export function* splitForIdleNodes(input: RuleInput): Generator<Action> {
   yield splitShard(input, shard, half, { reason, shards: topology.shards });
 }
 
-/** Chooses the largest shard among those with enough slots, because a few huge slots divide badly. */
+/**
+ * Chooses the shard to split if there are fewer shards than nodes. It takes the largest one that
+ * has at least the average number of slots, because a few huge slots cannot be divided evenly.
+ */
 function chooseShardForIdleNode(cluster: MeasuredCluster): ShardRecord | undefined {
   const serving = listSmallestFirst(cluster).filter((each) => each.slotCount > 0);
   if (serving.length >= countUpNodes(cluster.topology)) return undefined;
@@ -114,7 +121,10 @@ function chooseHalf({ topology, figures }: MeasuredCluster, { id }: ShardRecord)
   };
 }
 
-/** Reuses a shard without slots if there is one, because a failed split leaves its new shard behind. */
+/**
+ * Returns the action that moves half of `source` to another shard. It prefers an existing shard
+ * without slots to a new one, because a failed split leaves such a shard behind.
+ */
 function splitShard(
   input: RuleInput,
   source: ShardRecord,
@@ -165,11 +175,14 @@ function splitShard(
   return { kind: 'ready', what, ...cause, createChange: (nowMs) => ({ ...split, nowMs }) };
 }
 
-/** Merges the smallest shard into the next smallest that can take it. This would undo a manual split of any shard. */
+/**
+ * Merges the smallest shard into the next smallest that can take its data. A hold on any shard
+ * stops this rule, because fewer shards would revert a manual split.
+ */
 export function* mergeSmallShards(input: RuleInput): Generator<Action> {
   const { topology, figures } = input;
   const { settings, shards } = topology;
-  // Nodes that are down count, because their return must not cause a split.
+  // Nodes that are down are counted too, so that their return does not cause a split.
   const nodeCount = topology.nodes.filter(({ state }) => state !== 'removed').length;
   if (
     shards.length <= Math.max(getSetting(settings, 'shardsMin'), 2 * nodeCount) ||
@@ -238,7 +251,10 @@ function isFree({ topology, isHeld }: RuleInput, shard: ShardRecord): boolean {
   );
 }
 
-/** Returns true if slots of `source` survive as many failures in a shard on these nodes (D371). */
+/**
+ * Returns true if a shard with replicas on `nodes` would survive at least as many failures as
+ * `source`, so that slots may move there (D371).
+ */
 function isAsSafe(
   { topology, placement }: RuleInput,
   source: ShardRecord,

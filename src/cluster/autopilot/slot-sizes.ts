@@ -5,13 +5,16 @@ import { toSlotSizes } from '../../overview/large-slots.js';
 import type { SlotWeights } from '../../slots/slot-weights.js';
 import { fetchEach, type FigureSource } from './sampler.js';
 
-/** No further shard is asked after this time, because the operator's request is waiting. */
+/**
+ * The time limit for measuring. No further shard is asked after it, because the operator's request
+ * is waiting.
+ */
 const measureMsMax = 5000;
 
 export interface MeasuredSlots {
-  /** The size of each slot, or no size at all if a shard has not answered. */
+  /** The size of each slot in bytes. The map is empty if any shard has not answered. */
   readonly sizes: SlotWeights;
-  /** Says so if a shard has not answered. */
+  /** Contains a warning for the operator if a shard has not answered. */
   readonly warnings: readonly string[];
 }
 

@@ -5,8 +5,9 @@ import { changed, unchanged, type CommandEffect } from './effect.js';
 import type { CommandOf } from './schema.js';
 
 /**
- * Only a new backup restarts the wait for the next one. Otherwise a process that keeps restarting
- * without ever completing a backup would go unnoticed (D360).
+ * Stores a report in the topology, or ends the schedule if its interval is 0. Only a new backup
+ * restarts the wait for the next one. Otherwise a process that keeps restarting without ever
+ * completing a backup would go unnoticed (D360).
  */
 export function applyRecordBackup(
   topology: Topology,

@@ -27,7 +27,8 @@ export function recordManualChange(
   const shards = after.shards.map((shard) => {
     const isNew = shard.id >= before.next.shard;
     const isChanged = !isNew && !untouched.has(shard);
-    // The operator may choose the number of a new shard's replicas, but does not choose their nodes.
+    // A new shard's replicas count as a manual change only if the operator asked for fewer than the
+    // setting `replicas`. Their nodes are never the operator's choice.
     const hasFewReplicas =
       isNew && choosesReplication && shard.replication < getSetting(after.settings, 'replicas');
     const times: Partial<ManualChanges> = {

@@ -103,7 +103,10 @@ export function checkHostAntiAffinity(
   return undefined;
 }
 
-/** Rejects the nodes that a command names for `count` new shards, unless they can hold them. */
+/**
+ * Validates a command's `placement`, which lists the nodes of each of its `count` new shards.
+ * Returns a rejection if those nodes cannot hold the shards.
+ */
 export function checkPlacement(
   topology: Topology,
   placement: readonly (readonly number[])[] | undefined,

@@ -17,7 +17,10 @@ export const backupReportFields = {
 
 export const backupScheduleSchema = z.strictObject({
   ...backupReportFields,
-  /** The cluster's time when it learned of the backup `name`, or of the schedule if there is none. */
+  /**
+   * The start of the wait for the next backup, by the cluster's clock. It is the time at which the
+   * backup `name` was first reported, or that of the first report if there is no backup yet.
+   */
   sinceMs: millisecondsSchema,
 });
 

@@ -63,7 +63,8 @@ function findTransferChain(
   const sources = [...nodes.values()].toSorted(
     (a, b) => leadersPerWeight(b, -0.5) - leadersPerWeight(a, -0.5),
   );
-  // A node that a busier node can reach has no better chain than that one, so it needs no search.
+  // The nodes that a failed search from a busier node has visited are skipped, because a search
+  // from them cannot find a chain either.
   const reached = new Set<LeaderLoad>();
   for (const source of sources) {
     if (reached.has(source)) continue;

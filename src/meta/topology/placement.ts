@@ -32,7 +32,10 @@ export interface DiskFigures {
   readonly replicaBytes: ReadonlyMap<number, number>;
 }
 
-/** The measured disks and shards, by id. An unknown disk has room, and an unknown shard is empty. */
+/**
+ * The measurements of disks, by node id, and of shards, by shard id. A disk without one is assumed
+ * to have room, and a shard without one to be empty.
+ */
 export interface SpaceFigures {
   readonly nodes: ReadonlyMap<number, DiskFigures>;
   readonly shards: ReadonlyMap<number, { readonly bytes: number }>;
@@ -59,7 +62,7 @@ interface NodeLoad extends PlacementLoad {
   readonly zone: string;
 }
 
-/** The totals of the nodes of a host that are up. */
+/** The load of a host, summed over those of its nodes that are up. */
 interface HostLoad extends PlacementLoad {
   readonly nodes: NodeLoad[];
   /** The data that is still to be copied to the host, whose nodes are assumed to share a disk. */
@@ -110,7 +113,10 @@ export class Placement {
     return new Placement(topology, getNodeZone, figures);
   }
 
-  /** Creates the placement of commands that name no nodes. Its choices must never change (D16). */
+  /**
+   * Creates a placement that ignores zones and disks. `apply` uses it for commands that name no
+   * nodes, so its choices must never change (D16).
+   */
   static ignoringZones(topology: Topology): Placement {
     return new Placement(topology, getNodeHost);
   }
@@ -129,7 +135,10 @@ export class Placement {
     return { others, bytes: this.getShardBytes(id) };
   }
 
-  /** Ranks a node by rules 1 to 3. A lower rank is better, and Infinity excludes the node. */
+  /**
+   * Ranks a node for a replica by rules 1 to 3 at the top of this file. A lower rank is better, and
+   * Infinity excludes the node.
+   */
   rank(id: NodeId, { others, bytes }: NewReplica): number {
     const node = this.nodes.get(id);
     if (node?.isUp !== true || !this.keepsReserve(id, bytes)) return Infinity;
@@ -137,13 +146,16 @@ export class Placement {
     return 2 * this.countInZone(id, others) + (this.hasRoom(id, bytes) ? 0 : 1);
   }
 
-  /** Counts the nodes among `others` that are in the zone of a node. */
+  /** Counts the nodes among `others` that are in the same zone as node `id`. */
   countInZone(id: NodeId, others: readonly NodeId[]): number {
     const zone = this.nodes.get(id)?.zone;
     return others.reduce((count, other) => count + Number(this.nodes.get(other)?.zone === zone), 0);
   }
 
-  /** Returns true if a node can take more data, and still passes rule 3 and keeps its reserve. */
+  /**
+   * Returns true if a node's disk can take `bytes` more, and still stay below the low watermark and
+   * keep twice its reserve free.
+   */
   hasRoom(id: NodeId, bytes: number): boolean {
     const sizeBytes = this.figures?.nodes.get(id)?.sizeBytes ?? 0;
     const freeBytesMin = (1 - this.watermarks.low) * sizeBytes;
@@ -155,7 +167,10 @@ export class Placement {
     return this.countInZone(to, others) <= this.countInZone(from, others);
   }
 
-  /** Returns true if a move passes rule 1, and keeps the spread over the zones. */
+  /**
+   * Returns true if node `to` may hold the replica (rule 1), and the move keeps the group's spread
+   * over the zones.
+   */
   isSafeMove(replica: NewReplica, from: NodeId, to: NodeId): boolean {
     return from !== to && this.keepsSpread(replica, from, to) && this.rank(to, replica) < Infinity;
   }
@@ -165,12 +180,18 @@ export class Placement {
     return nodes.length > 0 && nodes.every((id) => 2 * this.countInZone(id, nodes) < nodes.length);
   }
 
-  /** Returns true if an optional move is allowed, which must be safe and pass rule 3 (D371). */
+  /**
+   * Returns true if an optional move is allowed: it must be safe, and leave the receiving disk
+   * below the low watermark (D371).
+   */
   allowsMove(replica: NewReplica, from: NodeId, to: NodeId): boolean {
     return this.isSafeMove(replica, from, to) && this.hasRoom(to, replica.bytes);
   }
 
-  /** Returns the best node for a replica among the eligible ones, without counting the replica. */
+  /**
+   * Returns the best eligible node for a replica. Unlike `placeReplica`, it does not add the
+   * replica to that node's load.
+   */
   chooseNode(
     replica: NewReplica,
     isEligible: (id: NodeId) => boolean = () => true,
@@ -187,7 +208,7 @@ export class Placement {
     return leastLoaded(best.filter((node) => node.host === host))?.id;
   }
 
-  /** Chooses the best node for a replica, and counts the replica there. */
+  /** Chooses the best node for a replica, and adds the replica to that node's load. */
   placeReplica(replica: NewReplica): NodeId | undefined {
     const id = this.chooseNode(replica);
     const node = id === undefined ? undefined : this.nodes.get(id);
@@ -196,8 +217,8 @@ export class Placement {
   }
 
   /**
-   * Chooses the nodes for a new shard, preferred leader first, and counts its replicas. The list is
-   * too short if too few nodes pass rule 1.
+   * Chooses the nodes for a new shard, preferred leader first, and adds the replicas to their load.
+   * It returns fewer than `replication` nodes if too few pass rule 1.
    */
   placeShard(replication: number, bytes = 0): readonly NodeId[] {
     const chosen: NodeId[] = [];
@@ -224,7 +245,7 @@ export class Placement {
     return this.getFreeBytes(id) - bytes >= 2 * (this.figures?.nodes.get(id)?.reserveBytes ?? 0);
   }
 
-  /** Returns the space that will be free once all running moves have ended. */
+  /** Returns a node's free disk space, minus the data that is still to be copied to its host. */
   private getFreeBytes(id: NodeId): number {
     const freeBytes = this.figures?.nodes.get(id)?.freeBytes ?? Infinity;
     return freeBytes - (this.nodes.get(id)?.host.incomingBytes ?? 0);

@@ -13,7 +13,7 @@ interface Setting {
   readonly since?: number;
   /** The description that `quorate cluster settings` prints. */
   readonly meaning: string;
-  /** The names of the values 0, 1 and so on, if the setting is a choice. */
+  /** The names of the values 0, 1 and so on, if the setting is an enumeration. */
   readonly valueNames?: readonly string[];
 }
 

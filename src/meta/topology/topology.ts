@@ -79,21 +79,33 @@ export interface ShardRecord {
    * group's leader reports the actual members.
    */
   readonly generation?: Generation;
-  /** Absent until an operator changes the shard at cluster level 6 or above. */
+  /**
+   * The times of the last manual changes to this shard. The field is absent until an operator
+   * changes the shard at cluster level 6 or above.
+   */
   readonly manual?: ManualChanges;
 }
 
-/** When an operator last changed a shard, in Unix milliseconds, or 0 for never. */
+/**
+ * The times at which an operator last changed a shard, in Unix milliseconds, or 0 for never. The
+ * autopilot uses them to avoid reverting a recent change.
+ */
 export interface ManualChanges {
-  /** The last change of its replicas. */
+  /** The time at which an operator last added, removed or moved a replica of the shard. */
   readonly replicasMs: number;
-  /** The last change of its preferred leader. */
+  /** The time at which an operator last chose the shard's preferred leader. */
   readonly leaderMs: number;
-  /** The last start of a migration from or to it. */
+  /**
+   * The time at which an operator created the shard, or last started a slot migration from or to
+   * it.
+   */
   readonly slotsMs: number;
 }
 
-/** The last four kinds of operations are recorded only if the autopilot starts them. */
+/**
+ * The kinds of operations that the topology records. The last four are recorded only if the
+ * autopilot starts them.
+ */
 export const operationKinds = [
   'replaceReplica',
   'drainNode',
@@ -150,7 +162,10 @@ export interface OperationRecord {
   readonly sinceMs: number;
   /** Why the autopilot or the balancer started the operation. It is absent if neither did. */
   readonly reason?: string;
-  /** The time at which a running operation with a `reason` ended, in Unix milliseconds. */
+  /**
+   * The time at which the operation stopped running, in Unix milliseconds. It is recorded only for
+   * operations that have a `reason`.
+   */
   readonly endedMs?: number;
 }
 

@@ -151,7 +151,8 @@ export class PubSubBroker {
       else if (isMatch === undefined)
         for (const each of topic.subscribers) each.onPatternTooCostly?.();
     }
-    // The budget leaves out the first bytes of the channel, which add up over many patterns.
+    // Matching the first bytes of the channel is not charged to `budget`. That work adds up over
+    // many patterns, so it is counted here.
     this.stepsSinceYield +=
       matchStepsMax - budget.steps + this.topics.pattern.size * channel.length;
     return count;

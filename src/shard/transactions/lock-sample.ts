@@ -4,8 +4,8 @@ import type { LockSample } from '../../observe/lock-gauges.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 
 /**
- * `nowMs` is the shard's current log time. The oldest lock is chosen without the heavy rounds that are
- * making progress.
+ * Summarizes a shard's locks and decision records at its current log time `nowMs`. The search for
+ * the oldest lock skips the heavy rounds that are making progress.
  */
 export function sampleLocks(
   { locks, decisions }: Pick<ShardMachine, 'locks' | 'decisions'>,

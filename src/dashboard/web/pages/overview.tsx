@@ -56,7 +56,10 @@ export function OverviewPage(): JSX.Element {
   );
 }
 
-/** As in `cluster status`, a cluster that has only warnings is healthy. */
+/**
+ * The tone and text of the health notice for the most severe problem. As in `cluster status`, a
+ * cluster that has only warnings is healthy.
+ */
 const healthBySeverity = {
   none: ['good', 'The cluster is healthy.'],
   warning: ['neutral', 'The cluster is healthy, but needs attention.'],

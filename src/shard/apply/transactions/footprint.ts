@@ -24,7 +24,10 @@ function listHashes(source: FootprintSource): readonly number[] {
 }
 
 export class Footprint {
-  /** The set is built at the first lookup, because most locks end before any read checks them. */
+  /**
+   * The hashes of the footprint's keys. The set is built at the first lookup, because most locks
+   * end before any read checks them.
+   */
   private hashes: ReadonlySet<number> | undefined;
   private readonly source: FootprintSource;
 
