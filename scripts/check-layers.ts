@@ -8,7 +8,14 @@ import { projectRoot } from './project-root.js';
 
 /** The layers, lowest first. A file may import from its own directory and from lower layers. */
 const layers: readonly (readonly string[])[] = [
-  ['src/errors.ts', 'src/command-errors.ts', 'src/bytes.ts', 'src/transient-map.ts', 'proto'],
+  [
+    'src/errors.ts',
+    'src/command-errors.ts',
+    'src/bytes.ts',
+    'src/parallel.ts',
+    'src/transient-map.ts',
+    'proto',
+  ],
   ['raft', 'src/slots', 'src/observe', 'src/config'],
   ['src/auth', 'src/overview'],
   ['storage', 'src/wire', 'src/api/http2'],
@@ -90,6 +97,7 @@ const importRules: readonly ImportRule[] = [
       'src/command-errors.ts',
       'src/errors.ts',
       'src/bytes.ts',
+      'src/parallel.ts',
       'src/client',
       'src/config',
       'src/slots',
@@ -113,6 +121,7 @@ const importRules: readonly ImportRule[] = [
       'src/command-errors.ts',
       'src/backup/dump-item.ts',
       'src/errors.ts',
+      'src/parallel.ts',
       'src/overview',
       'src/testing',
       'src/client',

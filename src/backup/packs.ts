@@ -14,7 +14,7 @@ import { constants, gunzip, gunzipSync, gzip, gzipSync } from 'node:zlib';
 import { ByteWriter, KiB, MiB } from '../bytes.js';
 import { Unhealthy } from '../command-errors.js';
 import type { Pack, Extent } from './manifest.js';
-import { runWorkers } from './parallel.js';
+import { runWorkers } from '../parallel.js';
 import type { BackupStore } from './stores/store.js';
 
 export const packDirectory = 'data';

@@ -11,7 +11,7 @@ import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
 import { groupBy, findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
-import { runWorkers } from './parallel.js';
+import { runWorkers } from '../parallel.js';
 import { ShardImport, type HashSlotData } from './shard-import.js';
 import { addTotals, emptyTotals } from './records.js';
 

@@ -23,7 +23,7 @@ import {
   type ManifestSlot,
 } from './manifest.js';
 import { isSameCluster } from './origin.js';
-import { runWorkers } from './parallel.js';
+import { runWorkers } from '../parallel.js';
 import { packDirectory, PackWriter, UnreadablePack, type PackSizes } from './packs.js';
 import { addTotals, computeTotals, hasLeasedValues, needsLevel5, emptyTotals } from './records.js';
 import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';

@@ -16,6 +16,7 @@ import {
 import { hasQuorum, listProblems, type Problem } from '../overview/problems.js';
 import { findDiskPercent, findShardBytes } from '../overview/sizes.js';
 import { isUnfinished } from '../overview/slot-moves.js';
+import { runWorkers } from '../parallel.js';
 import { rpc } from '../wire/rpc.js';
 import type { ClusterSource } from './cluster-source.js';
 import type {
@@ -64,11 +65,11 @@ export class ClusterStatus {
     withSlots: boolean,
   ): Promise<ReadonlyMap<number, ShardFiguresReply>> {
     const wanted = new Set(shards);
-    const queue = groups.filter(({ id }) => wanted.has(id)).values();
+    const wantedGroups = groups.filter(({ id }) => wanted.has(id));
     const figures = new Map<number, ShardFiguresReply>();
     const hanging = new Set<number>();
-    const work = async (): Promise<void> => {
-      for (const { id: shardId, leader } of queue) {
+    await runWorkers(parallelShardsMax, wantedGroups, async (ownGroups) => {
+      for (const { id: shardId, leader } of ownGroups) {
         if (leader === undefined || hanging.has(leader.node)) continue;
         try {
           const request = { shardId, withSlots };
@@ -78,8 +79,7 @@ export class ClusterStatus {
           if (error.code === 'KV_DEADLINE') hanging.add(leader.node);
         }
       }
-    };
-    await Promise.all(Array.from({ length: parallelShardsMax }, work));
+    });
     return figures;
   }
 

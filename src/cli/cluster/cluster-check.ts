@@ -10,6 +10,7 @@ import { KvError } from '../../errors.js';
 import { fetchClusterOverview } from './cluster-overview.js';
 import type { GroupOverview, NodeStatus, ClusterOverview } from '../../overview/overview.js';
 import { listLockProblems, unservedSlotsRemedy } from '../../overview/problems.js';
+import { runWorkers } from '../../parallel.js';
 import type { ClientFlags } from '../options.js';
 import { ExitCode, formatBytes, formatCount, printJson } from '../output.js';
 import { paint } from '../terminal.js';
@@ -181,13 +182,10 @@ export class ReplicaCheck {
   }
 
   async checkAllGroups(): Promise<readonly GroupResult[]> {
-    const waiting = [...this.overview.groups];
     const { results } = this;
-    const work = async (): Promise<void> => {
-      for (let group = waiting.shift(); group !== undefined; group = waiting.shift())
-        results.push(await this.checkGroup(group));
-    };
-    await Promise.all(Array.from({ length: concurrentGroupsMax }, work));
+    await runWorkers(concurrentGroupsMax, this.overview.groups, async (ownGroups) => {
+      for (const group of ownGroups) results.push(await this.checkGroup(group));
+    });
     return results.sort((a, b) => a.id - b.id);
   }
 

@@ -2,6 +2,7 @@
  * Copies keys from a Redis server to Quorate. Each pass compares all keys and copies those that
  * differ, so repeated passes converge, and the last pass shows whether both sides are equal.
  */
+import { runWorkers } from '../../parallel.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { areStreamsEqual } from '../kv/stream-pages.js';
 import { KeyRejected } from './connection.js';
@@ -179,12 +180,9 @@ export class RedisImport {
   ): Promise<void> {
     let done = 0;
     for await (const page of pages) {
-      // All workers share one iterator, so each key is processed once.
-      const keys = page.values();
-      const work = async (): Promise<void> => {
+      await runWorkers(this.options.concurrency, page, async (keys) => {
         for (const key of keys) await visit(key);
-      };
-      await Promise.all(Array.from({ length: this.options.concurrency }, work));
+      });
       done += page.length;
       this.onProgress(done);
     }

@@ -16,6 +16,7 @@ import type { SlotWeights } from '../../slots/slot-weights.js';
 import { metadataGroup, type Topology } from '../../meta/topology/topology.js';
 import type { Clock } from '../../observe/clock.js';
 import { toSlotSizes } from '../../overview/large-slots.js';
+import { runWorkers } from '../../parallel.js';
 import { getWaitingTimes, type ClusterFigures, type ShardFigures } from './figures.js';
 import {
   describePlan,
@@ -192,17 +193,15 @@ export async function fetchEach<Id, Reply>(
   ids: readonly Id[],
   fetch: (id: Id) => Promise<Reply>,
 ): Promise<Map<Id, Reply>> {
-  const queue = ids.values();
   const replies = new Map<Id, Reply>();
-  const work = async (): Promise<void> => {
-    for (const id of queue) {
+  await runWorkers(parallelCallsMax, ids, async (ownIds) => {
+    for (const id of ownIds) {
       try {
         replies.set(id, await fetch(id));
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
       }
     }
-  };
-  await Promise.all(Array.from({ length: parallelCallsMax }, work));
+  });
   return replies;
 }
