@@ -89,6 +89,14 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('backup/scheduler', 'D362')],
   },
   {
+    name: 'damaged-manifest-hides-the-cluster',
+    breaks: 'A damaged newest manifest lets another cluster write to the repository (D410)',
+    file: 'src/backup/repository.ts',
+    find: 'this.readIntact(idsFirst)',
+    replace: 'this.readIntact(idsFirst.slice(0, 1))',
+    checks: [tests('backup/scheduler', 'D410')],
+  },
+  {
     name: 'at-uses-start-of-cut',
     breaks: '`--at` chooses a backup that may hold later writes (D363)',
     file: 'src/backup/point-in-time.ts',

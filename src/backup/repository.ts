@@ -32,6 +32,9 @@ export interface BackupListing {
   readonly begun: readonly string[];
 }
 
+/** A manifest with the name of its file, which differs from its id if it is a copy. */
+type NamedManifest = readonly [name: string, manifest: Manifest];
+
 export class BackupRepository {
   readonly store: BackupStore;
   readonly warn: (line: string) => void;
@@ -88,15 +91,33 @@ export class BackupRepository {
     );
   }
 
-  /** Yields every manifest with its name, including the copies. Warns about damaged ones, and skips them. */
-  async *readIntact(): AsyncGenerator<readonly [name: string, manifest: Manifest]> {
-    for (const name of (await this.list()).manifests)
+  /**
+   * Yields the named manifests, or by default all of them, including the copies. Warns about damaged
+   * ones, and skips them.
+   */
+  async *readIntact(names?: readonly string[]): AsyncGenerator<NamedManifest> {
+    for (const name of names ?? (await this.list()).manifests)
       try {
         yield [name, await this.readListedManifest(name)];
       } catch (error) {
         if (!(error instanceof Unhealthy)) throw error;
         this.warn(`warning: ${error.message}`);
       }
+  }
+
+  /**
+   * Returns the newest manifest that is not damaged, which shows the cluster that the repository
+   * belongs to (D410). It returns an operator's copy only if no original is intact.
+   */
+  async findNewestIntact(): Promise<NamedManifest | undefined> {
+    const names = (await this.list()).manifests.toReversed();
+    const idsFirst = [...names.filter(isBackupId), ...names.filter((name) => !isBackupId(name))];
+    let copy: NamedManifest | undefined;
+    for await (const [name, manifest] of this.readIntact(idsFirst)) {
+      if (manifest.id === name) return [name, manifest];
+      copy ??= [name, manifest];
+    }
+    return copy;
   }
 
   /**

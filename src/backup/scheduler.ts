@@ -73,8 +73,11 @@ export class BackupScheduler {
     } catch (error) {
       if (signal.aborted) return 0;
       if (error instanceof UsageError) throw error;
-      const pauseMs = Math.min(this.retryMs, intervalMs, pauseMsMax);
-      this.retryMs = 2 * pauseMs;
+      const backoffMs = Math.min(this.retryMs, intervalMs, pauseMsMax);
+      this.retryMs = 2 * backoffMs;
+      // The retries of a failed prune or report must not delay the next backup.
+      const waitMs = this.computeWaitMs();
+      const pauseMs = waitMs > 0 ? Math.min(backoffMs, waitMs) : backoffMs;
       warn(`warning: ${messageOf(error)}; retrying in ${Math.ceil(pauseMs / 1000)} s`);
       return pauseMs;
     }
@@ -101,12 +104,15 @@ export class BackupScheduler {
   private async doDueWork(cluster: ScheduledCluster): Promise<void> {
     const { openRepository, keep, keepDaily, onPruned } = this.options;
     const repository = await openRepository();
-    const isEmpty = (await repository.listCompleteBackups()).length === 0;
-    const newest = isEmpty ? undefined : await repository.read();
-    // After another cluster's backup, a new one is due at once, and `writeBackup` refuses it (D220).
-    this.latest = newest?.identity === cluster.identity ? newest : undefined;
-    if (this.computeWaitMs() === 0) await this.backUp(cluster, repository, newest);
-    // Only a new, verified backup permits deleting older ones (D361).
+    const lastName = (await repository.listCompleteBackups()).at(-1);
+    const [intactName, newest] = (await repository.findNewestIntact()) ?? [];
+    // A full backup is due at once if the last manifest is damaged (D410). A backup is also due if
+    // that manifest is from another cluster, but `writeBackup` then refuses the repository (D220).
+    const isLastIntact = intactName === lastName;
+    this.latest = isLastIntact && newest?.identity === cluster.identity ? newest : undefined;
+    if (this.computeWaitMs() === 0) await this.backUp(cluster, repository, newest, isLastIntact);
+    // Only a new, verified backup permits deleting older ones (D361). While any manifest is damaged,
+    // the prune fails without deleting anything (D60), and its error reports the damage.
     if (!this.mayPrune) return;
     try {
       onPruned(await pruneBackups(repository, keep, keepDaily));
@@ -120,6 +126,7 @@ export class BackupScheduler {
     cluster: ScheduledCluster,
     repository: BackupRepository,
     newest: Manifest | undefined,
+    isLastIntact: boolean,
   ): Promise<void> {
     const { wallMs, signal, onScrubbed } = this.options;
     if (this.scrub === undefined) {
@@ -130,7 +137,7 @@ export class BackupScheduler {
     const { id: base = '', damagedBackups: known = [] } = newest ?? {};
     const existing = await repository.listCompleteBackups();
     const { manifest, unreadablePacks } = await cluster.takeBackup(repository, {
-      since: damagedBackups.size > 0 ? undefined : 'latest',
+      since: damagedBackups.size > 0 || !isLastIntact ? undefined : 'latest',
       scrubbedUntilMs: untilMs,
       damagedBackups: existing.filter((name) => damagedBackups.has(name) || known.includes(name)),
       signal,

@@ -120,13 +120,20 @@ async function rejectOnAbort(
   throw signal.reason;
 }
 
+/**
+ * Returns the base of an incremental backup, or undefined for a full one. Rejects with UsageError if
+ * the repository belongs to another cluster (D220).
+ */
 async function readBaseManifest(
   repository: BackupRepository,
   cut: Cut,
   since: string | undefined,
 ): Promise<Manifest | undefined> {
   if ((await repository.listCompleteBackups()).length === 0) return undefined;
-  const manifest = await repository.read(since);
+  // A full backup needs a manifest only to compare the clusters, so it can skip damaged ones (D410).
+  const manifest =
+    since === undefined ? (await repository.findNewestIntact())?.[1] : await repository.read(since);
+  if (manifest === undefined) return undefined;
   if (isSameCluster(manifest, { ...cut, slots: cut.sources.map(({ metadata }) => metadata) }))
     return since === undefined ? undefined : manifest;
   const [stored, own] = [manifest, cut].map(({ identity, clusterId }) => identity ?? clusterId);

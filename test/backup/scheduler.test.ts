@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import { getEventListeners } from 'node:events';
 import type { RecordBackupRequest } from '../../proto/messages.js';
+import { encodeManifest } from '../../src/backup/manifest.js';
 import { BackupRepository } from '../../src/backup/repository.js';
 import {
   BackupScheduler,
@@ -70,6 +71,19 @@ class Site implements ScheduledCluster {
     for await (const [, { takenMs }] of this.repository.readIntact())
       hours.push((takenMs - startMs) / hourMs);
     return hours;
+  }
+
+  /** Truncates the newest manifest, and returns the name of its backup. */
+  async damageNewestManifest(): Promise<string> {
+    const { id } = await this.repository.read();
+    this.store.files.set(`backups/${id}.json`, Buffer.from('{'));
+    return id;
+  }
+
+  /** Copies the newest manifest, as an operator does to keep a backup permanently. */
+  async copyNewestManifest(): Promise<void> {
+    const text = encodeManifest(await this.repository.read());
+    this.store.files.set('backups/kept.json', Buffer.from(text));
   }
 
   /** Makes a method of the store fail, and returns a function that repairs it. */
@@ -173,6 +187,48 @@ describe('the backup scheduler', () => {
     expect(site.reports.at(-1)?.failure).to.contain('manifest of backup old is damaged');
     site.report = () => Promise.reject(new Error('no quorum'));
     await site.runAt([2]);
+    expect(await site.listHours()).to.eql([0, 1, 2]);
+  });
+
+  for (const intact of ['an older manifest', 'a copy', 'no other manifest'])
+    it(`D410: takes a full backup after a damaged newest manifest beside ${intact}, and deletes nothing`, async () => {
+      await site.runAt(intact === 'an older manifest' ? [0, 1] : [1]);
+      if (intact === 'a copy') await site.copyNewestManifest();
+      const damaged = await site.damageNewestManifest();
+      const before = [...site.store.files.keys()];
+      await site.runAt([1.5], { keep: 1 });
+      const full = await site.repository.read();
+      await verifyBackup(site.repository, full);
+      expect(full.packs.filter(({ sha256 }) => before.includes(`data/${sha256}`))).to.eql([]);
+      expect(site.reports.at(-1)?.name).to.equal(full.id);
+      expect(site.reports.at(-1)?.failure).to.contain(`manifest of backup ${damaged} is damaged`);
+
+      await site.runAt([2, 2.5], { keep: 1 });
+      expect((await site.repository.read()).packs).to.have.deep.members(full.packs);
+      expect([...site.store.files.keys()]).to.include.members(before);
+
+      site.store.files.delete(`backups/${damaged}.json`);
+      await site.runAt([3.5], { keep: 1 });
+      expect(await site.repository.listCompleteBackups()).to.have.length(1);
+      expect(site.reports.at(-1)?.failure).to.equal('');
+    });
+
+  for (const intact of ['an older manifest', 'a copy'])
+    it(`D410: recognizes another cluster's repository by ${intact} if the newest is damaged`, async () => {
+      await site.runAt(intact === 'a copy' ? [1] : [0, 1]);
+      if (intact === 'a copy') await site.copyNewestManifest();
+      await site.damageNewestManifest();
+      const before = [...site.store.files.keys()];
+      site.identity = 'made/2';
+      await rejects(site.start().runRound(), { name: 'UsageError' });
+      expect([...site.store.files.keys()]).to.eql(before);
+    });
+
+  it('stays on schedule while a damaged manifest makes every prune fail', async () => {
+    await site.runAt([0]);
+    await site.damageNewestManifest();
+    const scheduler = site.start();
+    for (let round = 0; round < 16; round++) site.nowMs += await scheduler.runRound();
     expect(await site.listHours()).to.eql([0, 1, 2]);
   });
 
