@@ -12,6 +12,7 @@ import { runFinalChecks } from './final-checks.js';
 import type { FaultSpan, Operation, Verdict } from '../src/testing/history/history.js';
 import { LoopbackNetwork } from '../src/testing/network/loopback.js';
 import { NamespaceNetwork } from './namespaces.js';
+import { checkNoResets, keepsWatchHistory } from './checkers/watch.js';
 import { nemeses as allNemeses } from './nemesis/all.js';
 import type { NemesisContext, Nemesis, NemesisSetupContext } from './nemesis/nemesis.js';
 import type { Network } from '../src/testing/network/network.js';
@@ -87,6 +88,12 @@ const nodeFlags = {
   'disk-reserve-mib': '16',
 };
 
+/** A snapshot install deletes a replica's watch history, so a run that forbids resets keeps a long log. */
+const historyFlags = { 'log-kept-mib': '32', 'watch-retain': '=2h,256' };
+
+const forbidsResets = (plan: RunPlan): boolean =>
+  plan.workload === 'watch' && keepsWatchHistory(plan.nemeses);
+
 /** The valid values of the server option --http2. */
 export const http2Kinds: readonly string[] = ['node', 'lean'];
 
@@ -124,7 +131,12 @@ export async function executePlan(
       // After Ctrl-C the run still heals and checks the cluster, so the nodes must not get the signal.
       detached: true,
       startMsMax: 60_000,
-      flags: { ...nodeFlags, leases: String(plan.leases), ...buildHttp2Flag(plan) },
+      flags: {
+        ...nodeFlags,
+        ...(forbidsResets(plan) && historyFlags),
+        leases: String(plan.leases),
+        ...buildHttp2Flag(plan),
+      },
       nodeEnvironment: (node) => mergeNemesisEnvironments(able, folder, node, directoryOf(node)),
     });
     say(`${plan.nodes} nodes serve (${network.kind})`);
@@ -274,6 +286,7 @@ async function runWorkloadWithFaults(options: {
     const { spans } = schedule;
     const operations = recorder.history;
     const verdicts = [...checkHistory(plan.workload, operations), ...healed];
+    if (forbidsResets(plan)) verdicts.push(checkNoResets(operations));
     const requested = able.map(({ name }) => name);
     const coverage = evaluateCoverage({ ...plan, operations, spans, requested });
     return { operations, spans, verdicts, coverage };

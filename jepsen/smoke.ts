@@ -16,7 +16,7 @@ export const smokeFaults: ReadonlyMap<string, readonly string[]> = new Map([
   ['redis-counter', ['partition', 'transfer', 'clock-minority']],
   ['redis-queue', ['transfer', 'migrate', 'slow-disk']],
   ['redis-strings', ['kill', 'partition', 'migrate']],
-  ['watch', ['kill', 'partition', 'split-merge']],
+  ['watch', ['kill-all', 'partition', 'migrate']],
   ['lock', ['pause', 'partition', 'clock-step']],
   ['txn-large', ['kill', 'migrate', 'transfer']],
 ]);

@@ -50,6 +50,7 @@ import { tracePut } from './bench/scenarios/trace.js';
 import { measureStreams } from './bench/scenarios/streams.js';
 import { measureViewers } from './bench/scenarios/viewers.js';
 import { measureTransactions } from './bench/scenarios/transactions.js';
+import { measureHistoryCost } from './bench/coordination/history-cost.js';
 import { measureLockQueues } from './bench/coordination/lock-queues.js';
 import { measureLocks } from './bench/coordination/locks.js';
 import { measureRanges } from './bench/coordination/ranges.js';
@@ -132,6 +133,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
   viewers: measureViewers,
   queue: measureJobQueue,
   streams: measureStreams,
+  history: measureHistoryCost,
   watch: measureWatchLatency,
   watchers: measureWatchCost,
   ranges: measureRanges,
@@ -365,7 +367,7 @@ function defineProgram(): Command {
     )
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of watch, watchers, ranges, locks, lock-queues, memory and neighbours, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of history, watch, watchers, ranges, locks, lock-queues, memory and neighbours, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )
@@ -397,6 +399,8 @@ async function main(): Promise<void> {
     if (compare !== undefined) return compare(options);
     const build = buildCommit(other);
     if (typeof build === 'string') program.error(`error: --vs: ${build}`);
+    if (options.only === 'history')
+      return measureHistoryCost(options, { name: other, program: build.server });
     if (options.only === 'script') return compareScripts(other, build, options);
     if (options.only?.startsWith('redis')) return compareRedisWithCommit(other, build, options);
     if (options.only !== 'large') {

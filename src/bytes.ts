@@ -25,6 +25,12 @@ export function asBuffer(bytes: Uint8Array): Buffer {
     : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
+/** Returns whether `bytes` has `prefix` at the offset `from`. A loop is faster than a native call for short prefixes. */
+export function startsWith(bytes: Uint8Array, prefix: Uint8Array, from = 0): boolean {
+  for (let at = 0; at < prefix.length; at++) if (bytes[from + at] !== prefix[at]) return false;
+  return true;
+}
+
 /**
  * Returns bytes that are safe to retain. A small view of a large buffer, such as Node's pool, is
  * copied, because it would keep the whole buffer alive.

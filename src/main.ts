@@ -50,7 +50,11 @@ function parseArguments(args: readonly string[]): { config: Config; print: boole
     .exitOverride();
   for (const name of optionNames) {
     const value = name === 'bootstrap' ? '[value]' : '<value>';
-    command.option(`--${toKebabCase(name)} ${value}`, describeOption(name));
+    const option = command.createOption(`--${toKebabCase(name)} ${value}`, describeOption(name));
+    // Each use of this flag adds rules, whereas other flags replace their earlier value.
+    if (name === 'watchRetain')
+      option.argParser((rules, earlier: readonly string[] = []) => [...earlier, rules]);
+    command.addOption(option);
   }
   command.parse([...args], { from: 'user' });
   const { config: file, printConfig, ...flags } = command.opts<Record<string, unknown>>();

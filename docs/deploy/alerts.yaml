@@ -200,14 +200,14 @@ groups:
           summary: '{{ $labels.instance }} serves {{ $value }} watches'
           description: A node rejects watches beyond 10,000. Watch prefixes instead of single keys, or add nodes.
 
-      # A restart or a FLUSHALL resets watches once, which is no reason for an alert.
+      # A restore or a FLUSHALL resets watches once, which is no reason for an alert.
       - alert: QuorateWatchesKeepResetting
         expr: rate(quorate_watch_resets_total[2m]) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: The watchers of {{ $labels.instance }} keep losing events, and have to read their keys again
-          description: Raise --watch-history-mib, or find the clients that read too slowly.
+          description: Keep more history with --watch-retain, or find the clients that read too slowly.
 
       - alert: QuorateSlowDisk
         expr: histogram_quantile(0.99, rate(quorate_raft_log_sync_duration_seconds_bucket[5m])) > 0.05

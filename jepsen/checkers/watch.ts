@@ -68,6 +68,44 @@ export function checkWatch(operations: readonly Operation[]): Verdict {
   return { ...verdict, details: [...verdict.details, summary] };
 }
 
+/** The faults after which every replica still has its watch history, provided that none needs a snapshot. */
+const historyPreservingFaults = new Set([
+  'kill',
+  'kill-all',
+  'pause',
+  'suspend',
+  'partition',
+  'loss',
+  'slow',
+  'slow-disk',
+  'transfer',
+  'migrate',
+]);
+
+export function keepsWatchHistory(faults: readonly string[]): boolean {
+  return faults.every((name) => historyPreservingFaults.has(name));
+}
+
+/**
+ * Checks that no watcher was reset in a run that keeps the whole history (H1). A listing is exempt,
+ * because the client starts it again if the connection breaks before its first token.
+ */
+export function checkNoResets(operations: readonly Operation[]): Verdict {
+  return buildVerdict('watch history', operations, (findings) => {
+    const listingWatchers = new Set<number>();
+    for (const { op, status, client, key, output, returnNs } of operations) {
+      if (op !== 'watch' || status !== 'ok') continue;
+      const step = output as WatchStep;
+      if (step.kind === 'start' && step.from === 'current') listingWatchers.add(client);
+      else if (['start', 'resume', 'synced'].includes(step.kind)) listingWatchers.delete(client);
+      else if (step.kind === 'reset' && !listingWatchers.has(client))
+        findings.addAnomaly([
+          `watcher ${client} of ${key} was reset at ${(returnNs / 1e9).toFixed(3)} s, although no fault loses history`,
+        ]);
+    }
+  });
+}
+
 function buildTimelines(
   operations: readonly Operation[],
   state: readonly Change[],

@@ -2,7 +2,7 @@
 import { clockMinorityNemesis, clockRateNemesis, clockStepNemesis } from './clock.js';
 import { corruptionNemesis } from './damage.js';
 import { diskErrorNemesis, diskFullNemesis, slowDiskNemesis } from './disk.js';
-import { killNemesis } from './kill.js';
+import { killAllNemesis, killNemesis } from './kill.js';
 import { largeSnapshotNemesis } from './large-snapshot.js';
 import { membershipNemesis } from './membership.js';
 import { migrationNemesis } from './migrate.js';
@@ -18,6 +18,7 @@ import { packetLossNemesis, slowNetworkNemesis } from './bad-links.js';
 
 const allNemeses: readonly Nemesis[] = [
   killNemesis,
+  killAllNemesis,
   pauseNemesis,
   suspendNemesis,
   partitionNemesis,

@@ -26,12 +26,25 @@ export const killNemesis: Nemesis = {
   holdMs: [0, 4000],
   gapMs: [4000, 12_000],
   probe: () => Promise.resolve(undefined),
-  inject: injectKill,
+  inject: (context, random) => injectKill(context, random, random.pick(killTargetKinds)),
 };
 
-async function injectKill(context: NemesisContext, random: Random): Promise<Fault | undefined> {
+/** This fault runs alone, because a node with another fault would be spared. */
+export const killAllNemesis: Nemesis = {
+  ...killNemesis,
+  name: 'kill-all',
+  holdMs: [0, 2000],
+  gapMs: [8000, 20_000],
+  isAlone: true,
+  inject: (context, random) => injectKill(context, random, 'all'),
+};
+
+async function injectKill(
+  context: NemesisContext,
+  random: Random,
+  kind: (typeof killTargetKinds)[number],
+): Promise<Fault | undefined> {
   const { cluster } = context;
-  const kind = random.pick(killTargetKinds);
   const leader = kind === 'leader' ? await pickRandomLeader(context, random) : undefined;
   const others = random.shuffled(context.nodes);
   const count = {

@@ -7,6 +7,7 @@ import { collectionMutants } from './collection-mutants.js';
 import { coordinatorMutants } from './coordinator-mutants.js';
 import { dashboardMutants } from './dashboard-mutants.js';
 import { eventMutants } from './event-mutants.js';
+import { historyMutants } from './history-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
 import { leaseMutants } from './lease-mutants.js';
@@ -73,6 +74,7 @@ export const allMutants: readonly Mutant[] = [
   ...lockGateMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...historyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...sessionBufferMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
   ...overloadMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -31,8 +31,8 @@ export const watchServiceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'gap-search-delays-others',
     breaks: 'New watchers wait while all replicas are asked for an outdated position (W4)',
-    file: 'src/watch/shard-feed.ts',
-    find: 'reader.read(query, queue.effort)',
+    file: 'src/watch/catch-up-reads.ts',
+    find: 'reader.read(query, queue.effort, first.diskNode)',
     replace: 'reader.read(query)',
     checks: [tests('watch/isolation')],
   },

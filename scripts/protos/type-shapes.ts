@@ -66,6 +66,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   RangeReply: 'all',
   RangeRequest: 'all',
   ReadEventsReply: 'all',
+  ReadEventsRequest: ['storedWatches'],
   RelayPosition: 'all',
   RenewReply: 'all',
   RenewRequest: 'all',

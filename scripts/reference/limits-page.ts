@@ -14,6 +14,7 @@ import { instancesMax, loadConfig } from '../../src/config/config.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { divideMemory } from '../../src/config/memory-budget.js';
 import { seedsMax } from '../../src/config/seed-options.js';
+import { retentionRulesMax } from '../../src/config/watch-retain.js';
 import { openRequestsMax, requestMsMax } from '../../src/dashboard/dashboard.js';
 import { requestBytesMax as dashboardRequestBytesMax } from '../../src/dashboard/http-body.js';
 import { waitingRequestsMax as livePagesMax } from '../../src/dashboard/key-changes.js';
@@ -216,10 +217,23 @@ const coordination: readonly Row[] = [
   ['calls that wait for a lock or a leader, per node', count(lockWaitersMax), overloaded],
   ['watches per node', count(keyWatchersMax), overloaded],
   [
-    'history from which watches resume, per node',
+    'watch history in memory, per node',
     size(config.watchHistoryMib * MiB),
-    'The watch gets `reset`, or `KV_COMPACTED` if it is strict',
+    'The watch reads from disk',
     '--watch-history-mib',
+  ],
+  [
+    'watch history on disk, per node',
+    '2 h, within 4 GiB and 5 % of the disk',
+    'The watch gets `reset`, or `KV_COMPACTED` if it is strict',
+    '--watch-retain',
+  ],
+  ['retention rules of the watch history', count(retentionRulesMax), 'The node does not start'],
+  [
+    'changes of one log entry in the watch history on disk',
+    size(memory.historyReadBytes / 2),
+    'The history on disk begins again after that entry',
+    '--memory-mib',
   ],
   [
     'unread replies of watches, per node',

@@ -3,6 +3,7 @@ import { z } from 'zod';
 import { systemClock } from '../../src/observe/clock.js';
 import { Meters } from '../../src/observe/meters.js';
 import { Metrics, nodeGaugeHelp, type MetricsSource } from '../../src/observe/metrics.js';
+import { emptyHistorySample } from '../../src/observe/history-metrics.js';
 import { escapeText, formatCode, renderPage, renderTable } from './markdown.js';
 
 /**
@@ -23,6 +24,7 @@ export const emptyMetricsSource: MetricsSource = {
   ) as MetricsSource['gauges'],
   forwarded: () => 0,
   watchCounts: () => ({ events: 0, resets: 0 }),
+  storedHistory: () => emptyHistorySample,
   watchHistory: () => ({ end: 0, oversizedEntries: 0 }),
   clusterIdentity: () => '',
   problems: () => Promise.resolve([]),

@@ -1,4 +1,6 @@
 /** A set of key prefixes. */
+import { startsWith } from '../bytes.js';
+
 export class PrefixSet {
   /** The prefixes in byte order. None of them starts with another. */
   private readonly sorted: readonly Buffer[];
@@ -28,9 +30,4 @@ export class PrefixSet {
     const nearest = sorted[low - 1];
     return nearest !== undefined && startsWith(key, nearest);
   }
-}
-
-function startsWith(key: Uint8Array, prefix: Buffer): boolean {
-  const { length } = prefix;
-  return key.length >= length && prefix.compare(key, 0, length) === 0;
 }

@@ -1,7 +1,7 @@
 /** Parses the values of flags that take a time, such as `--ttl 60s`. */
+import { msPerUnit, sumDurationComponents } from '../config/duration.js';
 import { UsageError } from './output.js';
 
-const msPerUnit = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 } as const;
 const unitNames = { ms: 'milliseconds', s: 'seconds', d: 'days' } as const;
 
 export const dayMs = msPerUnit.d;
@@ -26,16 +26,4 @@ export function parseDurationMs(flag: string, text: string, range: DurationRange
     `${flag} must be an integer from ${min} to ${max} (${unitNames[unit]}), or a duration in that range with ` +
       `a unit (${Object.keys(msPerUnit).join(', ')}), got '${text}'`,
   );
-}
-
-/** Adds up the components of a duration such as `1h30m`. Returns undefined if the text is not a duration. */
-function sumDurationComponents(text: string): number | undefined {
-  if (!/^(\d+(\.\d+)?(ms|s|m|h|d))+$/.test(text)) return undefined;
-  let ms = 0;
-  for (const [, amount, unit] of text.matchAll(/([\d.]+)([a-z]+)/g))
-    ms += Number(amount) * msPerUnit[unit as keyof typeof msPerUnit];
-  // Fractions of a millisecond are rejected, because a TTL of 0.4ms would round to 0, which means
-  // "never expires". The tolerance only absorbs floating-point error, as in 1.1 * 3600000.
-  const rounded = Math.round(ms);
-  return Math.abs(ms - rounded) <= rounded * 1e-12 ? rounded : undefined;
 }

@@ -40,6 +40,7 @@ import type { TransactionLink } from '../shard/transactions/calls.js';
 import type { RoundLimits } from '../shard/transactions/round-limits.js';
 import { getSetting } from '../meta/topology/settings.js';
 import type { HistoryRing } from '../shard/watch/history-ring.js';
+import type { HistoryRetention } from '../shard/watch/stored/history-retention.js';
 import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-balancing.js';
 import { isMembershipReconciled, nextMembershipStep } from './membership-reconciler.js';
@@ -59,6 +60,8 @@ export interface LocalShardsOptions {
   readonly metadata: MetadataReplica;
   /** Holds the recent events of all local shards. */
   readonly historyRing: HistoryRing;
+  /** Keeps their older events on disk. */
+  readonly retention?: HistoryRetention;
   /** Carries the transaction calls of all local shards. */
   readonly link?: TransactionLink;
   readonly roundLimits?: RoundLimits | undefined;
@@ -399,7 +402,8 @@ export class LocalShards {
       firstMembers: founders.map((founder) => ({ id: founder.replica, node: founder.node })),
       generation,
       createMachine: (prefix) => {
-        machine = new ShardMachine(engine, prefix, clock, this.historyRing);
+        const stored = this.options.retention?.openHistory(id, prefix);
+        machine = new ShardMachine(engine, prefix, clock, this.historyRing, stored);
         machine.onOwnership = (slot, state) => {
           const owner = ownerFromSlotState(id, state);
           if (owner !== undefined) onOwner(slot, owner);

@@ -33,6 +33,7 @@ import {
 } from './option-parsers.js';
 import { addZoneLabel, isLabel } from './labels.js';
 import { validateSeedOptions } from './seed-options.js';
+import { defaultWatchRetain, watchRetainOption } from './watch-retain.js';
 
 export type { ClusterMember } from './option-parsers.js';
 
@@ -238,7 +239,12 @@ const configSchema = z
     watchHistoryMib: integerOption(0, 2047)
       .optional()
       .describe(
-        'memory for the recent changes of all replicas on this node, from which watches resume, in MiB; a log entry whose changes exceed half of it resets the watches of its shard; 0 disables watch (default: a 64th of --memory-mib, from 16 to 32)',
+        'memory for the recent changes of all replicas on this node, in MiB; watches need --watch-retain for older changes, and for a log entry whose changes exceed half of it; 0 disables watch (default: a 64th of --memory-mib, from 16 to 32)',
+      ),
+    watchRetain: watchRetainOption
+      .optional()
+      .describe(
+        `changes to keep on disk so that watches can resume, as up to 16 rules PREFIX=AGE,MIB separated by semicolons, or off; deleted values stay readable for that age (default: ${defaultWatchRetain}, within 5 % of the disk)`,
       ),
     bulkMibPerSecond: integerOption(1, 1024 * 1024)
       .default(100)

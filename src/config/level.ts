@@ -83,6 +83,7 @@ export const features = {
   leasedValues: { level: 6, summary: 'A key that is attached to a lease names that lease' },
   lockRpcs: { level: 6, summary: 'The RPCs Lock, TryLock, KeepLock, Unlock and GetLeader' },
   resumableListings: { level: 6, summary: 'A watch continues its listing on another node' },
+  storedHistory: { level: 6, summary: 'Nodes keep the history of watches on disk' },
   largeResults: { level: 6, summary: 'The retry of a large transaction returns all its results' },
   woundedVotes: {
     level: 6,

@@ -1,8 +1,8 @@
 /**
  * Divides `--memory-mib` among a node's caches and buffers. The engine, the caches that have an
- * option, and the process itself come first. The rest is cut into 14 equal shares, of which three
- * are left for the one heavy job that a node runs at a time, and for garbage. With 2,048 MiB, a
- * share is 64 MiB.
+ * option, and the process itself come first. The rest is cut into 14 equal shares, of which two and
+ * a half are left for the one heavy job that a node runs at a time, and for garbage. With 2,048 MiB,
+ * a share is 64 MiB.
  */
 import { MiB } from '../bytes.js';
 
@@ -41,6 +41,8 @@ export interface MemoryBudget {
   readonly grpcCallBytes: number;
   /** Events that watchers have not yet read. */
   readonly watchOutputBytes: number;
+  /** The one read of the watch history on disk that a node runs at a time. */
+  readonly historyReadBytes: number;
   /** Committed log entries that stay in memory for the apply loop and for followers. */
   readonly entryCacheBytes: number;
   /** Log entries that are not yet committed and durable. */
@@ -93,6 +95,7 @@ export function divideMemory(options: MemoryOptions): MemoryBudget {
     grpcInputBytes: take(1),
     grpcCallBytes: take(2.5),
     watchOutputBytes: take(1) / 2,
+    historyReadBytes: take(0.5),
     entryCacheBytes: take(1),
     proposalBytes: Math.max(take(1), options.uncommittedMib * MiB),
     peerOutputBytes: take(1),

@@ -85,7 +85,7 @@ async function collectChanges(
       const { prefix: key, token: resumeToken = new Uint8Array() } = request;
       const watch = source.watch(
         { key, prefix: true, resumeToken, strict: true, keysOnly: true },
-        { send, end: reject, access },
+        { send, end: reject, access, prefersReset: true },
       );
       cleanups.push(() => watch.cancel(), clock.after(waitMsMax, finish));
       if (signal.aborted) finish();

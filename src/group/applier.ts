@@ -178,6 +178,7 @@ export class Applier<R> {
         `group ${this.driver.id}: ${results.length} results for ${commands.length} commands`,
       );
     }
+    machine.finishBatch?.(batch, last.index);
     putAppliedMarker(batch, prefix, last);
     // The engine cannot have changed during the await above, because the next batch and snapshot
     // installs wait for this batch.

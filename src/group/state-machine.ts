@@ -59,6 +59,11 @@ export interface StateMachine<R> {
     awaitTask: AwaitTask,
   ): Promise<Applied<R>>;
   /**
+   * Called right before the batch of the last `apply` is written, to add records that belong to this
+   * replica alone. Unlike `apply`, it may depend on the node's clock and configuration.
+   */
+  finishBatch?(batch: EngineBatch, appliedIndex: LogIndex): void;
+  /**
    * Called once the batch of the last `apply` is in the engine, to make its changes visible to
    * readers. `appliedIndex` is the batch's last entry, which need not be a command.
    */

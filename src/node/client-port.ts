@@ -205,6 +205,7 @@ export class ClientPort {
       shardTimes: () => status.shardTimes,
       shardLocks: () => status.shardLocks,
       watchHistory: () => historyRing,
+      storedHistory: () => components.retention.takeSample(),
       watchCounts: () => services.watches.counts,
       gauges: {
         watchers: () => services.watches.watcherCount,

@@ -26,13 +26,16 @@ import {
   type NodeInfrastructure,
   type SecuredOptions,
 } from './infrastructure.js';
-import { supportedClusterLevel } from '../config/level.js';
+import { decodeClusterLevel, hasFeature, supportedClusterLevel } from '../config/level.js';
+import { divideMemory } from '../config/memory-budget.js';
+import { resolveRetentionRules } from '../config/watch-retain.js';
 import { getGroupGeneration, metadataGroup, type Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import { DiskSpace } from '../observe/disk-space.js';
 import type { Log } from '../observe/log.js';
 import { NodeTransactionLink } from '../router/transactions/link.js';
 import { HistoryRing } from '../shard/watch/history-ring.js';
+import { HistoryRetention } from '../shard/watch/stored/history-retention.js';
 import { rpc } from '../wire/rpc.js';
 
 const diskFullWarning =
@@ -60,6 +63,7 @@ export interface NodeComponents {
   readonly permissions: PermissionCache;
   readonly accessControl: AccessControl;
   readonly disk: DiskSpace;
+  readonly retention: HistoryRetention;
   /** Adopts a topology from any source, unless it is older than the current one. */
   readonly onTopology: (topology: Topology) => void;
   /** This node's directory id and the addresses that it announces to the cluster. */
@@ -116,17 +120,15 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
     forwarder: infrastructure.peerForwarder,
     findReplica: (shard) => shards.findServingShard(shard)?.shard,
   });
-  const shards = createLocalShards(options, infrastructure, {
-    disk,
-    metadata,
-    view,
-    transactionLink,
-  });
+  const retention = createRetention(options, infrastructure, { disk, view });
+  const shardServices = { disk, metadata, view, transactionLink, retention };
+  const shards = createLocalShards(options, infrastructure, shardServices);
   // Reopen the replicas without waiting for a topology, so that they can vote and serve at once.
   await shards.recover(raftLog.recovered);
   disk.watchStoredBytes(
     () => shards.all().reduce((sum, { machine }) => sum + machine.bytes, 0),
     infrastructure.engine.measureValuesOnDisk?.() ?? 0,
+    () => retention.bytes,
   );
   // The initial nodes are the first voters of the metadata group. A joining node gets a metadata
   // replica only if the topology assigns one.
@@ -147,6 +149,7 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
     permissions,
     accessControl: createAccessControl(options, permissions, infrastructure),
     disk,
+    retention,
     onTopology,
     announced,
     listClientAddresses: addressesOf,
@@ -167,6 +170,23 @@ function updateView(view: ClusterView, topology: Topology, own: number, log: Log
   return true;
 }
 
+function createRetention(
+  { config, clock, log, onFatal }: InfrastructureOptions,
+  { engine }: NodeInfrastructure,
+  { disk, view }: Pick<NodeComponents, 'disk' | 'view'>,
+): HistoryRetention {
+  return new HistoryRetention({
+    rules: resolveRetentionRules(config, disk.sizeBytes),
+    readBytesMax: divideMemory(config).historyReadBytes,
+    isSupported: () => hasFeature(decodeClusterLevel(view.topology.level), 'storedHistory'),
+    engine,
+    disk,
+    clock,
+    log,
+    onFatal,
+  });
+}
+
 function createLocalShards(
   { platform, config, clock, log, onFatal }: InfrastructureOptions,
   { node: own, host, engine, transport }: NodeInfrastructure,
@@ -175,7 +195,8 @@ function createLocalShards(
     metadata,
     view,
     transactionLink,
-  }: Pick<NodeComponents, 'disk' | 'metadata' | 'view' | 'transactionLink'>,
+    retention,
+  }: Pick<NodeComponents, 'disk' | 'metadata' | 'view' | 'transactionLink' | 'retention'>,
 ): LocalShards {
   return new LocalShards({
     node: own,
@@ -190,6 +211,7 @@ function createLocalShards(
     link: transactionLink,
     roundLimits: platform?.roundLimits,
     historyRing: new HistoryRing(config.watchHistoryMib * MiB),
+    retention,
     onOwner: (slot, owner) => {
       view.learnOwner(slot, owner);
     },

@@ -302,6 +302,7 @@ export function createMetricsSource(
     | 'shardTimes'
     | 'shardLocks'
     | 'watchHistory'
+    | 'storedHistory'
     | 'watchCounts'
     | 'problems'
   >,

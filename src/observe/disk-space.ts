@@ -75,6 +75,8 @@ export class DiskSpace {
   full = false;
   /** Returns the size of the data in this node's replicas. */
   private getStoredBytes: () => number = () => 0;
+  /** Returns the size of the watch history, which is on the disk in addition to that data. */
+  private getHistoryBytes: () => number = () => 0;
   private readonly options: DiskSpaceOptions;
   private stopPolling: Cancel = () => undefined;
   private lastWrittenBytes = 0;
@@ -83,6 +85,7 @@ export class DiskSpace {
   private pollsSkipped = 0;
   /** The largest size of the stored data since the last large delete. */
   private peakStoredBytes = 0;
+  private peakHistoryBytes = 0;
   /** The time from which the space of a large delete is to be reclaimed, if there was one. */
   private reclaimDueAtMs = Number.POSITIVE_INFINITY;
   /** True if the last large delete was reclaimed while the disk had room. */
@@ -113,9 +116,14 @@ export class DiskSpace {
    * Starts to watch for large deletes; called once the replicas are open. If the disk holds more
    * than they do, the difference counts as a delete, whose reclaiming a restart has interrupted.
    */
-  watchStoredBytes(getStoredBytes: () => number, valueBytesOnDisk: number): void {
+  watchStoredBytes(
+    getStoredBytes: () => number,
+    valueBytesOnDisk: number,
+    getHistoryBytes = (): number => 0,
+  ): void {
     this.getStoredBytes = getStoredBytes;
-    this.peakStoredBytes = valueBytesOnDisk;
+    this.getHistoryBytes = getHistoryBytes;
+    this.peakStoredBytes = valueBytesOnDisk - getHistoryBytes();
   }
 
   close(): void {
@@ -131,12 +139,18 @@ export class DiskSpace {
     return true;
   }
 
-  /** Schedules reclaiming if the stored data has shrunk enough. */
+  /** Schedules reclaiming if the stored data or the watch history has shrunk enough. */
   private detectLargeDelete(): void {
     const { clock, largeDeleteBytes } = this.options;
     const storedBytes = this.getStoredBytes();
     this.peakStoredBytes = Math.max(this.peakStoredBytes, storedBytes);
-    if (this.peakStoredBytes - storedBytes < largeDeleteBytes) return;
+    const historyBytes = this.getHistoryBytes();
+    this.peakHistoryBytes = Math.max(this.peakHistoryBytes, historyBytes);
+    // The history must also have halved, because routine trimming comes with writes that cause compactions anyway.
+    const hasHistoryShrunk =
+      this.peakHistoryBytes - historyBytes >= Math.max(largeDeleteBytes, historyBytes);
+    if (this.peakStoredBytes - storedBytes < largeDeleteBytes && !hasHistoryShrunk) return;
+    this.peakHistoryBytes = historyBytes;
     this.peakStoredBytes = storedBytes;
     this.reclaimDueAtMs = clock.monotonicMs() + reclaimDelayMs;
   }
@@ -168,9 +182,10 @@ export class DiskSpace {
 
   /** The limit rises with later writes. It does not fall with later deletes, which get their own run. */
   private createValueLimit(): () => number {
-    const storedAtStart = this.getStoredBytes();
+    const getLiveBytes = (): number => this.getStoredBytes() + this.getHistoryBytes();
+    const liveAtStart = getLiveBytes();
     return () =>
-      Math.max(storedAtStart, this.getStoredBytes()) * (this.full ? 1 : spaceAmplificationMax) +
+      Math.max(liveAtStart, getLiveBytes()) * (this.full ? 1 : spaceAmplificationMax) +
       this.options.largeDeleteBytes;
   }
 

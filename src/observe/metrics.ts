@@ -11,6 +11,7 @@ import {
   trackingCounts,
 } from './keyspace-counts.js';
 import { transactionCountHelp, transactionCounts } from './transaction-counts.js';
+import { listHistoryMetrics, type StoredHistorySample } from './history-metrics.js';
 import { listLockGauges, type LockSample } from './lock-gauges.js';
 import type { AddSample, MetricFamily } from './metric-family.js';
 import type { LoopDelay } from './loop-delay.js';
@@ -78,6 +79,7 @@ export interface MetricsSource {
   readonly forwarded: () => number;
   /** Returns the counters of the history that watches read. */
   readonly watchHistory: () => { readonly end: number; readonly oversizedEntries: number };
+  readonly storedHistory: () => StoredHistorySample;
   readonly watchCounts: () => { readonly events: number; readonly resets: number };
   /** Returns the identity of the node's cluster, or an empty string while it knows none. */
   readonly clusterIdentity: () => string;
@@ -267,7 +269,7 @@ export class Metrics {
     );
     this.addCounter(
       'watch_resets_total',
-      'Gaps that watchers were told of, with RESET or KV_COMPACTED; see --watch-history-mib',
+      'Gaps that watchers were told of, with RESET or KV_COMPACTED; see --watch-retain',
       () => source.watchCounts().resets,
     );
   }
@@ -348,15 +350,18 @@ export class Metrics {
   }
 
   private registerHistoryMetrics(): void {
-    const { watchHistory } = this.source;
+    const { watchHistory, storedHistory } = this.source;
+    const { gauges, counters } = listHistoryMetrics(storedHistory);
+    for (const family of gauges) this.addGaugeFamily(family);
+    for (const family of counters) this.addCounterFamily(family);
     this.addCounter(
       'watch_history_written_bytes_total',
-      'Bytes of changes added to the watch history; its size divided by this rate is how long a watch can stay away',
+      'Bytes of changes added to the watch history in memory; its size divided by this rate is how far it reaches back',
       () => watchHistory().end,
     );
     this.addCounter(
       'watch_history_oversized_entries_total',
-      "Log entries whose changes exceeded half of the watch history, so that their shard's watches were reset",
+      'Log entries whose changes exceeded half of the watch history in memory, so that watches read them from disk or were reset',
       () => watchHistory().oversizedEntries,
     );
   }

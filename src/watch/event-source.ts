@@ -4,7 +4,7 @@
  * events that no watcher wants.
  */
 import type { ReadEventsReply, ReadEventsRequest, SlotActivation } from '../../proto/messages.js';
-import { ByteWriter, KiB } from '../bytes.js';
+import { ByteWriter, copyBytes } from '../bytes.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
@@ -12,13 +12,12 @@ import type { UnaryMethod } from '../router/unary.js';
 import { readError } from '../shard/base/shard-errors.js';
 import type { EventHistory } from '../shard/watch/event-history.js';
 import { encodeEvent, type EntryEvents } from '../shard/watch/shard-event.js';
+import { pageBytesMax } from '../shard/watch/stored/history-tasks.js';
 import { toSlotOrPin } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';
 import { toKvError } from '../wire/status.js';
 import { FilterCopies, type EventFilter } from './key-filter.js';
 
-/** The bytes of events that one read returns, unless a single entry is larger. */
-const pageBytesMax = 256 * KiB;
 const waitMsMax = 5000;
 
 /** See ReadEventsRequest in kv.proto. */
@@ -32,15 +31,21 @@ export interface EventPage {
   readonly through: number;
   /** True if the replica has applied no later entry. */
   readonly isAtHead: boolean;
+  /** This is set for a page from disk, which serves only the requested watches within the prefix. */
+  readonly retainedPrefix?: Uint8Array;
 }
 
 export interface Gap {
   readonly kind: 'gap';
   /**
-   * The oldest position that the replica can serve. If it is not above the requested position, that
-   * position lies beyond the end of the log, so no other replica can have it.
+   * The oldest position that the replica can serve from memory. If it is not above the requested
+   * position, that position lies beyond the end of the log, so no other replica can have it.
    */
   readonly floor: number;
+  /** If the replica keeps events on disk, this holds its floor for each of the query's `storedWatches`. */
+  readonly watchFloors?: readonly number[];
+  /** True if a replica that has not answered may have the events on its disk. */
+  readonly isProvisional?: boolean;
 }
 
 /** The answer of a replica that can serve no position at all. */
@@ -97,15 +102,29 @@ export class EventSource {
   private async serve(request: ReadEventsRequest): Promise<ReadEventsReply> {
     const filter = request.filter && this.filters.update(request.node, request.filter);
     if (!filter) return { needsFilter: true };
-    const result = await this.read(request, request.node, filter);
-    if (result.kind === 'gap') return { isGap: true, floor: result.floor };
-    const { generation, through, isAtHead } = result;
+    // Copy the keys, because they alias the receive buffer.
+    const storedWatches = (request.storedWatches ?? []).map(({ key, prefix, keysOnly }) => ({
+      key: copyBytes(key),
+      prefix,
+      keysOnly,
+    }));
+    const result = await this.read(Object.assign(request, { storedWatches }), request.node, filter);
+    if (result.kind === 'gap') {
+      const { floor, watchFloors } = result;
+      return {
+        isGap: true,
+        floor,
+        ...(watchFloors && { isStored: true, watchFloors: [...watchFloors] }),
+      };
+    }
+    const { generation, through, isAtHead, retainedPrefix } = result;
     const entries = result.entries.map(({ index, events }) => {
       const writer = new ByteWriter();
       for (const event of events) encodeEvent(writer, event);
       return { index, events: writer.view() };
     });
-    return { generation, entries, through, isAtHead };
+    const stored = retainedPrefix && { isStored: true, retainedPrefix };
+    return { generation, entries, through, isAtHead, ...stored };
   }
 
   /** Reads for the watchers of `node`. Rejects with KvError if this replica cannot answer now. */
@@ -137,6 +156,7 @@ export class EventSource {
       return { kind: 'page', generation, entries, through, isAtHead: through >= history.lastIndex };
     };
     const first = readAfter(query.after);
+    if (first.kind === 'gap') return (await readFromDisk(history, query)) ?? first;
     if (query.waitMs === 0 || isOutdated || !isIdle(first)) return first;
     return new Promise((resolve) => {
       let result: SourceResult = first;
@@ -170,6 +190,21 @@ export class EventSource {
   }
 }
 
+/** Returns undefined if the query does not ask for events on disk, or the replica keeps none. */
+async function readFromDisk(
+  history: EventHistory,
+  { after, generation, storedWatches = [] }: EventQuery,
+): Promise<SourceResult | undefined> {
+  const { stored, floor, lastIndex: until } = history;
+  if (storedWatches.length === 0 || stored?.isEnabled !== true) return undefined;
+  const page = await stored.read(storedWatches, { after, until });
+  if (page !== undefined)
+    return { ...page, kind: 'page', generation, isAtHead: page.through >= until };
+  if (history.isClosed) throw unavailableError('its replica was closed');
+  const watchFloors = storedWatches.map((watch) => Math.min(floor, stored.findFloor(watch)));
+  return { kind: 'gap', floor, watchFloors };
+}
+
 /** Returns an empty page that ends at the log entry in which this shard activated the slot. */
 async function findActivation(replica: Replica, query: SlotActivation): Promise<SourceResult> {
   const { shard, group } = replica;
@@ -178,8 +213,11 @@ async function findActivation(replica: Replica, query: SlotActivation): Promise<
     throw unavailableError(`slot ${slot} has not arrived yet`);
   // The slot's state may be ahead of the history while a batch is being written.
   await confirm(replica);
-  const through = shard.history.findActivation(slot, query.epoch);
-  if (through === undefined) return totalGap;
+  const { stored } = shard.history;
+  const through =
+    shard.history.findActivation(slot, query.epoch) ?? (await stored?.findActivation(query));
+  if (through === undefined)
+    return stored?.isEnabled === true ? { ...totalGap, watchFloors: [] } : totalGap;
   return { kind: 'page', generation: group.generation, entries: [], through, isAtHead: false };
 }
 

@@ -3,6 +3,7 @@
  * derive the same events at the same log index, so each read may use a different replica. A gap (events
  * missing from a replica's history) is final only after the other replicas were asked too.
  */
+import { noBytes } from '../bytes.js';
 import { messageOf } from '../errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
 import type { PeerForwarder } from '../router/peer-forwarder.js';
@@ -11,9 +12,11 @@ import { rpc } from '../wire/rpc.js';
 import {
   totalGap,
   unavailableError,
+  type EventPage,
   type EventQuery,
   type EventSource,
   type EventSourceOptions,
+  type Gap,
   type SourceResult,
 } from './event-source.js';
 import type { EventFilter, KeyFilter } from './key-filter.js';
@@ -23,10 +26,17 @@ const retryTimeoutMs = 5000;
 const retryDelayMs = 50;
 /** The timeout for one replica, in addition to the long poll's `waitMs`. */
 const attemptTimeoutMs = 2000;
+/** A watcher waits this long for a replica that may have its events on disk, such as one that is restarting (D390). */
+export const absenceMsMax = 30_000;
+/** During that wait, the replicas are asked again after this pause. */
+export const absenceRetryMs = 500;
 
 export type ReadEffort = 'quick' | 'thorough';
 
-export type ReadResult = SourceResult | { readonly kind: 'removed' };
+/** A page, with the node whose replica has supplied it. */
+export type ReplicaPage = EventPage & { readonly node: number };
+
+export type ReadResult = ReplicaPage | Gap | { readonly kind: 'removed' };
 
 export interface ReplicaReaderOptions extends EventSourceOptions {
   /** This node's id. */
@@ -59,26 +69,34 @@ export class ReplicaReader {
   /**
    * Rejects with KV_UNAVAILABLE if no replica answers in time. A `quick` read reports the first gap
    * that it meets. A `thorough` one asks all replicas, which takes seconds if one is unreachable.
+   * `preferredNode` is asked first.
    */
-  async read(query: EventQuery, effort: ReadEffort = 'thorough'): Promise<ReadResult> {
+  async read(
+    query: EventQuery,
+    effort: ReadEffort = 'thorough',
+    preferredNode?: number,
+  ): Promise<ReadResult> {
     const { clock, topology } = this.options;
     const { shard } = query;
     const untilMs = clock.monotonicMs() + retryTimeoutMs;
     let problem = 'this node does not know the shard yet';
-    let hadGap = false;
-    let { floor } = totalGap;
+    let gap: Gap | undefined;
     while (!this.isClosed && clock.monotonicMs() < untilMs) {
       if (findShard(topology(), shard) === undefined && shard < topology().next.shard)
         return topology().removedShards.some((id) => id === shard) ? { kind: 'removed' } : totalGap;
-      const nodes = this.listNodes(shard);
+      const nodes = this.listNodes(shard).toSorted(
+        (a, b) => Number(b === preferredNode) - Number(a === preferredNode),
+      );
+      const hadGap = gap !== undefined;
       let gaps = 0;
       for (const node of nodes) {
         try {
           const result = await this.readFrom(node, query);
-          if (result.kind === 'page' || effort === 'quick') return result;
+          if (result.kind === 'page') return { ...result, node };
+          if (effort === 'quick') return result;
           // The position lies beyond the end of the log.
           if (result.floor <= query.after) return result;
-          floor = Math.min(floor, result.floor);
+          gap = mergeGaps(gap ?? totalGap, result);
           gaps++;
         } catch (error) {
           problem = `node ${node}: ${messageOf(error)}`;
@@ -87,15 +105,27 @@ export class ReplicaReader {
           if (clock.monotonicMs() >= untilMs) break;
         }
       }
+      if (gap !== undefined && gaps === nodes.length) return gap;
       // A replica that failed gets a second chance, because it may have been in an election.
-      if (gaps > 0 && (hadGap || gaps === nodes.length)) return { kind: 'gap', floor };
-      hadGap ||= gaps > 0;
+      if (gaps > 0 && hadGap) break;
       await new Promise<void>((resolve) => clock.after(retryDelayMs, resolve));
     }
-    if (hadGap) return { kind: 'gap', floor };
+    if (gap !== undefined) return { ...gap, isProvisional: gap.watchFloors !== undefined };
     throw unavailableError(
       `cannot follow shard ${shard} (${problem}): resume the watch, on another node if possible`,
     );
+  }
+
+  /** Reads thoroughly, and waits for absent replicas before it reports a gap, as long as `mayWait` allows it. */
+  async readOrWait(query: EventQuery, mayWait: () => boolean): Promise<ReadResult> {
+    const { clock } = this.options;
+    const untilMs = clock.monotonicMs() + absenceMsMax;
+    for (;;) {
+      const result = await this.read(query);
+      const isFinal = result.kind !== 'gap' || result.isProvisional !== true;
+      if (isFinal || clock.monotonicMs() >= untilMs || !mayWait()) return result;
+      await new Promise<void>((resolve) => clock.after(absenceRetryMs, resolve));
+    }
   }
 
   close(): void {
@@ -148,10 +178,18 @@ export class ReplicaReader {
       if (update.offset === 0) throw unavailableError('it does not accept the filter');
       return this.readRemotely(node, query, deadlineMs);
     }
-    if (reply.isGap === true) return { kind: 'gap', floor: reply.floor ?? 0 };
+    const { floor = 0, isStored = false, watchFloors = [], retainedPrefix = noBytes } = reply;
+    if (reply.isGap === true) return { kind: 'gap', floor, ...(isStored && { watchFloors }) };
     const { generation = 0, through = 0, isAtHead = false, entries: encoded = [] } = reply;
     const entries = encoded.map(({ index, events }) => ({ index, events: decodeEvents(events) }));
-    return { kind: 'page', generation, entries, through, isAtHead };
+    return {
+      kind: 'page',
+      generation,
+      entries,
+      through,
+      isAtHead,
+      ...(isStored && { retainedPrefix }),
+    };
   }
 
   private send(node: number, request: Uint8Array, deadlineMs: number): Promise<Uint8Array> {
@@ -167,4 +205,12 @@ export class ReplicaReader {
       });
     });
   }
+}
+
+/** Returns the gap that two replicas have in common. */
+function mergeGaps(a: Gap, b: Gap): Gap {
+  const watchFloors = (a.watchFloors ?? b.watchFloors)?.map((_, n) =>
+    Math.min(a.watchFloors?.[n] ?? a.floor, b.watchFloors?.[n] ?? b.floor),
+  );
+  return { kind: 'gap', floor: Math.min(a.floor, b.floor), ...(watchFloors && { watchFloors }) };
 }

@@ -3,17 +3,16 @@
  *
  * A watcher that is up to date is *live*: its position is that of the feed, so an entry that it
  * does not want costs it nothing. A watcher whose client is too slow keeps only its log index (rule
- * W4). It later catches up from the shard's history, with reads that all such watchers share, and
- * then becomes live again. A watcher whose events the first replica lacks moves to a second queue,
- * because asking all replicas may take seconds.
+ * W4). It later catches up from the shard's history (catch-up-reads.ts), and then becomes live again.
  */
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Pause } from '../observe/time-slice.js';
 import { toKvError } from '../wire/status.js';
+import { CatchUpReads } from './catch-up-reads.js';
 import { yieldToEventLoop, type EventPage } from './event-source.js';
 import { PageShares, type TrackPage } from './page-shares.js';
-import type { ReadEffort, ReplicaReader } from './replica-reader.js';
+import type { ReplicaReader } from './replica-reader.js';
 import type { Subscription, Subscriptions } from './subscriptions.js';
 
 /** At this interval, a feed checks with a read index that its replica is not partitioned from the shard. */
@@ -27,6 +26,8 @@ const wakesPerCheck = 128;
 /** A watcher, as its feeds see it. */
 export interface Subscriber {
   readonly subscription: Subscription<Subscriber>;
+  /** See `WatchSink.prefersReset`. */
+  readonly prefersReset: boolean;
   /** Called when one of the watcher's tracks has a page, or may become live. */
   advance(): void;
   /** Called when no replica has the events after the track's index. */
@@ -47,6 +48,10 @@ export class Track {
   round = 0;
   /** The index of the latest entry at which the track had to wait for another shard. */
   blockedIndex = 0;
+  /** While the track catches up from a disk, this is the node that supplied its last page. */
+  diskNode: number | undefined;
+  /** The time since which only an absent replica can have the track's next events. */
+  gapSinceMs: number | undefined;
 
   constructor(subscriber: Subscriber, feed: ShardFeed, index: number) {
     this.subscriber = subscriber;
@@ -79,13 +84,6 @@ export class Track {
   }
 }
 
-/** The tracks that wait for one kind of catch-up read, oldest first. */
-interface ReadQueue {
-  readonly effort: ReadEffort;
-  readonly tracks: Set<Track>;
-  isRunning: boolean;
-}
-
 export interface ShardFeedOptions {
   readonly shard: number;
   readonly generation: number;
@@ -105,13 +103,7 @@ export class ShardFeed {
   index = 0;
   private readonly options: ShardFeedOptions;
   private readonly tracks = new Map<Subscriber, Track>();
-  private readonly lagging: ReadQueue = { effort: 'quick', tracks: new Set(), isRunning: false };
-  /** The tracks whose quick read has met a gap. */
-  private readonly searching: ReadQueue = {
-    effort: 'thorough',
-    tracks: new Set(),
-    isRunning: false,
-  };
+  private readonly catchUps: CatchUpReads;
   /** The tracks that are up to date, but whose keys the poll in flight would not report. */
   private readonly joining = new Set<Track>();
   private pollFilterVersion = 0;
@@ -121,6 +113,7 @@ export class ShardFeed {
     this.options = options;
     this.shard = options.shard;
     this.generation = options.generation;
+    this.catchUps = new CatchUpReads(options, (tracks) => this.wake(tracks));
   }
 
   add(subscriber: Subscriber, index: number): Track {
@@ -131,26 +124,20 @@ export class ShardFeed {
 
   remove(track: Track): void {
     this.tracks.delete(track.subscriber);
-    this.lagging.tracks.delete(track);
-    this.searching.tracks.delete(track);
+    this.catchUps.remove(track);
     this.joining.delete(track);
     if (this.tracks.size === 0) this.options.onUnused();
   }
 
   /** Makes a track live, or else requests its next page. Called when it has nothing to deliver. */
   request(track: Track): void {
-    if (this.lagging.tracks.has(track) || this.searching.tracks.has(track)) return;
+    if (this.catchUps.has(track)) return;
     this.joining.delete(track);
     if (track.isConfirmed && !this.isPolling) this.run(this.poll(track.index));
-    if (!track.isConfirmed || track.index < this.index) this.enqueue(this.lagging, track);
+    if (!track.isConfirmed || track.index < this.index) this.catchUps.add(track);
     else if (track.subscriber.subscription.filterVersion > this.pollFilterVersion)
       this.joining.add(track);
     else track.isLive = true;
-  }
-
-  private enqueue(queue: ReadQueue, track: Track): void {
-    queue.tracks.add(track);
-    if (!queue.isRunning) this.run(this.catchUp(queue));
   }
 
   /** Ends all watchers of the shard if `work` fails, which means that no replica is usable. */
@@ -199,52 +186,6 @@ export class ShardFeed {
     }
     this.index = Math.max(this.index, page.through);
     return this.wake(live);
-  }
-
-  /** Reads a page for the track that has waited longest, and gives it to all queued tracks that it covers. */
-  private async catchUp(queue: ReadQueue): Promise<void> {
-    const { shard, generation, clock, reader } = this.options;
-    queue.isRunning = true;
-    for (;;) {
-      await yieldToEventLoop(clock);
-      const [first] = queue.tracks;
-      if (first === undefined) break;
-      const after = first.index;
-      const rounds = new Map<Track, number>();
-      for (const track of queue.tracks) if (track.index >= after) rounds.set(track, track.round);
-      const query = { shard, generation, after, confirm: true, waitMs: 0 };
-      const result = await reader.read(query, queue.effort);
-      if (result.kind === 'page') {
-        await this.deliverToLaggingTracks(queue, result, rounds);
-        continue;
-      }
-      const floor = result.kind === 'gap' ? result.floor : Infinity;
-      for (const track of Array.from(queue.tracks)) {
-        const hasGap = track.index < floor || (track.index === after && rounds.has(track));
-        if (!hasGap || !queue.tracks.delete(track)) continue;
-        if (queue === this.lagging) this.enqueue(this.searching, track);
-        else track.subscriber.onGap(track, result.kind === 'removed');
-      }
-    }
-    queue.isRunning = false;
-  }
-
-  private deliverToLaggingTracks(
-    queue: ReadQueue,
-    page: EventPage,
-    rounds: Map<Track, number>,
-  ): Promise<void> {
-    const shares = new PageShares<Subscriber>(page, this.options.subscriptions.tree);
-    for (const [track, round] of rounds) {
-      if (track.index > page.through || !queue.tracks.delete(track)) rounds.delete(track);
-      else
-        track.page = shares.createPage(
-          track.subscriber.subscription,
-          track.index,
-          page.isAtHead ? round : undefined,
-        );
-    }
-    return this.wake([...rounds.keys()]);
   }
 
   /** Lets the tracks' watchers send. A large fan-out yields, so that it cannot delay Raft. */

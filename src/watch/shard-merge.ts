@@ -26,7 +26,7 @@ export const replyBytesMax = 64 * KiB;
 
 /** The node's services that a merge needs. */
 export interface MergeHost {
-  readonly reader: Pick<ReplicaReader, 'read'>;
+  readonly reader: Pick<ReplicaReader, 'readOrWait'>;
   /**
    * Returns whether a shard that a token does not name may have been created since. That is false
    * for a shard that was removed, or that owned slots from its creation: a token omits such a shard
@@ -276,7 +276,10 @@ export class ShardMerge {
 
   private async findArrival({ shard, slot, epoch }: TransferMark): Promise<void> {
     const query = { shard, generation: 0, after: 0, confirm: true, waitMs: 0 };
-    const result = await this.host.reader.read({ ...query, activation: { slot, epoch } });
+    const result = await this.host.reader.readOrWait(
+      { ...query, activation: { slot, epoch } },
+      () => !this.isClosed && !this.owner.prefersReset,
+    );
     if (this.isClosed) return;
     if (result.kind !== 'page') this.reset(`shard ${shard} lacks the events of slot ${slot}`);
     else {

@@ -3,12 +3,7 @@ import type { KeyEvent } from '../../proto/messages.js';
 import type { UserPermissions } from '../auth/access.js';
 import type { KvError } from '../errors.js';
 
-/** The keys that a watch follows: one key, or all keys that start with `key`. */
-export interface WatchedKeys {
-  readonly key: Uint8Array;
-  readonly prefix: boolean;
-  readonly keysOnly: boolean;
-}
+export type { WatchedKeys } from '../shard/watch/prefix-tree.js';
 
 /** A reply as kv.proto describes it. Its events are shared between watchers, and never modified. */
 export interface WatchReply {
@@ -20,6 +15,11 @@ export interface WatchReply {
 
 /** The destination of a watch's replies. `send` and `end` must not throw. */
 export interface WatchSink {
+  /**
+   * True for a consumer such as a cache, which a prompt reset serves better than old events. Its watch
+   * never reads the history on disk, and does not wait for an absent replica.
+   */
+  readonly prefersReset?: boolean;
   /** Takes a reply. After it has returned false, the watch pauses until `Watch.resume`. */
   send(reply: WatchReply): boolean;
   /** Called once when the watch fails. It is not called after `Watch.cancel`. */

@@ -66,6 +66,10 @@ export class Watcher implements Watch, ListingOwner {
     return this.stalledSinceMs !== undefined;
   }
 
+  get prefersReset(): boolean {
+    return this.options.sink.prefersReset === true;
+  }
+
   private get follower(): ResumableListing['follower'] {
     return this.merge ?? this.listing?.follower;
   }

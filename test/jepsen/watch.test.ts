@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { Change, ChangeRequest } from '../../jepsen/checkers/key-timeline.js';
-import { checkWatch, type WatchStep } from '../../jepsen/checkers/watch.js';
+import { checkNoResets, checkWatch, type WatchStep } from '../../jepsen/checkers/watch.js';
 import type { Operation, Verdict } from '../../src/testing/history/history.js';
 
 const at = (ns: number): Omit<Operation, 'op'> => ({
@@ -73,6 +73,21 @@ describe('the checker of watch histories', () => {
       const verdict = check(steps);
       expect(verdict.valid, verdict.details.join('\n')).to.equal(true);
     });
+
+  it('allows a reset only during a listing if the history is intact', () => {
+    const runs = [
+      'current@0 p1 reset p7 synced',
+      'current@0 synced reset',
+      'now@0 reset',
+      'current@0 resume reset',
+    ];
+    expect(runs.map((steps) => checkNoResets(parseSteps(1, steps)).valid)).to.deep.equal([
+      true,
+      false,
+      false,
+      false,
+    ]);
+  });
 
   const anomalies: readonly (readonly [string, string, string])[] = [
     ['a repeated event', 'now@65 p7 p7 p8', 'repeated or out of order'],

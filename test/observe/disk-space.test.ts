@@ -85,15 +85,22 @@ describe('the disk space monitor', () => {
     });
     const counts: number[] = [];
     let storedMib = 0;
-    space.watchStoredBytes(() => storedMib * MiB, 0);
-    for (storedMib of [500, 450, 430, 430, 900, 0]) {
+    let historyMib = 400;
+    space.watchStoredBytes(
+      () => storedMib * MiB,
+      400 * MiB,
+      () => historyMib * MiB,
+    );
+    const deletes = [500, 450, 430, 430, 900, 0].map((mib) => [mib, 400] as const);
+    // Trimming a part of the watch history is no large delete, but dropping it is.
+    for ([storedMib, historyMib] of [...deletes, [0, 300] as const, [0, 0] as const]) {
       for (let n = 0; n < 150; n++) {
         clock.jump(100);
         await clock.settle();
       }
       counts.push(reclaims);
     }
-    expect(counts).to.deep.equal([0, 0, 1, 1, 1, 2]);
+    expect(counts).to.deep.equal([0, 0, 1, 1, 1, 2, 2, 3]);
     space.close();
   });
 });

@@ -3,6 +3,7 @@ import { emptyMetricsSource } from '../../scripts/reference/metrics-page.js';
 import { LoopDelayMeter } from '../../src/observe/loop-delay.js';
 import { Meters } from '../../src/observe/meters.js';
 import { Metrics, type MetricsSource, type ShardSample } from '../../src/observe/metrics.js';
+import { emptyHistorySample } from '../../src/observe/history-metrics.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { parseMetrics, valueOf, type Family } from '../support/prometheus-text.js';
 
@@ -45,6 +46,7 @@ async function withMetrics(run: (fixture: Fixture) => Promise<void>): Promise<vo
     gauges: { ...emptyMetricsSource.gauges, disk_free_bytes: () => 5e9 },
     forwarded: () => 8,
     watchCounts: () => ({ events: 0, resets: 0 }),
+    storedHistory: () => emptyHistorySample,
     watchHistory: () => ({ end: 0, oversizedEntries: 0 }),
     clusterIdentity: () => 'prod/3f9ac21b77e0',
     problems: () => Promise.resolve([]),

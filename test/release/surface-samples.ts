@@ -32,6 +32,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     diskReserveMib: 100,
     logKeptMib: 16,
     watchHistoryMib: 8,
+    watchRetain: 'config/=7d,256',
     bulkMibPerSecond: 50,
     keyBytesMax: 2048,
     valueBytesMax: 100_000,

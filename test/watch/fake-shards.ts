@@ -20,26 +20,28 @@ import { noSlotsInTransit } from '../../src/watch/slots-in-transit.js';
 import { WatchService } from '../../src/watch/watch-service.js';
 import { findHashSlot, type Listing } from '../../src/watch/watch-starts.js';
 import type { Watch, WatchedKeys, WatchReply, WatchSink } from '../../src/watch/watch-types.js';
+import { putAppliedMarker, readAppliedMarker, replicaPrefix } from '../../storage/index.js';
 import { ManualClock } from '../support/manual-clock.js';
+import { FakeDisk } from './fake-disk.js';
 
 /** A put such as "a=1", or a mark. */
 export type Change = string | Mark | PieceMark;
 
 export class FakeReplica implements Replica {
-  readonly history = new EventHistory(new HistoryRing(8 * MiB));
+  history: EventHistory;
   /** A lagging replica applies entries only when it is asked for a read index. */
   state: 'current' | 'lagging' | 'cutOff' = 'current';
-  readonly shard: Replica['shard'];
   readonly group: { -readonly [K in keyof Replica['group']]: Replica['group'][K] };
   private readonly log: readonly (readonly Change[])[];
   private readonly epochs = new Map<Slot, number>();
+  private readonly disk: FakeDisk;
+  private readonly prefix: Uint8Array;
 
-  constructor(log: readonly (readonly Change[])[]) {
+  constructor({ id, log }: Pick<FakeShard, 'id' | 'log'>, disk: FakeDisk) {
     this.log = log;
-    this.shard = {
-      history: this.history,
-      slotState: (slot) => ({ ...absentSlotState, epoch: this.epochs.get(slot) ?? 0 }),
-    };
+    this.disk = disk;
+    this.prefix = replicaPrefix(groupId(id), replicaId(1));
+    this.history = this.openHistory();
     this.group = {
       generation: 0,
       caughtUpAtMs: -1,
@@ -48,6 +50,13 @@ export class FakeReplica implements Replica {
         this.apply();
         done({ kind: 'ready', index: log.length, isLeaseValid: () => true });
       },
+    };
+  }
+
+  get shard(): Replica['shard'] {
+    return {
+      history: this.history,
+      slotState: (slot) => ({ ...absentSlotState, epoch: this.epochs.get(slot) ?? 0 }),
     };
   }
 
@@ -64,12 +73,38 @@ export class FakeReplica implements Replica {
         batch?.addPut(slotOf(key), key, { revision: index, expiresAtMs: 0, bytes }, 'set', true);
       }
       batch?.endEntry({ index, term: 1 });
+      const writes = this.disk.engine.batch();
+      if (batch !== undefined) this.history.stored?.record(batch, writes, index);
+      putAppliedMarker(writes, this.prefix, { index, term: 1 });
+      // The memory engine has written the batch when this call returns.
+      void this.disk.engine.write(writes, { sync: false });
       this.history.publish(batch, index);
     }
   }
 
   forget(): void {
     this.history.reset(this.log.length, this.log.length);
+  }
+
+  /** Continues from a state that includes the entries up to `index`, as after a snapshot install. */
+  async load(index: number): Promise<void> {
+    await this.history.stored?.load(index);
+    this.history.reset(index, index);
+  }
+
+  /** Opens the replica on its rebooted disk, and replays the entries that the disk has lost. */
+  async reopen(): Promise<void> {
+    this.history.close();
+    this.history = this.openHistory();
+    await this.load((await readAppliedMarker(this.disk.engine, this.prefix)).index);
+    this.apply();
+  }
+
+  private openHistory(): EventHistory {
+    return new EventHistory(
+      new HistoryRing(8 * MiB),
+      this.disk.retention.openHistory(0, this.prefix),
+    );
   }
 }
 
@@ -78,10 +113,11 @@ const noBytes = Buffer.alloc(0);
 export class FakeShard {
   readonly id: number;
   readonly log: (readonly Change[])[] = [];
-  readonly replicas = [new FakeReplica(this.log), new FakeReplica(this.log)] as const;
+  readonly replicas: readonly [FakeReplica, FakeReplica];
 
-  constructor(id: number) {
+  constructor(id: number, disks: FakeCluster['disks']) {
     this.id = id;
+    this.replicas = [new FakeReplica(this, disks[0]), new FakeReplica(this, disks[1])];
   }
 
   /** Commits one log entry. */
@@ -153,10 +189,30 @@ export class FakeCluster {
   });
   private readonly shards = new Map<number, FakeShard>();
   readonly services = [1, 2, 3].map((node) => this.createService(node));
+  /** The disks of nodes 1 and 2. */
+  readonly disks: readonly [FakeDisk, FakeDisk];
+  private readonly rules: string;
+
+  /** `rules` is the nodes' value of `--watch-retain`. */
+  constructor(rules = 'off') {
+    this.rules = rules;
+    this.disks = [new FakeDisk(this.clock, rules), new FakeDisk(this.clock, rules)];
+  }
+
+  /** Cuts the power of all nodes, and starts them again. */
+  async reboot({ rules = this.rules, lostWrites = 0 } = {}): Promise<void> {
+    for (const [n, service] of this.services.entries()) {
+      service.close();
+      this.restart(n + 1);
+    }
+    for (const disk of this.disks) disk.reboot(rules, lostWrites);
+    for (const { replicas } of this.shards.values())
+      for (const replica of replicas) await replica.reopen();
+  }
 
   /** Adds a shard. The first two begin with slots. */
   addShard(): FakeShard {
-    const shard = new FakeShard(this.topology.next.shard);
+    const shard = new FakeShard(this.topology.next.shard, this.disks);
     const replicas = [1, 2].map((node) => ({ node: nodeId(node), replica: replicaId(node) }));
     const birthSlots = shard.id <= 2 ? [{ first: shard.id, last: shard.id }] : [];
     const record = { id: groupId(shard.id), replicas, replication: 2, founders: [], birthSlots };

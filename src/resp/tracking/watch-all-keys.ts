@@ -12,6 +12,7 @@ export function watchAllKeys(
   const watch = watches.open(
     { key: new Uint8Array(), prefix: true, strict: true, keysOnly: true },
     {
+      prefersReset: true,
       send: ({ events }) => {
         if (!isEstablished) sink.onEstablished();
         isEstablished = true;

@@ -80,6 +80,7 @@ import { SlotJournal } from './state/slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
 import { EventHistory } from '../watch/event-history.js';
 import { HistoryRing } from '../watch/history-ring.js';
+import type { StoredHistory } from '../watch/stored/stored-history.js';
 import type { SlotFinder } from './commands/write-slot.js';
 
 type MachineClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
@@ -182,8 +183,14 @@ export class ShardMachine implements StateMachine<CommandResult> {
   bytes = 0;
 
   /** `clock` is used only to yield during long work; no result depends on it. */
-  constructor(engine: Engine, prefix: Uint8Array, clock = stoppedClock, ring = new HistoryRing(0)) {
-    this.history = new EventHistory(ring);
+  constructor(
+    engine: Engine,
+    prefix: Uint8Array,
+    clock = stoppedClock,
+    ring = new HistoryRing(0),
+    stored?: StoredHistory,
+  ) {
+    this.history = new EventHistory(ring, stored);
     this.clock = clock;
     this.runQueue = RunQueue.of(clock);
     this.engine = engine;
@@ -323,6 +330,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { index } = await readAppliedMarker(this.engine, this.prefix);
     const pause = timeSlice(this.clock);
     await this.keyIndex.load(this.engine);
+    await this.history.stored?.load(index);
     await this.rounds.load(this.engine, pause);
     await this.sessionBuffer.load(this.engine, pause);
     const states = await this.journal.load(this.engine, pause);
@@ -467,6 +475,11 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const context = { engine, state, storedSlots, removals, dueTimes, pause };
     const emptiedSlots = await applyFlush(context, slots, scope);
     return { logTimeMs: state.logTimeMs, results: [], emptiedSlots };
+  }
+
+  finishBatch(batch: EngineBatch, appliedIndex: LogIndex): void {
+    const events = this.unwrittenState?.events;
+    if (events !== undefined) this.history.stored?.record(events, batch, appliedIndex);
   }
 
   /** Called once the batch is in the engine. Publishes its state together with its data (D23). */

@@ -7,17 +7,12 @@
  * next ones are those of entry 20, positions from 7 on can still be read.
  */
 import type { LogIndex, Term } from '../../../raft/index.js';
-import { ByteWriter, copyBytes } from '../../bytes.js';
+import { copyBytes } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
 import { EventBatch } from './event-batch.js';
 import type { HistoryRing, RingUser } from './history-ring.js';
-import {
-  decodeEvents,
-  encodeEvent,
-  isKeyChange,
-  type EntryEvents,
-  type ShardEvent,
-} from './shard-event.js';
+import { copyWantedEvents, decodeEvents, type EntryEvents, type KeyFilter } from './shard-event.js';
+import type { StoredHistory } from './stored/stored-history.js';
 
 export type HistoryPage =
   | {
@@ -33,22 +28,20 @@ export type HistoryPage =
   /** This replica lacks events after the position, or was closed. Another one may have them. */
   | { readonly kind: 'gap' };
 
-/** Selects keys. It must not keep `key`, whose bytes will be overwritten. */
-export type KeyFilter = (key: Uint8Array) => boolean;
-
 const anyKey: KeyFilter = () => true;
 
 type Observer = (entries: readonly (EntryEvents & { readonly term: Term })[]) => void;
 
 /** What a read counts for examining an event. Skipping costs the same, however large the value. */
 const examinedEventBytes = 16;
-const noValue = new Uint8Array();
 
 export class EventHistory implements RingUser {
   /** The index up to which events are published. It is never below the group's applied index. */
   lastIndex: LogIndex = 0;
   /** True once the replica was removed or the node stops. Every read then reports a gap. */
   isClosed = false;
+  /** The replica's older events on disk. The other members of this class concern only the ring. */
+  readonly stored: StoredHistory | undefined;
   private readonly ring: HistoryRing;
   /** The highest index whose events may be missing, not counting those still in `indexes`. */
   private droppedIndex: LogIndex = 0;
@@ -61,7 +54,8 @@ export class EventHistory implements RingUser {
   private readonly listeners = new Set<() => void>();
   private readonly observers = new Set<Observer>();
 
-  constructor(ring: HistoryRing) {
+  constructor(ring: HistoryRing, stored?: StoredHistory) {
+    this.stored = stored;
     this.ring = ring;
   }
 
@@ -95,7 +89,7 @@ export class EventHistory implements RingUser {
         return { kind: 'events', entries, through: index - 1 };
       const bytes = this.ring.view(this.offsets[at] ?? 0, this.lengths[at] ?? 0);
       const events = decodeEvents(bytes);
-      const wanted = copyWanted(events, matches, needsValue);
+      const wanted = copyWantedEvents(events, matches, needsValue);
       if (wanted !== undefined) entries.push({ index, events: decodeEvents(wanted) });
       examined += events.length * examinedEventBytes + (wanted?.length ?? 0);
     }
@@ -162,6 +156,7 @@ export class EventHistory implements RingUser {
 
   close(): void {
     this.isClosed = true;
+    this.stored?.close();
     this.dropThrough(this.lastIndex);
     this.wakeListeners();
   }
@@ -215,21 +210,6 @@ export class EventHistory implements RingUser {
   private wakeListeners(): void {
     for (const listener of this.listeners) listener();
   }
-}
-
-/** Encodes the wanted events into new memory. Returns undefined if there are none. */
-function copyWanted(
-  events: readonly ShardEvent[],
-  matches: KeyFilter,
-  needsValue: KeyFilter,
-): Uint8Array | undefined {
-  let writer: ByteWriter | undefined;
-  for (const event of events) {
-    if (isKeyChange(event) && !matches(event.key)) continue;
-    const isWhole = !isKeyChange(event) || needsValue(event.key);
-    encodeEvent((writer ??= new ByteWriter()), isWhole ? event : { ...event, value: noValue });
-  }
-  return writer?.finish();
 }
 
 /** Counts the elements of an ascending array that are at most `limit`, by binary search. */

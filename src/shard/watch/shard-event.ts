@@ -1,6 +1,7 @@
 /**
- * The events that a replica derives from its log, and their encoding in memory. All replicas of a
- * shard derive the same events at the same log index, so a watcher can continue on any of them.
+ * The events that a replica derives from its log, and their encoding in memory and on disk. All
+ * replicas of a shard derive the same events at the same log index, so a watcher can continue on any
+ * of them.
  *
  *   entry    = events, back to back
  *   change   = kind u8, cause u8, is new u8, type u8, slot u16, revision u64, expires u64, key, value
@@ -11,7 +12,7 @@
  *   piece    = kind u8, is last u8, round
  */
 import type { GroupId, LogIndex } from '../../../raft/index.js';
-import { ByteReader, type ByteWriter } from '../../bytes.js';
+import { ByteReader, ByteWriter, noBytes, startsWith } from '../../bytes.js';
 import type { PinRule } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
@@ -109,6 +110,9 @@ const kinds = [
   'flush',
   'piece',
 ] as const;
+
+/** In the encoding, a change has one of the first kinds, and this many bytes before the length of its key. */
+const [changeKindCount, changeHeaderBytes] = [3, 22];
 
 export function isKeyChange(event: ShardEvent): event is KeyChange {
   return event.kind === 'put' || event.kind === 'delete' || event.kind === 'expired';
@@ -227,4 +231,45 @@ function decodeName<T>(reader: ByteReader, names: readonly T[]): T {
   const name = names[code];
   if (name === undefined) throw new RangeError(`an event has the unknown code ${code}`);
   return name;
+}
+
+/** Selects keys. It must not keep `key`, whose bytes will be overwritten. */
+export type KeyFilter = (key: Uint8Array) => boolean;
+
+/** Encodes the wanted events into new memory. Returns undefined if there are none. */
+export function copyWantedEvents(
+  events: readonly ShardEvent[],
+  matches: KeyFilter,
+  needsValue: KeyFilter,
+): Uint8Array | undefined {
+  let writer: ByteWriter | undefined;
+  for (const event of events) {
+    if (isKeyChange(event) && !matches(event.key)) continue;
+    const isWhole = !isKeyChange(event) || needsValue(event.key);
+    encodeEvent((writer ??= new ByteWriter()), isWhole ? event : { ...event, value: noBytes });
+  }
+  return writer?.finish();
+}
+
+/**
+ * Returns the marks among encoded events, and the changes of keys with a prefix. It runs for every
+ * write and retention rule, so it skips over changes without decoding them.
+ */
+export function selectEventsByPrefix(bytes: Buffer, prefix: Uint8Array): Uint8Array {
+  if (prefix.length === 0) return bytes;
+  const selected = new ByteWriter();
+  for (let at = 0, end = 0; at < bytes.length; at = end) {
+    if (bytes.readUInt8(at) < changeKindCount) {
+      const keyLength = bytes.readUInt32BE(at + changeHeaderBytes);
+      const keyAt = at + changeHeaderBytes + 4;
+      end = keyAt + keyLength + 4 + bytes.readUInt32BE(keyAt + keyLength);
+      if (keyLength < prefix.length || !startsWith(bytes, prefix, keyAt)) continue;
+    } else {
+      const reader = new ByteReader(bytes.subarray(at));
+      decodeEvent(reader);
+      end = at + reader.position;
+    }
+    selected.raw(bytes.subarray(at, end));
+  }
+  return selected.finish();
 }

@@ -91,6 +91,8 @@ export interface NodePlan {
   readonly logKeptKib: number;
   /** The size of each node's history for watches. */
   readonly historyKib: number;
+  /** The nodes' `--watch-retain`. Without it, they keep no history on disk. */
+  readonly watchRetain?: string | undefined;
   readonly replaceAfterMs: number;
   readonly freezeMsMax: number;
   readonly bytesPerSecond: number;

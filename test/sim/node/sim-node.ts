@@ -382,6 +382,7 @@ export class SimNode {
       diskReserveMib: 256,
       logKeptMib: plan.logKeptKib / KiB,
       watchHistoryMib: plan.historyKib / KiB,
+      watchRetain: plan.watchRetain,
       bulkMibPerSecond: 100,
       keyBytesMax: 4 * KiB,
       valueBytesMax: MiB,

@@ -4,7 +4,7 @@ import { failureReport } from '../failure-report.js';
 import { watchKind } from './watch-sim.js';
 
 /** One seed of each flavour. `npm run verify` runs more. */
-const seeds = 3;
+const seeds = 4;
 
 describe('the simulation of watches, ranges and leases', () => {
   it('W1, W2, W3, W4: watchers replay every change once and in order, or are told of the gap', async function () {
@@ -20,6 +20,7 @@ describe('the simulation of watches, ranges and leases', () => {
     const wanted = [
       'watch resumed',
       'watch reset',
+      'history read from disk',
       'expiry seen',
       'range ok',
       'lease expired',

@@ -4,7 +4,9 @@
  */
 import { KiB } from '../../../src/bytes.js';
 import { KvError } from '../../../src/errors.js';
+import type { HistoryRetention } from '../../../src/shard/watch/stored/history-retention.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
+import { absenceMsMax } from '../../../src/watch/replica-reader.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { Coverage } from '../coverage.js';
 import { ClientCalls } from '../node/clients/client-calls.js';
@@ -22,7 +24,7 @@ import { drawWatchPlan, watchCovered, WatchWorld } from './watch-world.js';
 const watcherCount = 12;
 const firstPlace = 960;
 /** After healing, the watchers catch up and the leases end within this time. */
-const catchUpMsMax = 30_000;
+const catchUpMsMax = 30_000 + absenceMsMax;
 
 /** The events of the node simulator that matter here. */
 export const clusterCovered: readonly NodeCovered[] = [
@@ -62,6 +64,8 @@ class WatchScript implements Script {
   private readonly holders: readonly LeaseHolder[];
   private readonly contenders: readonly LockContender[];
   private readonly ranges: RangeReader;
+  /** The history retention of every process that has run. */
+  private readonly retentions: HistoryRetention[] = [];
   private work: Promise<unknown> = Promise.resolve();
 
   constructor(world: WatchWorld, stormMs: number) {
@@ -83,6 +87,7 @@ class WatchScript implements Script {
 
   onAssembled(node: SimNode): void {
     this.world.log.follow(node);
+    if (node.port !== undefined) this.retentions.push(node.port.components.retention);
     node.port?.components.shards.onShardOpened(({ machine }) => {
       machine.onRoundEvent((event) => {
         if (event.kind === 'advanced' && event.parts.length > 0)
@@ -103,6 +108,7 @@ class WatchScript implements Script {
       this.world.sim.fail(error);
     });
     await this.calls.pause(this.stormMs);
+    this.checkStoredHistories();
   }
 
   async conclude(): Promise<void> {
@@ -114,6 +120,18 @@ class WatchScript implements Script {
       await this.calls.pause(200);
     }
     for (const holder of [...this.holders, ...this.contenders]) holder.check();
+    this.checkStoredHistories();
+  }
+
+  /** The simulator damages no engine, so no read may find a record missing above a floor (H1). */
+  private checkStoredHistories(): void {
+    const { coverage } = this.world;
+    for (const retention of this.retentions) {
+      const { reads, isDiskLow, damagedRecords } = retention.takeSample();
+      if (damagedRecords > 0) throw new Error('a stored history lacks a record above its floor');
+      if (reads > 0) coverage.count('history read from disk');
+      if (isDiskLow) coverage.count('history dropped for space');
+    }
   }
 
   /** The watchers agree with the change log, and the range shows that this agrees with the engines. */

@@ -18,6 +18,8 @@ export const watchCovered = [
   'watch unavailable',
   'strict watch ended',
   'watcher stalled',
+  'history read from disk',
+  'history dropped for space',
   'event',
   'expiry seen',
   'fragment',
@@ -33,11 +35,21 @@ export const watchCovered = [
 
 /**
  * The seeds take turns. `moves` keeps every event on every replica, `faults` has all faults of the
- * node simulator, and `tiny` adds a history that holds only a few entries.
+ * node simulator, and `tiny` adds a history that holds only a few entries. `stored` has such a
+ * small ring buffer too, but keeps every event on disk, through kills and power cuts.
  */
-const flavours = ['moves', 'faults', 'tiny'] as const;
+const flavours = ['stored', 'faults', 'tiny', 'stored', 'moves'] as const;
 const getFlavour = (seed: number): (typeof flavours)[number] =>
   flavours[seed % flavours.length] ?? 'moves';
+const keepsAllEvents = (seed: number): boolean => ['moves', 'stored'].includes(getFlavour(seed));
+
+/** The values of `--watch-retain` from which each flavour picks one. */
+const retentionChoices = {
+  moves: ['off', '=1s,0.01'],
+  stored: ['=2h,64', '=2h,64;{=2h,64;free/=1s,0.001'],
+  faults: ['=2h,64', '=2s,64;{=2h,0.05'],
+  tiny: ['off', '=1s,0.01', '=2h,0.004;free/=2h,1', '{=2s,64'],
+} as const;
 
 /** The faults and operations that lose no history. */
 const harmless = new Set<NodeFault | NodeOperation>([
@@ -58,13 +70,17 @@ export function drawWatchPlan(seed: number): NodePlan {
   const select = <K extends NodeFault | NodeOperation>(
     all: ReadonlyMap<K, number>,
   ): Map<K, number> =>
-    new Map([...all].filter(([name]) => flavour !== 'moves' || harmless.has(name)));
+    new Map([...all].filter(([name]) => !keepsAllEvents(seed) || harmless.has(name)));
   const operations = select(plan.operations).set('migration begun', random.between(100, 600));
   if (random.chance(0.5)) operations.set('keys pinned', 600).set('keys unpinned', 700);
   if (random.chance(0.15)) operations.set('shard split', 2500);
   // A merge is rejected while its shard has a migration, so these runs have few.
-  if (random.chance(0.15) && flavour !== 'moves')
+  if (random.chance(0.15) && !keepsAllEvents(seed))
     operations.set('shard merged', 1000).set('migration begun', 3000);
+  const faults = select(plan.faults);
+  if (flavour === 'stored')
+    faults.set('kill', 4000).set('power cut', 4000).set('power cut of all', 3000);
+  if (flavour === 'faults' && random.chance(0.5)) faults.set('disk nearly full', 2000);
   const calm = {
     logKeptKib: 8192,
     replaceAfterMs: 300_000,
@@ -72,11 +88,12 @@ export function drawWatchPlan(seed: number): NodePlan {
   };
   return {
     ...plan,
-    ...(flavour === 'moves' ? calm : {}),
+    ...(keepsAllEvents(seed) ? calm : {}),
     shards: Math.max(2, plan.shards),
     isUpgraded: false,
-    historyKib: flavour === 'tiny' ? (random.pick([1, 4, 16]) ?? 1) : 4096,
-    faults: select(plan.faults),
+    historyKib: flavour === 'tiny' || flavour === 'stored' ? (random.pick([1, 4, 16]) ?? 1) : 4096,
+    watchRetain: random.pick(retentionChoices[flavour]),
+    faults,
     operations,
     roundLimits: seed % 4 === 0 ? undefined : drawRoundLimits(random),
   };
@@ -105,9 +122,7 @@ export class WatchWorld {
   /** With the whole history, only a pin that divides a tagged prefix may reset a watch. */
   mayReset({ key, prefix }: WatchedNames): boolean {
     const { seed, operations } = this.sim.plan;
-    return (
-      getFlavour(seed) !== 'moves' || (prefix && key.includes('}') && operations.has('keys pinned'))
-    );
+    return !keepsAllEvents(seed) || (prefix && key.includes('}') && operations.has('keys pinned'));
   }
 
   /** Picks a node that runs and knows the cluster. */

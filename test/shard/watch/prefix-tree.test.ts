@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { PrefixTree } from '../../src/watch/prefix-tree.js';
+import { PrefixTree } from '../../../src/shard/watch/prefix-tree.js';
 
 describe('PrefixTree', () => {
   const keys = fc.uint8Array({ max: 2, maxLength: 5 });

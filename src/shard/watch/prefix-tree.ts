@@ -2,7 +2,13 @@
  * A radix tree that finds everyone who watches a key, or one of its prefixes. A lookup costs at most
  * the length of the key, however many items the tree holds.
  */
-import type { WatchedKeys } from './watch-types.js';
+
+/** The keys that a watch follows: one key, or all keys that start with `key`. */
+export interface WatchedKeys {
+  readonly key: Uint8Array;
+  readonly prefix: boolean;
+  readonly keysOnly: boolean;
+}
 
 type Pattern = Pick<WatchedKeys, 'key' | 'prefix'>;
 

@@ -1,0 +1,192 @@
+/**
+ * The engine keys and values of a replica's stored history. The keys lie among the replica's markers,
+ * which snapshots, backups and state hashes exclude.
+ *
+ *   "ws"                          = applied index u64, count u32, then each: prefix, the numbers of `Chain` as u64
+ *   "wr" rule "e" last index u64  = previous index u64, time u64, activations, then each entry: index u64, events
+ *   "wr" rule "a" slot, epoch     = the log index of that activation u64
+ *   rule                          = length u8, prefix
+ *   activations                   = count u32, then each: slot u16, epoch u64
+ *
+ * Every value begins with a version u8, and ends with a CRC-32 of its other bytes.
+ */
+import { crc32 } from 'node:zlib';
+import type { LogIndex } from '../../../../raft/index.js';
+import type { KeyRange } from '../../../../storage/engine.js';
+import { prefixUpperBound, replicaMarkerKey } from '../../../../storage/keys.js';
+import { asBuffer, ByteReader, ByteWriter, copyBytes, readU64 } from '../../../bytes.js';
+
+const formatVersion = 1;
+const checksumBytes = 4;
+const [eventsTag, activationTag] = [0x65, 0x61];
+
+/**
+ * The records that one replica keeps for one retention rule. Each record names the last log index of
+ * the record before it, so that a reader notices a missing one.
+ */
+export interface Chain {
+  /** The prefix of the user keys whose events the chain holds. */
+  readonly prefix: Uint8Array;
+  /** The chain has every event after this log index (H1). */
+  floor: LogIndex;
+  /** No record remains up to this log index. It is below `floor` while unusable records await trimming. */
+  trimmedIndex: LogIndex;
+  /** The last log index of the newest record, which the next record will name. */
+  headIndex: LogIndex;
+  /** The size of the records, including their keys. */
+  bytes: number;
+  /** The wall-clock time at which the oldest record was written. */
+  oldestMs: number;
+}
+
+export interface HistoryState {
+  /** The log index up to which the chains are complete. */
+  readonly appliedIndex: LogIndex;
+  readonly chains: readonly Chain[];
+}
+
+export interface Activation {
+  readonly slot: number;
+  readonly epoch: number;
+}
+
+/** The events of one log entry, in the encoding of shard-event.ts. */
+export interface EncodedEntry {
+  readonly index: LogIndex;
+  readonly events: Uint8Array;
+}
+
+export interface HistoryRecord {
+  /** The chain has no events between this log index and the record's first entry. */
+  readonly previousIndex: LogIndex;
+  readonly timeMs: number;
+  /** The activations among the events, whose keys are deleted together with the record. */
+  readonly activations: readonly Activation[];
+  readonly entries: readonly EncodedEntry[];
+}
+
+// ---- Keys
+
+export function encodeStateKey(replica: Uint8Array): Uint8Array {
+  return replicaMarkerKey(replica, 'ws');
+}
+
+/** Returns the bytes with which all engine keys of a chain begin. */
+export function encodeChainKey(replica: Uint8Array, { prefix }: Chain): Uint8Array {
+  const rule = String.fromCharCode(prefix.length, ...prefix);
+  return replicaMarkerKey(replica, `wr${rule}`);
+}
+
+/** Returns the engine keys of one chain, or without `chain` those of the replica's whole history. */
+export function getHistoryRange(replica: Uint8Array, chain?: Chain): KeyRange {
+  const start = chain ? encodeChainKey(replica, chain) : replicaMarkerKey(replica, 'w');
+  return { start, end: prefixUpperBound(start) };
+}
+
+export function encodeRecordKey(chainKey: Uint8Array, lastIndex: LogIndex): Uint8Array {
+  const writer = new ByteWriter(chainKey.length + 9);
+  writer.raw(chainKey);
+  writer.u8(eventsTag);
+  writer.u64(lastIndex);
+  return writer.finish();
+}
+
+export function decodeLastIndex(recordKey: Uint8Array): LogIndex {
+  return readU64(asBuffer(recordKey), recordKey.length - 8);
+}
+
+export function encodeActivationKey(chainKey: Uint8Array, activation: Activation): Uint8Array {
+  const writer = new ByteWriter(chainKey.length + 11);
+  writer.raw(chainKey);
+  writer.u8(activationTag);
+  writeActivation(writer, activation);
+  return writer.finish();
+}
+
+// ---- Values. Each decoder returns undefined for a damaged value.
+
+export function encodeState({ appliedIndex, chains }: HistoryState): Uint8Array {
+  const writer = beginValue(64);
+  writer.u64(appliedIndex);
+  writer.u32(chains.length);
+  for (const { prefix, floor, trimmedIndex, headIndex, bytes, oldestMs } of chains) {
+    writer.lengthPrefixed(prefix);
+    for (const number of [floor, trimmedIndex, headIndex, bytes, oldestMs]) writer.u64(number);
+  }
+  return finishValue(writer);
+}
+
+export function decodeState(value: Uint8Array): HistoryState | undefined {
+  const reader = openValue(value);
+  if (reader === undefined) return undefined;
+  const appliedIndex = reader.u64();
+  const chains = reader.list(() => ({
+    prefix: copyBytes(reader.lengthPrefixed()),
+    floor: reader.u64(),
+    trimmedIndex: reader.u64(),
+    headIndex: reader.u64(),
+    bytes: reader.u64(),
+    oldestMs: reader.u64(),
+  }));
+  return { appliedIndex, chains };
+}
+
+export function encodeRecord(record: HistoryRecord): Uint8Array {
+  const { previousIndex, timeMs, activations, entries } = record;
+  const entryBytes = entries.reduce((sum, { events }) => sum + 12 + events.length, 0);
+  const writer = beginValue(20 + 10 * activations.length + entryBytes);
+  writer.u64(previousIndex);
+  writer.u64(timeMs);
+  writer.u32(activations.length);
+  for (const activation of activations) writeActivation(writer, activation);
+  for (const { index, events } of entries) {
+    writer.u64(index);
+    writer.lengthPrefixed(events);
+  }
+  return finishValue(writer);
+}
+
+export function decodeRecord(value: Uint8Array): HistoryRecord | undefined {
+  const reader = openValue(value);
+  if (reader === undefined) return undefined;
+  const [previousIndex, timeMs] = [reader.u64(), reader.u64()];
+  const activations = reader.list(() => ({ slot: reader.u16(), epoch: reader.u64() }));
+  const entries: EncodedEntry[] = [];
+  while (reader.remaining > 0)
+    entries.push({ index: reader.u64(), events: reader.lengthPrefixed() });
+  return { previousIndex, timeMs, activations, entries };
+}
+
+export function encodeActivationIndex(index: LogIndex): Uint8Array {
+  const writer = beginValue(8);
+  writer.u64(index);
+  return finishValue(writer);
+}
+
+export function decodeActivationIndex(value: Uint8Array): LogIndex | undefined {
+  return openValue(value)?.u64();
+}
+
+function writeActivation(writer: ByteWriter, { slot, epoch }: Activation): void {
+  writer.u16(slot);
+  writer.u64(epoch);
+}
+
+function beginValue(expectedBodyBytes: number): ByteWriter {
+  const writer = new ByteWriter(1 + expectedBodyBytes + checksumBytes);
+  writer.u8(formatVersion);
+  return writer;
+}
+
+function finishValue(writer: ByteWriter): Uint8Array {
+  writer.u32(crc32(writer.view()));
+  return writer.finish();
+}
+
+/** Returns a reader of the value's body, or undefined if its version or checksum is wrong. */
+function openValue(value: Uint8Array): ByteReader | undefined {
+  const content = value.subarray(0, -checksumBytes);
+  if (content[0] !== formatVersion) return undefined;
+  const isIntact = asBuffer(value).readUInt32BE(content.length) === crc32(content);
+  return isIntact ? new ByteReader(content.subarray(1)) : undefined;
+}

@@ -1,0 +1,108 @@
+/**
+ * The engine tasks that read the stored history. They run in a worker thread unless the chain is
+ * small, use neither the record cache nor the block cache, and write nothing.
+ */
+import type { LogIndex } from '../../../../raft/index.js';
+import type { EngineTask, KeyRange } from '../../../../storage/engine.js';
+import { copyIfShared, KiB, MiB } from '../../../bytes.js';
+import { PrefixTree, type WatchedKeys } from '../prefix-tree.js';
+import { copyWantedEvents, decodeEvents } from '../shard-event.js';
+import {
+  decodeLastIndex,
+  decodeRecord,
+  type Activation,
+  type EncodedEntry,
+} from './history-codec.js';
+
+/** A task stops after the record with which it has read this many bytes. */
+const scannedBytesMax = 4 * MiB;
+/** The bytes of events that one read of a history returns, unless a single entry is larger. */
+export const pageBytesMax = 256 * KiB;
+/** One step of trimming deletes about this many keys, which takes the event loop a few milliseconds. */
+const trimmedKeysMax = 1000;
+
+interface PageRequest {
+  /** The keys of the records from the one after `after` to the one that ends at `headIndex`. */
+  readonly range: KeyRange;
+  readonly after: LogIndex;
+  readonly headIndex: LogIndex;
+  /** The page includes no entry after this log index. */
+  readonly until: LogIndex;
+  readonly watches: readonly WatchedKeys[];
+}
+
+type PageResult =
+  | { readonly kind: 'page'; readonly entries: readonly EncodedEntry[]; readonly through: LogIndex }
+  /** A record is missing or damaged, so the chain is usable only after `floor`. */
+  | { readonly kind: 'broken'; readonly floor: LogIndex };
+
+/** Reads the marks and the watched changes after a log index, and checks that no record is missing (H1). */
+export const readHistoryPage: EngineTask<PageRequest, PageResult> = {
+  module: import.meta.url,
+  name: 'readHistoryPage',
+  run: (store, { range, after, headIndex, until, watches }) => {
+    const tree = new PrefixTree<WatchedKeys>();
+    for (const watch of watches) tree.add(watch, watch);
+    const matches = (key: Uint8Array): boolean => tree.matches(key);
+    const needsValue = (key: Uint8Array): boolean => tree.some(key, ({ keysOnly }) => !keysOnly);
+    const entries: EncodedEntry[] = [];
+    let [through, scannedBytes, pageBytes] = [after, 0, 0];
+    for (const { key, value } of store.read(range)) {
+      const record = decodeRecord(value);
+      if (record === undefined) return { kind: 'broken', floor: decodeLastIndex(key) };
+      if (record.previousIndex > through) return { kind: 'broken', floor: record.previousIndex };
+      for (const { index, events } of record.entries) {
+        if (index <= after) continue;
+        if (index > until) return { kind: 'page', entries, through: until };
+        const wanted = copyWantedEvents(decodeEvents(events), matches, needsValue);
+        if (wanted !== undefined) entries.push({ index, events: copyIfShared(wanted) });
+        through = index;
+        pageBytes += wanted?.length ?? 0;
+        if (pageBytes >= pageBytesMax) return { kind: 'page', entries, through };
+      }
+      scannedBytes += key.length + value.length;
+      if (scannedBytes >= scannedBytesMax) return { kind: 'page', entries, through };
+    }
+    if (through < headIndex) return { kind: 'broken', floor: headIndex };
+    return { kind: 'page', entries, through: until };
+  },
+};
+
+export interface TrimLimits {
+  /** Records that were written after this wall-clock time are kept. */
+  readonly untilMs: number;
+  /** Trimming stops once it has freed this many bytes. */
+  readonly bytesMax: number;
+}
+
+interface OldRecords {
+  /** The last log index of each record, in ascending order. */
+  readonly indexes: readonly LogIndex[];
+  readonly activations: readonly Activation[];
+  readonly bytes: number;
+  /** The time of the first record that is kept, or undefined if the range has no further record. */
+  readonly nextMs: number | undefined;
+}
+
+/** Lists the oldest records of a chain, for one step of trimming. A damaged record counts as old. */
+export const listOldRecords: EngineTask<TrimLimits & { readonly range: KeyRange }, OldRecords> = {
+  module: import.meta.url,
+  name: 'listOldRecords',
+  run: (store, { range, untilMs, bytesMax }) => {
+    const indexes: LogIndex[] = [];
+    const activations: Activation[] = [];
+    let bytes = 0;
+    for (const { key, value } of store.read(range)) {
+      const record = decodeRecord(value);
+      const timeMs = record?.timeMs ?? untilMs;
+      const isFull =
+        bytes >= Math.min(bytesMax, scannedBytesMax) ||
+        indexes.length + activations.length >= trimmedKeysMax;
+      if (isFull || timeMs > untilMs) return { indexes, activations, bytes, nextMs: timeMs };
+      indexes.push(decodeLastIndex(key));
+      for (const activation of record?.activations ?? []) activations.push(activation);
+      bytes += key.length + value.length;
+    }
+    return { indexes, activations, bytes, nextMs: undefined };
+  },
+};

@@ -1,0 +1,310 @@
+/**
+ * The events of one replica on disk, from which a watch resumes once the ring buffer has lost them.
+ * Each retention rule has its own chain of records, with the changes under its prefix and all marks.
+ *
+ * Invariant (H1): a chain has every event after its floor. Records are written in the engine batch
+ * that holds the applied index, so a crash loses both or neither, and the replay writes them again.
+ *
+ * Invariant (H2): a chain never continues across entries that it has not seen. For example, if the
+ * history has recorded up to entry 90 and the replica loads a snapshot of entry 120, the chains are
+ * deleted, and new ones begin with the floor 120.
+ */
+import type { LogIndex } from '../../../../raft/index.js';
+import type { Engine, EngineBatch, EngineTask, KeyRange } from '../../../../storage/index.js';
+import { KiB, startsWith } from '../../../bytes.js';
+import type { EventBatch } from '../event-batch.js';
+import type { WatchedKeys } from '../prefix-tree.js';
+import { decodeEvents, selectEventsByPrefix, type EntryEvents } from '../shard-event.js';
+import {
+  decodeActivationIndex,
+  decodeState,
+  encodeActivationIndex,
+  encodeActivationKey,
+  encodeChainKey,
+  encodeRecord,
+  encodeRecordKey,
+  encodeState,
+  encodeStateKey,
+  getHistoryRange,
+  type Activation,
+  type Chain,
+  type EncodedEntry,
+} from './history-codec.js';
+import { listOldRecords, readHistoryPage, type TrimLimits } from './history-tasks.js';
+import type { ReadTurns } from './read-turns.js';
+
+/** A record ends with the log entry that takes it to this size. An entry is never divided. */
+const recordBytesTarget = 256 * KiB;
+
+/** What a replica's stored history needs from its node. */
+export interface HistoryHost {
+  readonly engine: Engine;
+  /** The prefixes of the retention rules. */
+  readonly prefixes: readonly Uint8Array[];
+  /** A log entry with more bytes of events is not stored, because a read would have to hold it whole. */
+  readonly entryBytesMax: number;
+  readonly readTurns: ReadTurns;
+  readonly counts: { writtenBytes: number; reads: number };
+  /** Returns whether the cluster level and the free disk space allow new chains. */
+  mayBeginChains(): boolean;
+  wallMs(): number;
+  onDamage(): void;
+  onClosed(): void;
+}
+
+export interface StoredPage {
+  readonly entries: readonly EntryEvents[];
+  /** The log index up to which the page is complete. */
+  readonly through: LogIndex;
+  /** The page is complete only for the requested watches within this prefix (H3). */
+  readonly retainedPrefix: Uint8Array;
+}
+
+export class StoredHistory {
+  private chains: readonly Chain[] = [];
+  private appliedIndex: LogIndex = 0;
+  /** The number of range deletes in progress, which would also delete the records of a new chain. */
+  private runningClears = 0;
+  private isClosed = false;
+  private readonly host: HistoryHost;
+  /** The prefix of all engine keys of the replica. */
+  private readonly replica: Uint8Array;
+  private readonly stateKey: Uint8Array;
+
+  constructor(host: HistoryHost, replica: Uint8Array) {
+    this.host = host;
+    this.replica = replica;
+    this.stateKey = encodeStateKey(replica);
+  }
+
+  /** True if the replica records its events, or will from its next batch on. */
+  get isEnabled(): boolean {
+    return this.chains.length > 0 || (this.host.prefixes.length > 0 && this.host.mayBeginChains());
+  }
+
+  findChain(prefix: Uint8Array): Chain | undefined {
+    return this.chains.find((chain) => Buffer.compare(chain.prefix, prefix) === 0);
+  }
+
+  /** Called after a restart or a snapshot install. Deletes the chains that cannot continue (H2). */
+  async load(appliedIndex: LogIndex): Promise<void> {
+    const { engine, prefixes } = this.host;
+    const isBeingDropped = this.runningClears > 0;
+    this.chains = [];
+    this.appliedIndex = appliedIndex;
+    const [value] = await engine.getMany([this.stateKey]);
+    if (value === undefined || isBeingDropped) return;
+    const state = decodeState(value);
+    if (state === undefined) this.host.onDamage();
+    const continued = state?.appliedIndex === appliedIndex ? state.chains : [];
+    const kept = continued.filter((chain) =>
+      prefixes.some((prefix) => Buffer.compare(prefix, chain.prefix) === 0),
+    );
+    if (kept.length === 0) return engine.clear(getHistoryRange(this.replica));
+    for (const chain of continued)
+      if (!kept.includes(chain)) await engine.clear(getHistoryRange(this.replica, chain));
+    this.chains = kept;
+    if (kept.length < continued.length) await this.writeWithState(engine.batch());
+  }
+
+  /** Deletes all chains. New ones begin with the first batch for which the host allows it. */
+  async drop(): Promise<void> {
+    if (this.chains.length === 0) return;
+    this.chains = [];
+    this.runningClears++;
+    await this.host.engine.clear(getHistoryRange(this.replica));
+    this.runningClears--;
+  }
+
+  /** Ends trimming and reading. A stopping replica may still apply a batch, so recording goes on. */
+  close(): void {
+    this.isClosed = true;
+    this.host.onClosed();
+  }
+
+  // ---- Recording
+
+  /** Adds the events of an apply batch to its engine batch, which the caller must write at once. */
+  record(events: EventBatch, batch: EngineBatch, appliedIndex: LogIndex): void {
+    if (this.chains.length < this.host.prefixes.length) this.beginChains();
+    this.appliedIndex = appliedIndex;
+    if (this.chains.length === 0) return;
+    for (const chain of this.chains) this.extendChain(chain, events, batch);
+    this.putState(batch);
+  }
+
+  private beginChains(): void {
+    if (this.runningClears > 0 || !this.host.mayBeginChains()) return;
+    const floor = this.appliedIndex;
+    const empty = { floor, trimmedIndex: floor, headIndex: floor, bytes: 0, oldestMs: 0 };
+    this.chains = this.host.prefixes.map(
+      (prefix) => this.findChain(prefix) ?? { prefix, ...empty },
+    );
+  }
+
+  private extendChain(chain: Chain, source: EventBatch, batch: EngineBatch): void {
+    const bytes = source.writer.view();
+    let entries: RecordedEntry[] = [];
+    let recordBytes = 0;
+    for (const { index, from, to, activations } of source.entries) {
+      const events = selectEventsByPrefix(bytes.subarray(from, to), chain.prefix);
+      if (events.length > this.host.entryBytesMax) chain.floor = index;
+      else if (events.length > 0) entries.push({ index, events, activations });
+      recordBytes += events.length;
+      if (recordBytes < recordBytesTarget) continue;
+      this.putRecord(chain, entries, batch);
+      [entries, recordBytes] = [[], 0];
+    }
+    this.putRecord(chain, entries, batch);
+  }
+
+  private putRecord(chain: Chain, entries: readonly RecordedEntry[], batch: EngineBatch): void {
+    const last = entries.at(-1);
+    if (last === undefined) return;
+    const chainKey = encodeChainKey(this.replica, chain);
+    const activations: Activation[] = [];
+    for (const entry of entries)
+      for (const activation of entry.activations) {
+        activations.push(activation);
+        batch.put(encodeActivationKey(chainKey, activation), encodeActivationIndex(entry.index));
+      }
+    const timeMs = this.host.wallMs();
+    const key = encodeRecordKey(chainKey, last.index);
+    const value = encodeRecord({ previousIndex: chain.headIndex, timeMs, activations, entries });
+    batch.put(key, value);
+    if (chain.bytes === 0) chain.oldestMs = timeMs;
+    chain.headIndex = last.index;
+    chain.bytes += key.length + value.length;
+    this.host.counts.writtenBytes += key.length + value.length;
+  }
+
+  private putState(batch: EngineBatch): void {
+    batch.put(this.stateKey, encodeState({ appliedIndex: this.appliedIndex, chains: this.chains }));
+  }
+
+  private writeWithState(batch: EngineBatch): Promise<void> {
+    this.putState(batch);
+    return this.host.engine.write(batch, { sync: false });
+  }
+
+  // ---- Trimming
+
+  /**
+   * Deletes some of a chain's oldest records, and raises its floor in the same batch (H1). It uses
+   * point deletes, because a range delete would empty the record cache.
+   */
+  async trim(chain: Chain, limits: TrimLimits): Promise<void> {
+    const { headIndex, bytes: bytesBefore } = chain;
+    const range = this.getRecordRange(chain, chain.trimmedIndex);
+    const old = await this.runTask(listOldRecords, { ...limits, range }, chain);
+    if (!this.isCurrent(chain)) return;
+    const chainKey = encodeChainKey(this.replica, chain);
+    const batch = this.host.engine.batch();
+    for (const index of old.indexes) batch.delete(encodeRecordKey(chainKey, index));
+    for (const each of old.activations) batch.delete(encodeActivationKey(chainKey, each));
+    // Emptying the whole range also corrects the size of a chain that has lost records to damage.
+    const isEmptied = old.nextMs === undefined;
+    chain.trimmedIndex = isEmptied ? headIndex : (old.indexes.at(-1) ?? chain.trimmedIndex);
+    chain.bytes -= isEmptied ? bytesBefore : Math.min(old.bytes, bytesBefore);
+    chain.floor = Math.max(chain.floor, chain.trimmedIndex);
+    chain.oldestMs = old.nextMs ?? this.host.wallMs();
+    await this.writeWithState(batch);
+  }
+
+  // ---- Reading
+
+  /** Returns the lowest position from which a watch can be served, or Infinity if no rule contains it. */
+  findFloor(watch: WatchedKeys): LogIndex {
+    return Math.min(...this.listChains(watch).map(({ floor }) => floor));
+  }
+
+  /**
+   * Reads a page of the events from `after` up to `until`. It uses the longest rule that contains the
+   * first watch and reaches back far enough, and returns undefined if there is none. The page is empty
+   * and ends at `after` if the node is too busy with other reads.
+   */
+  async read(
+    watches: readonly WatchedKeys[],
+    { after, until }: { readonly after: LogIndex; readonly until: LogIndex },
+  ): Promise<StoredPage | undefined> {
+    const [first] = watches;
+    for (const chain of first === undefined ? [] : this.listChains(first)) {
+      const { prefix: retainedPrefix, headIndex } = chain;
+      if (after < chain.floor) continue;
+      if (after >= headIndex) return { entries: [], through: until, retainedPrefix };
+      const request = {
+        range: this.getRecordRange(chain, after),
+        after,
+        headIndex,
+        until,
+        watches,
+      };
+      const result = await this.host.readTurns.run(() =>
+        this.runTask(readHistoryPage, request, chain),
+      );
+      if (result === undefined) return { entries: [], through: after, retainedPrefix };
+      this.host.counts.reads++;
+      if (!this.isCurrent(chain)) return undefined;
+      if (result.kind === 'page')
+        return {
+          entries: result.entries.map(decodeEntry),
+          through: result.through,
+          retainedPrefix,
+        };
+      // A record that is missing below the floor was trimmed during the read, which is no damage.
+      if (result.floor <= chain.floor) continue;
+      chain.floor = result.floor;
+      this.host.onDamage();
+    }
+    return undefined;
+  }
+
+  /** Returns the log index at which this shard began to serve a slot in an epoch, if a chain has it. */
+  async findActivation(activation: Activation): Promise<LogIndex | undefined> {
+    for (const chain of this.chains) {
+      const key = encodeActivationKey(encodeChainKey(this.replica, chain), activation);
+      const [value] = await this.host.engine.getManyWithinBytes([key], KiB);
+      if (!value) continue;
+      const index = decodeActivationIndex(value);
+      if (index !== undefined) return index;
+      this.host.onDamage();
+    }
+    return undefined;
+  }
+
+  /** Lists the chains that hold all keys of a watch, the one with the longest prefix first (H3). */
+  private listChains({ key }: WatchedKeys): readonly Chain[] {
+    return this.chains
+      .filter(({ prefix }) => startsWith(key, prefix))
+      .sort((a, b) => b.prefix.length - a.prefix.length);
+  }
+
+  private isCurrent(chain: Chain): boolean {
+    return !this.isClosed && this.chains.includes(chain);
+  }
+
+  /** Returns the keys of the records after a log index. Narrow bounds spare a task the tombstones of trimming. */
+  private getRecordRange(chain: Chain, after: LogIndex): KeyRange {
+    const chainKey = encodeChainKey(this.replica, chain);
+    return {
+      start: encodeRecordKey(chainKey, after + 1),
+      end: encodeRecordKey(chainKey, chain.headIndex + 1),
+    };
+  }
+
+  private runTask<I extends { readonly range: KeyRange }, O>(
+    task: EngineTask<I, O>,
+    input: I,
+    { bytes }: Chain,
+  ): Promise<O> {
+    return this.host.engine.runTask(task, input, { range: input.range, writtenRanges: [], bytes });
+  }
+}
+
+interface RecordedEntry extends EncodedEntry {
+  readonly activations: readonly Activation[];
+}
+
+function decodeEntry({ index, events }: EncodedEntry): EntryEvents {
+  return { index, events: decodeEvents(events) };
+}

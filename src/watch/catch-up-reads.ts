@@ -1,0 +1,201 @@
+/**
+ * Reads one shard's past events for the watchers that are behind. Watchers near each other share a
+ * read. Each kind of read has its own queue, so that no watcher waits for a slower kind than it needs
+ * (W4). A watcher moves to the next queue when a read meets a gap:
+ *
+ * 1. `recent` asks one replica for the events in its memory.
+ * 2. `stored` asks one replica for the events on its disk.
+ * 3. `storedSearch` asks all replicas, which takes seconds if one is unreachable.
+ *
+ * A watcher that prefers a reset to old events goes from the first queue to `recentSearch` instead.
+ */
+import { KiB, startsWith } from '../bytes.js';
+import { toKvError } from '../wire/status.js';
+import { yieldToEventLoop, type Gap } from './event-source.js';
+import { PageShares } from './page-shares.js';
+import {
+  absenceMsMax,
+  absenceRetryMs,
+  type ReadEffort,
+  type ReadResult,
+  type ReplicaPage,
+} from './replica-reader.js';
+import type { ShardFeedOptions, Subscriber, Track } from './shard-feed.js';
+import type { WatchedKeys } from './watch-types.js';
+
+/** One read from disk serves at most this many different keys and prefixes, of this total size. */
+const [sharedWatchesMax, sharedKeyBytesMax] = [1000, 64 * KiB];
+
+/** The tracks that wait for one kind of read, oldest first. */
+class ReadQueue {
+  readonly effort: ReadEffort;
+  readonly source: 'memory' | 'disk';
+  readonly tracks = new Set<Track>();
+  isRunning = false;
+  private reads = 0;
+
+  constructor(effort: ReadEffort, source: ReadQueue['source']) {
+    this.effort = effort;
+    this.source = source;
+  }
+
+  /**
+   * Returns the track at whose position the next read starts, normally the one that has waited longest.
+   * Every second read from disk is for the track that is furthest behind, which so reaches the others
+   * and then shares their reads.
+   */
+  chooseFirst(): Track | undefined {
+    let [first] = this.tracks;
+    if (this.source === 'memory' || this.effort === 'thorough' || this.reads++ % 2 === 0)
+      return first;
+    for (const track of this.tracks) if (first && track.index < first.index) first = track;
+    return first;
+  }
+}
+
+/** A read, and the tracks that were waiting when it began. */
+interface SharedRead {
+  readonly queue: ReadQueue;
+  readonly after: number;
+  /** The `round` of each track that is at or after the read's position. */
+  readonly rounds: ReadonlyMap<Track, number>;
+  /** The watches that a read from disk asks for, with their positions in the request. */
+  readonly watches: ReadonlyMap<WatchedKeys, number>;
+}
+
+export class CatchUpReads {
+  private readonly options: ShardFeedOptions;
+  private readonly wake: (tracks: readonly Track[]) => Promise<void>;
+  private readonly recent = new ReadQueue('quick', 'memory');
+  private readonly recentSearch = new ReadQueue('thorough', 'memory');
+  private readonly stored = new ReadQueue('quick', 'disk');
+  private readonly storedSearch = new ReadQueue('thorough', 'disk');
+  private readonly queues = [this.recent, this.recentSearch, this.stored, this.storedSearch];
+
+  /** `wake` is called with the tracks that have received a page. */
+  constructor(options: ShardFeedOptions, wake: CatchUpReads['wake']) {
+    this.options = options;
+    this.wake = wake;
+  }
+
+  has(track: Track): boolean {
+    return this.queues.some(({ tracks }) => tracks.has(track));
+  }
+
+  /** Requests the track's next page. */
+  add(track: Track): void {
+    this.enqueue(track.diskNode === undefined ? this.recent : this.stored, track);
+  }
+
+  remove(track: Track): void {
+    for (const { tracks } of this.queues) tracks.delete(track);
+  }
+
+  private enqueue(queue: ReadQueue, track: Track): void {
+    queue.tracks.add(track);
+    if (queue.isRunning) return;
+    queue.isRunning = true;
+    // A failure means that no replica has answered. It ends only the watchers in this queue.
+    this.serve(queue).catch((error: unknown) => {
+      queue.isRunning = false;
+      for (const { subscriber } of Array.from(queue.tracks)) subscriber.fail(toKvError(error));
+    });
+  }
+
+  private async serve(queue: ReadQueue): Promise<void> {
+    const { shard, generation, clock, reader } = this.options;
+    for (;;) {
+      await yieldToEventLoop(clock);
+      const first = queue.chooseFirst();
+      if (first === undefined) break;
+      const read = planRead(queue, first);
+      const storedWatches = Array.from(read.watches.keys(), ({ key, prefix, keysOnly }) => ({
+        key,
+        prefix,
+        keysOnly,
+      }));
+      const query = {
+        shard,
+        generation,
+        after: read.after,
+        confirm: true,
+        waitMs: 0,
+        storedWatches,
+      };
+      const result = await reader.read(query, queue.effort, first.diskNode);
+      if (result.kind === 'page') await this.deliverPage(read, result);
+      else await this.handleGap(read, result);
+    }
+    queue.isRunning = false;
+  }
+
+  private deliverPage({ queue, rounds, watches }: SharedRead, page: ReplicaPage): Promise<void> {
+    const { retainedPrefix, through, isAtHead } = page;
+    const shares = new PageShares<Subscriber>(page, this.options.subscriptions.tree);
+    // A page from disk lacks the events of other watches, and of keys outside its rule (H3).
+    const isCovered = (watch: WatchedKeys): boolean =>
+      retainedPrefix === undefined || (watches.has(watch) && startsWith(watch.key, retainedPrefix));
+    const served: Track[] = [];
+    for (const [track, round] of rounds) {
+      const { subscription } = track.subscriber;
+      if (track.index > through || !isCovered(subscription) || !queue.tracks.delete(track))
+        continue;
+      track.page = shares.createPage(subscription, track.index, isAtHead ? round : undefined);
+      track.diskNode = retainedPrefix === undefined || isAtHead ? undefined : page.node;
+      track.gapSinceMs = undefined;
+      served.push(track);
+    }
+    return this.wake(served);
+  }
+
+  private async handleGap(
+    read: SharedRead,
+    result: Exclude<ReadResult, ReplicaPage>,
+  ): Promise<void> {
+    const { queue } = read;
+    const { clock } = this.options;
+    const nowMs = clock.monotonicMs();
+    const isProvisional =
+      queue === this.storedSearch && result.kind === 'gap' && result.isProvisional === true;
+    for (const track of Array.from(queue.tracks)) {
+      if (result.kind === 'gap' && !isInGap(track, read, result)) continue;
+      if (!queue.tracks.delete(track)) continue;
+      if (queue === this.recent)
+        this.enqueue(track.subscriber.prefersReset ? this.recentSearch : this.stored, track);
+      else if (queue === this.stored) this.enqueue(this.storedSearch, track);
+      // The track goes to the end of the queue while an absent replica may still return (D390).
+      else if (isProvisional && nowMs - (track.gapSinceMs ??= nowMs) < absenceMsMax)
+        queue.tracks.add(track);
+      else track.subscriber.onGap(track, result.kind === 'removed');
+    }
+    if (isProvisional) await new Promise<void>((resolve) => clock.after(absenceRetryMs, resolve));
+  }
+}
+
+function planRead(queue: ReadQueue, first: Track): SharedRead {
+  const after = first.index;
+  const rounds = new Map<Track, number>();
+  for (const track of queue.tracks) if (track.index >= after) rounds.set(track, track.round);
+  const watches = new Map<WatchedKeys, number>();
+  if (queue.source === 'memory') return { queue, after, rounds, watches };
+  // A page is most likely to serve the nearest tracks. A search mostly ends in a gap, which may concern any track.
+  const others =
+    queue.effort === 'quick' ? [...rounds.keys()].sort((a, b) => a.index - b.index) : queue.tracks;
+  let keyBytes = 0;
+  for (const track of [first, ...others]) {
+    const { subscription } = track.subscriber;
+    if (watches.has(subscription)) continue;
+    watches.set(subscription, watches.size);
+    keyBytes += subscription.key.length;
+    if (watches.size >= sharedWatchesMax || keyBytes >= sharedKeyBytesMax) break;
+  }
+  return { queue, after, rounds, watches };
+}
+
+/** Returns whether a gap concerns a track. On disk, each watch has the floor of its own rules (H3). */
+function isInGap(track: Track, { after, rounds, watches }: SharedRead, gap: Gap): boolean {
+  if (gap.watchFloors === undefined || watches.size === 0)
+    return track.index < gap.floor || (track.index === after && rounds.has(track));
+  const position = watches.get(track.subscriber.subscription);
+  return position !== undefined && track.index < (gap.watchFloors[position] ?? gap.floor);
+}

@@ -1,0 +1,54 @@
+/** The engine and the history retention of one node of a `FakeCluster`. */
+import { MiB } from '../../src/bytes.js';
+import { parseRetentionRules } from '../../src/config/watch-retain.js';
+import type { Clock } from '../../src/observe/clock.js';
+import { HistoryRetention } from '../../src/shard/watch/stored/history-retention.js';
+import { MemoryEngine, type Pair } from '../../storage/index.js';
+
+export class FakeDisk {
+  engine = new MemoryEngine();
+  retention: HistoryRetention;
+  freeBytes = 1000 * MiB;
+  readonly reserveBytes = 100 * MiB;
+  /** False stands for a cluster level that has no stored history. */
+  isSupported = true;
+  readonly warnings: string[] = [];
+  private readonly clock: Clock;
+
+  constructor(clock: Clock, rules: string) {
+    this.clock = clock;
+    this.retention = this.createRetention(rules);
+  }
+
+  /** Cuts the power, which loses the last `lostWrites` writes, and starts again with these rules. */
+  reboot(rules: string, lostWrites: number): void {
+    this.engine = this.engine.crash(Math.max(0, this.engine.unsyncedLength - lostWrites));
+    this.retention = this.createRetention(rules);
+  }
+
+  /** Lists the engine's pairs whose keys, after the replica and the slot, begin with `name`. */
+  listPairs(name: string): readonly Pair[] {
+    const range = { start: Buffer.of(0), end: Buffer.of(0xff) };
+    const view = this.engine.openSnapshot(range);
+    const pairs = view.page({ ...range, lengthMax: Infinity });
+    view.close();
+    return pairs.filter(({ key }) => Buffer.from(key).toString('latin1', 10).startsWith(name));
+  }
+
+  private createRetention(rules: string): HistoryRetention {
+    return new HistoryRetention({
+      rules: parseRetentionRules(rules),
+      engine: this.engine,
+      clock: this.clock,
+      disk: this,
+      readBytesMax: 2 * MiB,
+      isSupported: () => this.isSupported,
+      log: (severity, _fields, message) => {
+        if (severity === 'warn') this.warnings.push(message);
+      },
+      onFatal: (error) => {
+        throw error;
+      },
+    });
+  }
+}
