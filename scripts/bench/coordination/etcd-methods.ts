@@ -7,6 +7,8 @@ const { root } = protobuf.parse(`
   message Empty {}
   message Key { bytes key = 1; }
   message Put { bytes key = 1; bytes value = 2; }
+  message RangeRequest { bytes key = 1; bytes end = 2; int64 limit = 3; }
+  message RangeReply { repeated Empty kvs = 2; }
   message WatchRequest { Key create = 1; }
   message WatchReply { repeated Empty events = 11; }
   message Lease { int64 ttl = 1; int64 id = 2; }
@@ -34,6 +36,11 @@ interface Key {
 
 export const etcdMethods = {
   put: defineMethod<Key & { value: Uint8Array }>('/etcdserverpb.KV/Put', 'Put'),
+  range: defineMethod<Key & { end: Uint8Array; limit: number }, { kvs: readonly object[] }>(
+    '/etcdserverpb.KV/Range',
+    'RangeRequest',
+    'RangeReply',
+  ),
   watch: defineMethod<{ create: Key }, { events: readonly object[] }>(
     '/etcdserverpb.Watch/Watch',
     'WatchRequest',
