@@ -32,6 +32,7 @@ import { OperationList, type EngineOperation } from './operation-list.js';
 import type { KeyCount } from './reads/disk-monitor.js';
 import { PagePacer } from './reads/page-pacer.js';
 import { RocksReads, type LookupResult } from './reads/rocks-reads.js';
+import { SampleFile } from './reads/sample-file.js';
 import { TombstoneSamples } from './reads/tombstone-samples.js';
 import { RecordCache } from './record-cache.js';
 import { createOpenError, createOperationError } from './rocks-errors.js';
@@ -68,6 +69,7 @@ export class RocksEngine implements Engine {
   readonly pagePacer = new PagePacer();
   private readonly db: RocksLevel;
   private readonly directory: string;
+  private readonly sampleFile: SampleFile;
   private readonly reads: RocksReads;
   private readonly iterators = new Set<RocksEngineIterator>();
   private readonly snapshots = new Set<RocksSnapshot>();
@@ -107,6 +109,7 @@ export class RocksEngine implements Engine {
       },
     });
     this.directory = directory;
+    this.sampleFile = new SampleFile(directory);
     this.hasUnreclaimedDeletes = readTableTotals(this.reclaimHost).tombstones > 0;
     this.tasks = new RocksTasks(db, {
       assertUsable: () => {
@@ -133,7 +136,9 @@ export class RocksEngine implements Engine {
     } catch (error) {
       throw createOpenError(directory, error);
     }
-    return new RocksEngine(db, options);
+    const engine = new RocksEngine(db, options);
+    await engine.tombstones.load(engine.sampleFile);
+    return engine;
   }
 
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
@@ -389,6 +394,7 @@ export class RocksEngine implements Engine {
       'bulk-worker-threads': this.tasks.threadCount,
       'record-cache-hits': this.cache?.hits ?? 0,
       'record-cache-misses': this.cache?.misses ?? 0,
+      'sample-file-failures': this.sampleFile.failures,
       'reader-threads': this.reads.threadCount,
       'thread-start-failures': this.tasks.threadStartFailures + this.reads.threadStartFailures,
     };
@@ -412,6 +418,7 @@ export class RocksEngine implements Engine {
     await Promise.all([...this.iterators].map((iterator) => iterator.close()));
     await this.tasks.close();
     await this.syncsEnded;
+    await this.sampleFile.close();
     await this.db.close();
   }
 

@@ -32,7 +32,7 @@ export class WriteBuffer {
     return this.writes.length >= lengthMax || this.bytes >= bytesMax;
   }
 
-  /** Adds a put or delete, which replaces an earlier one of its key. `hash` is the key's `hashKey`. */
+  /** Adds a put or delete, which replaces an earlier one of its key. `hash` must be `hashKey(key)`. */
   add({ key, value }: EngineOperation, hash: number): void {
     this.bytes += key.length + (value?.length ?? 0);
     const next = this.writesByHash.get(hash);

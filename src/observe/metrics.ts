@@ -149,6 +149,11 @@ const engineGauges: readonly (readonly [property: string, name: string, help: st
     'thread_start_failures',
     'worker threads that could not start, so that the event loop did their work',
   ],
+  [
+    'sample-file-failures',
+    'sample_file_failures',
+    'failed reads and writes of the file tombstone-samples, which speeds up reads across deleted keys',
+  ],
   ['num-running-flushes', 'flushes_running', 'memtable flushes in progress'],
   ['is-write-stopped', 'write_stopped', '1 while writes are stopped, otherwise 0'],
   [

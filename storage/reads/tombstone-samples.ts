@@ -9,6 +9,7 @@
  */
 import type { SnapshotPageOptions } from '../engine.js';
 import { countKeysBelow, fromKeyText, toKeyText } from '../key-text.js';
+import type { SampleFile } from './sample-file.js';
 
 const deletesPerSample = 512;
 const samplesPerSegment = 8;
@@ -16,16 +17,32 @@ const samplesPerSegment = 8;
 const samplesMax = 8192;
 /** Longer keys are truncated, which limits the sample to 8 MiB. */
 const sampleBytesMax = 1024;
+/** The sample is saved after this many new keys, so a restart forgets about 16,000 deletes at most. */
+const unsavedSamplesMax = 32;
 
 export class TombstoneSamples {
   private readonly sorted: string[] = [];
   private readonly oldestFirst = new Set<string>();
+  private file: SampleFile | undefined;
+  private unsavedSamples = 0;
 
-  /** Called for every deleted key. `hash` is the key's `hashKey`. */
+  /** Reads the sample of the engine's previous run, and saves later samples in the same file. */
+  async load(file: SampleFile): Promise<void> {
+    this.file = file;
+    for (const text of await file.read()) this.add(text);
+  }
+
+  /** Called for every deleted key. Its hash, as `hashKey` computes it, decides whether it is sampled. */
   recordDelete(key: Uint8Array, hash: number): void {
     if (hash % deletesPerSample !== 0) return;
+    this.add(toKeyText(key.subarray(0, sampleBytesMax)));
+    if (++this.unsavedSamples < unsavedSamplesMax) return;
+    this.unsavedSamples = 0;
+    this.file?.write(this.oldestFirst);
+  }
+
+  private add(text: string): void {
     const { sorted, oldestFirst } = this;
-    const text = toKeyText(key.subarray(0, sampleBytesMax));
     if (!oldestFirst.delete(text)) sorted.splice(countKeysBelow(sorted, text), 0, text);
     const [oldest = text] = oldestFirst.add(text);
     if (oldestFirst.size <= samplesMax) return;

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { KiB, MiB } from '../../../src/bytes.js';
@@ -95,6 +95,23 @@ describe('R83: a page read across many tombstones', () => {
     const pairs = engine.openSnapshot(range).page({ ...range, reverse: true, lengthMax: 100 });
     expect(pairs.map(toNumber)).to.deep.equal(live.toReversed());
     expect(directions.slice(1)).to.include(false).and.not.include(true);
+  });
+
+  it('is still divided after a restart, and correct with a damaged file of samples', async () => {
+    const splitKey =
+      engine.tombstones.findSplitKey(range) ?? expect.fail('the range is not divided');
+    await engine.close();
+    engine = await RocksEngine.open({ directory, memoryBytesMax: 256 * MiB });
+    expect(engine.tombstones.findSplitKey(range)).to.deep.equal(splitKey);
+    await engine.close();
+    writeFileSync(join(directory, 'tombstone-samples'), '\0\0\0\x01x\xff\xffcut', 'latin1');
+    engine = await RocksEngine.open({ directory, memoryBytesMax: 256 * MiB });
+    expect(
+      engine
+        .openSnapshot(range)
+        .page({ ...range, lengthMax: 100 })
+        .map(toNumber),
+    ).to.deep.equal(live);
   });
 
   it('yields to the event loop, although each of many jobs reads only a few elements', async () => {
