@@ -18,6 +18,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
     [
       'processes/applications/',
       'release/',
+      'processes/compat/grpc-guide',
       'processes/compat/installed',
       'processes/deploy/',
       'processes/compat/client-package',

@@ -8,7 +8,7 @@
 import { existsSync } from 'node:fs';
 import { extname, join } from 'node:path';
 import { Worker } from 'node:worker_threads';
-import { host, parsePort } from '../ports.js';
+import { host } from '../ports.js';
 import {
   FaultUnavailableError,
   type Link,
@@ -53,7 +53,7 @@ export class LoopbackNetwork implements Network {
 
   async attachNode(node: number, proposed: ListenAddresses): Promise<NodeAddresses> {
     const openProxy = async (target: string): Promise<string> =>
-      `${host}:${await this.request({ kind: 'listen', node, targetPort: parsePort(target) })}`;
+      `${host}:${await this.request({ kind: 'listen', node, target })}`;
     return {
       ...proposed,
       advertisedClientAddress: await openProxy(proposed.clientAddress),

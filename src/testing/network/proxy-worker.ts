@@ -6,12 +6,12 @@ import { once } from 'node:events';
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
 import { Transform, type TransformCallback } from 'node:stream';
 import { parentPort } from 'node:worker_threads';
-import { host } from '../ports.js';
+import { host, parsePort } from '../ports.js';
 import type { Link } from './network.js';
 import { findSocketOwner } from './socket-owner.js';
 
 export type ProxyRequest =
-  | { readonly kind: 'listen'; readonly node: number; readonly targetPort: number }
+  | { readonly kind: 'listen'; readonly node: number; readonly target: string }
   | { readonly kind: 'register'; readonly node: number; readonly pid: number }
   | { readonly kind: 'cut'; readonly links: readonly Link[] }
   | {
@@ -86,9 +86,9 @@ function findCallingNode({ remotePort = 0, localPort = 0 }: Socket): number {
   return pid === undefined ? externalClientId : (nodesByPid.get(pid) ?? externalClientId);
 }
 
-function relayConnection(incoming: Socket, node: number, targetPort: number): void {
+function relayConnection(incoming: Socket, node: number, target: string): void {
   const caller = findCallingNode(incoming);
-  const outgoing = connect(targetPort, host);
+  const outgoing = connect(parsePort(target), target.slice(0, target.lastIndexOf(':')));
   const requests = new LinkStream({ from: caller, to: node });
   const replies = new LinkStream({ from: node, to: caller });
   const destroyAll = (): void => {
@@ -102,9 +102,9 @@ function relayConnection(incoming: Socket, node: number, targetPort: number): vo
 }
 
 /** Returns the port of the new proxy. */
-async function startProxy(node: number, targetPort: number): Promise<number> {
+async function startProxy(node: number, target: string): Promise<number> {
   const server = createServer((incoming) => {
-    relayConnection(incoming, node, targetPort);
+    relayConnection(incoming, node, target);
   });
   await once(server.listen(0, host), 'listening');
   return (server.address() as AddressInfo).port;
@@ -114,7 +114,7 @@ async function startProxy(node: number, targetPort: number): Promise<number> {
 async function handleRequest(request: ProxyRequest): Promise<number> {
   switch (request.kind) {
     case 'listen':
-      return startProxy(request.node, request.targetPort);
+      return startProxy(request.node, request.target);
     case 'register':
       for (const [pid, node] of nodesByPid) if (node === request.node) nodesByPid.delete(pid);
       nodesByPid.set(request.pid, request.node);

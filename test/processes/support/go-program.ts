@@ -7,22 +7,25 @@ import { protoDirectory } from '../../../proto/files.js';
 
 const run = promisify(execFile);
 
-/** Debian installs the sources of Go libraries here. */
-const goLibraries = '/usr/share/gocode';
+/** `.ci/install` unpacks Debian 13's Go and its libraries here. Without them, those of the system are used. */
+const unpackedRoot = process.env['CI_PROGRAMS'] ?? '/';
+const unpackedGo = join(unpackedRoot, 'usr/lib/go-1.24/bin/go');
+const [go, root] = existsSync(unpackedGo) ? [unpackedGo, unpackedRoot] : ['go', '/'];
+const goLibraries = join(root, 'usr/share/gocode');
+/** Optimization and debug information would only lengthen the build. */
+const quickBuild = ['-gcflags=all=-N -l -dwarf=false', '-ldflags=-s -w'];
 
-/**
- * Checks for the Debian packages golang-go, golang-google-grpc-dev,
- * golang-github-golang-protobuf-1-5-dev, protoc-gen-go and protoc-gen-go-grpc, which `.ci/run`
- * installs.
- */
+export function hasGoPackage(name: string): boolean {
+  return existsSync(join(goLibraries, 'src', name));
+}
+
+/** Checks for Go, its gRPC library and the plugins of protoc, which `.ci/install` provides. */
 export async function hasGo(): Promise<boolean> {
   try {
     for (const program of ['protoc', 'protoc-gen-go', 'protoc-gen-go-grpc'])
       await run(program, ['--version']);
-    await run('go', ['version']);
-    return ['google.golang.org/grpc', 'google.golang.org/protobuf'].every((library) =>
-      existsSync(join(goLibraries, 'src', library)),
-    );
+    await run(go, ['version']);
+    return ['google.golang.org/grpc', 'google.golang.org/protobuf'].every(hasGoPackage);
   } catch {
     return false;
   }
@@ -42,6 +45,12 @@ export async function buildGo(workspace: string, source: string, path: string): 
     `--go-grpc_out=${generated}`,
     ...files,
   ]);
-  const env = { ...process.env, GO111MODULE: 'off', GOPATH: `${workspace}:${goLibraries}` };
-  await run('go', ['build', '-ldflags=-s -w', '-o', path, source], { env, cwd: workspace });
+  await compileGo(workspace, source, path);
+}
+
+/** Compiles a file or a package pattern with the packages below `workspace`, and downloads none. */
+export async function compileGo(workspace: string, source: string, output: string): Promise<void> {
+  const variables = { GO111MODULE: 'off', CGO_ENABLED: '0', GOPATH: `${workspace}:${goLibraries}` };
+  const env = { ...process.env, ...variables };
+  await run(go, ['build', ...quickBuild, '-o', output, source], { env, cwd: workspace });
 }

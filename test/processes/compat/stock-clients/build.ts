@@ -15,6 +15,7 @@ type Build = (folder: string) => Promise<Command | undefined>;
 
 const run = promisify(execFile);
 const sources = join(projectRoot, 'test/processes/compat/stock-clients');
+const flatProtos = ['kv.proto', 'errors.proto'];
 const protoc = '/usr/bin/protoc';
 const pluginOf = (language: string): string => `/usr/bin/grpc_${language}_plugin`;
 const jars = [
@@ -23,6 +24,7 @@ const jars = [
     .split(' ')
     .map((name) => `netty-${name}`),
   'protobuf',
+  'gson',
   'guava',
   'perfmark-api',
   'geronimo-annotation-1.3-spec',
@@ -30,25 +32,42 @@ const jars = [
 /** These JVM options shorten the startup of a program that runs only for seconds. */
 const quickStart = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC'];
 
-async function generate(language: string, folder: string): Promise<void> {
+async function generate(
+  language: string,
+  folder: string,
+  protos: readonly string[],
+): Promise<void> {
   const outputs = [`--${language}_out=${folder}`, `--grpc_out=${folder}`];
   const plugin = `--plugin=protoc-gen-grpc=${pluginOf(language)}`;
-  await run(protoc, [`-I${protoDirectory}`, plugin, ...outputs, 'kv.proto', 'errors.proto']);
+  await run(protoc, [`-I${protoDirectory}`, plugin, ...outputs, ...protos]);
+}
+
+export function hasJava(): boolean {
+  return [protoc, pluginOf('java'), '/usr/bin/javac', ...jars].every(existsSync);
+}
+
+/** Compiles `files` with the stubs of `protos`. Returns the command to which a class name is appended. */
+export async function compileJava(
+  folder: string,
+  protos: readonly string[],
+  files: readonly string[],
+): Promise<Command> {
+  await generate('java', folder, protos);
+  const path = ['-cp', [folder, ...jars].join(':')];
+  const flags = [...quickStart.map((flag) => `-J${flag}`), '-proc:none', '-encoding', 'utf8'];
+  await run('/usr/bin/javac', [...flags, ...path, '-d', folder, ...files]);
+  return ['/usr/bin/java', ...quickStart, ...path];
 }
 
 export const builds: Readonly<Record<string, Build>> = {
   Java: async (folder) => {
-    if (![protoc, pluginOf('java'), '/usr/bin/javac', ...jars].every(existsSync)) return undefined;
-    await generate('java', folder);
-    const path = ['-cp', [folder, ...jars].join(':')];
-    const flags = [...quickStart.map((flag) => `-J${flag}`), '-proc:none', '-encoding', 'utf8'];
-    await run('/usr/bin/javac', [...flags, ...path, '-d', folder, join(sources, 'Client.java')]);
-    return ['/usr/bin/java', ...quickStart, ...path, 'Client'];
+    if (!hasJava()) return undefined;
+    return [...(await compileJava(folder, flatProtos, [join(sources, 'Client.java')])), 'Client'];
   },
   'C++': async (folder) => {
     const headers = ['/usr/include/grpcpp', '/usr/include/google/protobuf/message.h'];
     if (![protoc, pluginOf('cpp'), '/usr/bin/g++', ...headers].every(existsSync)) return undefined;
-    await generate('cpp', folder);
+    await generate('cpp', folder, flatProtos);
     const files = [join(sources, 'client.cc'), 'errors.pb.cc'];
     const libraries = ['grpc++', 'grpc', 'gpr', 'protobuf', 'absl_synchronization'].map(
       (name) => `-l${name}`,
