@@ -26,7 +26,7 @@ describe('proto/service-config.json', () => {
   });
 
   it('D400: names only reads, and methods that the table of RPCs marks as writes', () => {
-    const reads = [rpc.get, rpc.scanPage, rpc.showLease].map(({ path }) => path);
+    const reads = [rpc.get, rpc.scanPage, rpc.showLease, rpc.getLeader].map(({ path }) => path);
     expect(paths.filter((path) => rpcsByPath.get(path)?.mayWrite !== true)).to.have.members(reads);
   });
 });
