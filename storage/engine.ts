@@ -78,6 +78,8 @@ export interface EngineSnapshot {
    * promise only if it yields. An engine without tombstones omits this method.
    */
   pageInSteps?(options: SnapshotPageOptions): readonly Pair[] | Promise<readonly Pair[]>;
+  /** Promises that only this part of the snapshot will still be read, so the rest need not be preserved. */
+  narrow?(range: KeyRange): void;
   close(): void;
 }
 
@@ -87,8 +89,8 @@ export interface SnapshotOptions {
   readonly fillsCache?: boolean;
   /** Promises that no page is read in reverse, which saves an iterator. */
   readonly isForwardOnly?: boolean;
-  /** Lowers the memory limit of the snapshot's undo log; see open-snapshots.ts. */
-  readonly undoLogBytesMax?: number;
+  /** True if a client decides how long the snapshot stays open, so that it must use little memory. */
+  readonly isLongLived?: boolean;
 }
 
 /** Reads a page with `pageInSteps` if the engine has that method, and otherwise with `page`. */

@@ -11,7 +11,7 @@
  *
  * The key index lists a replica's user keys across its slots. Its entries lie among the replica markers:
  *
- * [group u32][replica u32][FF FF]['k'][escaped user key][slot u16]
+ * [group u32][replica u32][FF FF]['k'][generation u32][escaped user key][slot u16][instance u64]
  */
 import type { GroupId, ReplicaId } from '../raft/index.js';
 import { asBuffer } from './buffers.js';
@@ -49,8 +49,8 @@ const stateMachineSlot = 0xfffe;
 const replicaMarkerSlot = 0xffff;
 export const replicaPrefixBytes = 8;
 const keyHeaderBytes = replicaPrefixBytes + 2 + 8 + 1;
-const keyIndexTag = 'k'.charCodeAt(0);
-const indexHeaderBytes = replicaPrefixBytes + 2 + 1;
+const indexPrefixBytes = replicaPrefixBytes + 2 + 1 + 4;
+const slotInstanceBytes = 2 + 8;
 const escapeByte = 0x00;
 const escapedZeroByte = 0xff;
 const terminatorByte = 0x01;
@@ -241,61 +241,61 @@ function readEscaped(key: Uint8Array, from: number): Pick<SlotKeyParts, 'userKey
   throw new RangeError('engine key has no terminated user key');
 }
 
-/** An entry of the key index says that a slot may store a value for a user key. */
-export interface IndexEntry {
-  readonly slot: number;
+/** An entry of the key index says that a slot instance may store a value for a user key. */
+export interface IndexEntry extends SlotInstance {
   readonly userKey: Uint8Array;
+}
+
+/** Returns the prefix of the entries in one generation of a replica's key index, or in all of them. */
+export function keyIndexPrefix(replica: Uint8Array, generation?: number): Uint8Array {
+  const common = reservedSlotKey(replica, replicaMarkerSlot, 'k');
+  if (generation === undefined) return common;
+  const prefix = Buffer.concat([common], indexPrefixBytes);
+  prefix.writeUInt32BE(generation, common.length);
+  return prefix;
 }
 
 /** Returns the engine key of an entry of the key index. */
 export function encodeIndexEntry(
-  prefix: Uint8Array,
-  slot: number,
+  indexPrefix: Uint8Array,
+  slotInstance: SlotInstance,
   userKey: Uint8Array,
 ): Uint8Array {
-  const key = allocateScratch(indexHeaderBytes + escapedLength(userKey) + 4);
-  let at = writeIndexedKey(key, prefix, userKey);
+  const key = allocateScratch(indexPrefixBytes + escapedLength(userKey) + 2 + slotInstanceBytes);
+  key.set(indexPrefix);
+  let at = writeEscaped(key, indexPrefixBytes, userKey);
   key[at++] = escapeByte;
   key[at++] = terminatorByte;
-  key.writeUInt16BE(slot, at);
+  writeSlotInstance(key, at, slotInstance);
   return key;
 }
 
-/** Decodes a key made by `encodeIndexEntry`. The user key may alias `key`. */
-export function decodeIndexEntry(key: Uint8Array): IndexEntry {
-  const end = key.length - 4;
-  const isPlain = key.indexOf(escapeByte, indexHeaderBytes) === end;
-  const userKey = isPlain
-    ? key.subarray(indexHeaderBytes, end)
-    : readEscaped(key, indexHeaderBytes).userKey;
-  return { slot: readIndexedSlot(key), userKey };
-}
-
-/** Returns only the slot of a key made by `encodeIndexEntry`. */
-export function readIndexedSlot(key: Uint8Array): number {
-  return ((key[key.length - 2] ?? 0) << 8) | (key[key.length - 1] ?? 0);
+/** Decodes a key made by `encodeIndexEntry`. The user key may alias `bytes`. */
+export function decodeIndexEntry(bytes: Uint8Array): IndexEntry {
+  const key = asBuffer(bytes);
+  const at = key.length - slotInstanceBytes;
+  const hasZeroByte = key.indexOf(escapeByte, indexPrefixBytes) < at - 2;
+  return {
+    slot: key.readUInt16BE(at),
+    instance: joinUint64(key.readUInt32BE(at + 2), key.readUInt32BE(at + 6)),
+    userKey: hasZeroByte
+      ? readEscaped(key, indexPrefixBytes).userKey
+      : key.subarray(indexPrefixBytes, at - 2),
+  };
 }
 
 /** Returns the range of the index entries for a range of user keys, in which an empty end is no bound. */
 export function keyIndexRange(
-  prefix: Uint8Array,
+  indexPrefix: Uint8Array,
   userKeys: KeyRange = { start: noSubkey, end: noSubkey },
 ): KeyRange {
   const encodeBound = (userKey: Uint8Array): Uint8Array => {
-    const bound = Buffer.allocUnsafe(indexHeaderBytes + escapedLength(userKey));
-    writeIndexedKey(bound, prefix, userKey);
+    const bound = Buffer.concat([indexPrefix], indexPrefix.length + escapedLength(userKey));
+    writeEscaped(bound, indexPrefix.length, userKey);
     return bound;
   };
-  const [start, end] = [encodeBound(userKeys.start), encodeBound(userKeys.end)];
-  return { start, end: userKeys.end.length === 0 ? prefixUpperBound(end) : end };
-}
-
-/** Writes an index entry up to its user key's terminator, and returns the offset of that terminator. */
-function writeIndexedKey(key: Buffer, prefix: Uint8Array, userKey: Uint8Array): number {
-  key.set(prefix);
-  key.writeUInt16BE(replicaMarkerSlot, replicaPrefixBytes);
-  key[indexHeaderBytes - 1] = keyIndexTag;
-  return writeEscaped(key, indexHeaderBytes, userKey);
+  const end = userKeys.end.length === 0 ? prefixUpperBound(indexPrefix) : encodeBound(userKeys.end);
+  return { start: encodeBound(userKeys.start), end };
 }
 
 /**
@@ -314,14 +314,18 @@ export function extractKeySuffix(
 function writeKeyHeader(
   key: Buffer,
   prefix: Uint8Array,
-  { slot, instance }: SlotInstance,
+  slotInstance: SlotInstance,
   kind: KeyKind,
 ): void {
   key.set(prefix);
-  key.writeUInt16BE(slot, replicaPrefixBytes);
-  key.writeUInt32BE(Math.floor(instance / 2 ** 32), replicaPrefixBytes + 2);
-  key.writeUInt32BE(instance >>> 0, replicaPrefixBytes + 6);
+  writeSlotInstance(key, replicaPrefixBytes, slotInstance);
   key[keyHeaderBytes - 1] = kind;
+}
+
+function writeSlotInstance(key: Buffer, at: number, { slot, instance }: SlotInstance): void {
+  key.writeUInt16BE(slot, at);
+  key.writeUInt32BE(Math.floor(instance / 2 ** 32), at + 2);
+  key.writeUInt32BE(instance >>> 0, at + 6);
 }
 
 function escapedLength(userKey: Uint8Array): number {

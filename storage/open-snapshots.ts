@@ -13,13 +13,16 @@ import { toKeyText } from './key-text.js';
 
 /** Once its undo log has reached this size, a snapshot stops adding to it, and holds iterators instead. */
 export const undoLogBytesMax = 32 * 1024 * 1024;
+/** Each long-lived snapshot may have an undo log of the first size. Larger ones share the second. */
+const [smallUndoLogBytes, sharedUndoLogBytes] = [64 * 1024, 16 * 1024 * 1024];
 
 /** Call this before any of the operations takes effect. */
 export function preserveSnapshots(
-  snapshots: Iterable<RocksSnapshot>,
+  snapshots: ReadonlySet<RocksSnapshot>,
   operations: readonly EngineOperation[],
   read: (key: Uint8Array) => Uint8Array | undefined,
 ): void {
+  limitLongLivedSnapshots(snapshots);
   const bySlot = new Map<number, RocksSnapshot[]>();
   for (const snapshot of snapshots) {
     if (!isWithinOneSlot(snapshot.range)) snapshot.holdIterators();
@@ -34,9 +37,22 @@ export function preserveSnapshots(
       ?.filter((each) => !each.holdsIterators && each.covers(key));
     if (affected === undefined || affected.length === 0) continue;
     const [text, oldValue] = [toKeyText(key), read(key)];
-    for (const snapshot of affected) {
-      const bytesMax = snapshot.options.undoLogBytesMax ?? undoLogBytesMax;
-      if (snapshot.saveOldValue(text, oldValue) >= bytesMax) snapshot.holdIterators();
-    }
+    for (const snapshot of affected)
+      if (snapshot.saveOldValue(text, oldValue) >= undoLogBytesMax) snapshot.holdIterators();
+  }
+}
+
+/**
+ * Keeps the undo logs of long-lived snapshots small, because thousands may be open. One whose range has
+ * many tombstones would stall the node by opening iterators, so it may use their shared budget first.
+ */
+function limitLongLivedSnapshots(snapshots: ReadonlySet<RocksSnapshot>): void {
+  let totalBytes = 0;
+  for (const snapshot of snapshots) {
+    if (snapshot.options.isLongLived !== true || snapshot.undoLogBytes < smallUndoLogBytes)
+      continue;
+    totalBytes += snapshot.undoLogBytes;
+    if (snapshot.holdsIterators) continue;
+    if (totalBytes >= sharedUndoLogBytes || !snapshot.hasManyTombstones) snapshot.holdIterators();
   }
 }

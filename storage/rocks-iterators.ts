@@ -65,7 +65,7 @@ export class RocksSnapshot implements EngineSnapshot {
   private heldIterators: readonly [forward: RocksIterator, ...reverse: RocksIterator[]] | undefined;
   private readonly engine: IteratorOwner;
   private undoLog: UndoLog | undefined;
-  readonly range: KeyRange;
+  range: KeyRange;
   readonly options: SnapshotOptions;
 
   constructor(engine: IteratorOwner, range: KeyRange, options: SnapshotOptions) {
@@ -84,6 +84,20 @@ export class RocksSnapshot implements EngineSnapshot {
 
   get holdsIterators(): boolean {
     return this.heldIterators !== undefined;
+  }
+
+  get undoLogBytes(): number {
+    return this.undoLog?.bytes ?? 0;
+  }
+
+  /** True if an iterator over the whole snapshot may have to skip many tombstones in one call. */
+  get hasManyTombstones(): boolean {
+    return this.engine.tombstones.findSplitKey(this.range) !== undefined;
+  }
+
+  narrow(range: KeyRange): void {
+    // Held iterators keep their bounds, and need no further preserving.
+    if (!this.holdsIterators) this.range = range;
   }
 
   overlaps({ start, end }: KeyRange): boolean {
@@ -139,8 +153,7 @@ export class RocksSnapshot implements EngineSnapshot {
     const findSplitKey = (rest: SnapshotPageOptions): Uint8Array | undefined =>
       this.holdsIterators ? undefined : tombstones.findSplitKey(rest);
     // They also run past the page's own range, where another slot may have many tombstones.
-    if (this.holdsIterators && tombstones.findSplitKey(this.range) !== undefined)
-      return this.readSparseRange(page);
+    if (this.holdsIterators && this.hasManyTombstones) return this.readSparseRange(page);
     let splitKey = findSplitKey(page);
     if (splitKey === undefined) return this.readRange(page);
     let pairs = this.readRange({ ...page, [far]: splitKey });

@@ -36,8 +36,11 @@ const [dummyDeletesPerBatch, dummyBytesPerBatch] = [2000, 512 * 1024];
 const dummyDeletesPerRecord = [0.25, 1, 4];
 /** A database counts as having at least this many records, because a level has a minimum size. */
 const recordsMin = 40_000;
-/** The allowance per record for headers and bookkeeping, which replicas do not count as data. */
-const recordOverheadBytes = 64;
+/**
+ * The allowance per record for headers and bookkeeping, which replicas do not count as data. A key gets
+ * it twice, because its entry in the key index is a record too.
+ */
+const recordOverheadBytes = 32;
 
 /** What reclaiming needs from its engine. Both methods throw if that is closed or has failed. */
 export interface ReclaimHost {

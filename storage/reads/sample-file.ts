@@ -3,7 +3,7 @@
  * The file is a sequence of keys, each after its length as u16. It needs neither a sync nor a checksum,
  * because the sample affects only speed: whatever a damaged file holds is a usable sample.
  */
-import { readFile, writeFile } from 'node:fs/promises';
+import { readFile, rename, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 
 export class SampleFile {
@@ -50,6 +50,8 @@ export class SampleFile {
       String.fromCharCode(key.length >> 8, key.length & 0xff) + key;
     const text = Array.from(this.waitingKeys ?? [], encode).join('');
     this.waitingKeys = undefined;
-    await writeFile(this.path, text, 'latin1').catch(() => this.failures++);
+    await writeFile(`${this.path}.new`, text, 'latin1')
+      .then(() => rename(`${this.path}.new`, this.path))
+      .catch(() => this.failures++);
   }
 }

@@ -17,8 +17,8 @@ const samplesPerSegment = 8;
 const samplesMax = 8192;
 /** Longer keys are truncated, which limits the sample to 8 MiB. */
 const sampleBytesMax = 1024;
-/** The sample is saved after this many new keys, so a restart forgets about 16,000 deletes at most. */
-const unsavedSamplesMax = 32;
+/** The sample is saved once it has this many new keys, and they are this share of all its keys. */
+const [unsavedSamplesMin, unsavedShareMin] = [32, 1 / 32];
 
 export class TombstoneSamples {
   private readonly sorted: string[] = [];
@@ -36,7 +36,8 @@ export class TombstoneSamples {
   recordDelete(key: Uint8Array, hash: number): void {
     if (hash % deletesPerSample !== 0) return;
     this.add(toKeyText(key.subarray(0, sampleBytesMax)));
-    if (++this.unsavedSamples < unsavedSamplesMax) return;
+    if (++this.unsavedSamples < Math.max(unsavedSamplesMin, this.sorted.length * unsavedShareMin))
+      return;
     this.unsavedSamples = 0;
     this.file?.write(this.oldestFirst);
   }

@@ -359,7 +359,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   }
 
   dropDerivedData(batch: EngineBatch): readonly KeyRange[] {
-    this.keyIndex.enterPhase(batch, 'absent');
+    this.keyIndex.restart(batch, 'absent');
     return [this.keyIndex.range];
   }
 
@@ -450,7 +450,6 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { batch, initialSlots } = state;
     this.journal.writeTo(batch);
     this.sessionBuffer.writeTo(batch);
-    this.keyIndex.writeTo(batch);
     if (hasCommands) batch.put(this.summaryKey, encodeSummary(state));
     if (initialSlots !== undefined && initialSlots !== this.initialSlots)
       batch.put(stateMachineKey(this.prefix, bootstrapKeyName), encodeInitialSlots(initialSlots));

@@ -1,19 +1,19 @@
 /**
  * One build or one sweep of a replica's key index, in short steps between which writes continue.
  * A build adds entries for the keys that are older than the index. A sweep removes the stale entries
- * that migrations and flushes have left. After a restart, either begins again from its start.
+ * that migrations have left. After a restart, either begins again from its start.
  *
- * Invariant: a sweep deletes an entry only between two apply batches, after it has found the value
- * absent (D375). For example, a key that is written again after a flush keeps its entry, even if the
- * worker thread has already listed that entry as a candidate.
+ * Invariant: a sweep deletes an entry only between two apply batches, and only if its slot instance has
+ * no keys then (D375). For example, a slot that arrives during a sweep keeps its entries, although the
+ * worker thread does not know of it and lists them as candidates.
  */
 import {
   decodeIndexEntry,
+  keyIndexRange,
   slotRange,
   type EngineBatch,
   type SlotInstance,
 } from '../../../storage/index.js';
-import { MiB } from '../../bytes.js';
 import type { Group } from '../../group/group.js';
 import type { Slot } from '../../slots/slot.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
@@ -33,10 +33,8 @@ export interface StepLimits {
 
 const defaultLimits: StepLimits = { keysPerTask: 4096, deletesPerStep: 256 };
 const slotsPerTask = 1024;
-/** A sweep reads about this many bytes of live values in one step. */
-const checkedBytesMax = MiB;
 
-/** Each step yields the number of bytes that it has read from the engine. */
+/** Each step yields the number of bytes that it has read or written. */
 type Steps = AsyncGenerator<number, void>;
 
 export class IndexJob {
@@ -44,7 +42,7 @@ export class IndexJob {
   private readonly group: IndexedReplica['group'];
   private readonly machine: ShardMachine;
   private readonly limits: StepLimits;
-  private readonly loadCount: number;
+  private readonly generation: number;
   private readonly steps: Steps;
 
   /** Starts a build if the replica's index is incomplete, and otherwise a sweep. */
@@ -52,45 +50,59 @@ export class IndexJob {
     this.group = group;
     this.machine = machine;
     this.limits = limits;
-    this.loadCount = machine.loadCount;
+    this.generation = machine.keyIndex.generation;
     this.kind = machine.keyIndex.phase === 'complete' ? 'sweep' : 'build';
     this.steps = this.kind === 'build' ? this.build() : this.sweep();
   }
 
-  /** Runs one step. Returns the number of bytes that it has read, or undefined if the job has ended. */
+  /** Runs one step. Returns the number of bytes read or written, or undefined if the job has ended. */
   async runStep(): Promise<number | undefined> {
     if (this.isObsolete) return undefined;
     const step = await this.steps.next();
     return step.done === true ? undefined : step.value;
   }
 
-  /** A Raft snapshot replaces the data, so the job's progress says nothing about the new data (D376). */
+  /** True once a snapshot install or a flush has deleted the index, and the job's progress with it (D376). */
   private get isObsolete(): boolean {
-    return this.group.isRestoring || this.machine.loadCount !== this.loadCount;
+    return this.group.isRestoring || this.machine.keyIndex.generation !== this.generation;
   }
 
   private async *build(): Steps {
-    const { machine } = this;
-    const { keyIndex } = machine;
-    const slots: SlotInstance[] = [];
-    await this.writeBetweenBatches((batch) => {
+    const { engine, keyIndex } = this.machine;
+    let slots: SlotInstance[] = [];
+    await this.writeBetweenBatches(async (batch) => {
+      // The last task of an obsolete build may have added entries after their generation was deleted.
+      if (this.generation > 0) await engine.clear({ ...keyIndex.range, end: keyIndex.prefix });
       // From here on `apply` indexes new keys, so the build needs only the slots that have keys now.
       keyIndex.enterPhase(batch, 'building');
-      for (const [slot, { keys, instance }] of machine.storedSlots())
-        if (keys > 0) slots.push({ slot, instance });
+      slots = this.listSlotsWithKeys();
     });
+    yield 0;
     while (slots.length > 0) yield* this.indexSlots(slots.splice(0, slotsPerTask));
     await this.writeBetweenBatches((batch) => {
       keyIndex.enterPhase(batch, 'complete');
     });
   }
 
+  private listSlotsWithKeys(): SlotInstance[] {
+    const slots: SlotInstance[] = [];
+    for (const [slot, { keys, instance }] of this.machine.storedSlots())
+      if (keys > 0) slots.push({ slot, instance });
+    return slots;
+  }
+
   private async *indexSlots(slots: readonly SlotInstance[]): Steps {
-    const { engine, prefix, bytes } = this.machine;
+    const { engine, prefix, bytes, keyIndex } = this.machine;
     const { end } = slotRange(prefix, slots.at(-1)?.slot ?? 0);
     let start: Uint8Array | undefined = slotRange(prefix, slots[0]?.slot ?? 0).start;
     while (start !== undefined) {
-      const request = { prefix, slots, start, keysMax: this.limits.keysPerTask };
+      const request = {
+        prefix,
+        indexPrefix: keyIndex.prefix,
+        slots,
+        start,
+        keysMax: this.limits.keysPerTask,
+      };
       // No reader uses the index during a build, so no engine snapshot has to be preserved.
       const options = { range: { start, end }, writtenRanges: [], bytes };
       const progress: TaskProgress = await engine.runTask(addIndexEntries, request, options);
@@ -101,20 +113,21 @@ export class IndexJob {
 
   private async *sweep(): Steps {
     const { engine, keyIndex } = this.machine;
-    const isSwept = new Uint8Array(2 ** 16);
+    let slots: readonly SlotInstance[] = [];
     await this.writeBetweenBatches(() => {
-      for (const slot of keyIndex.beginSweep()) isSwept[slot] = 1;
+      keyIndex.beginSweep();
+      slots = this.listSlotsWithKeys();
     });
-    for (let { range } = keyIndex; ;) {
-      const request = { range, isSwept, candidatesMax: this.limits.keysPerTask };
+    const instances = new Float64Array((slots.at(-1)?.slot ?? 0) + 1).fill(-1);
+    for (const { slot, instance } of slots) instances[slot] = instance;
+    for (let range = keyIndexRange(keyIndex.prefix); ;) {
+      const request = { range, instances, candidatesMax: this.limits.keysPerTask };
       // The shard's size says nothing about its stale entries, so a sweep always uses a worker thread.
       const options = { range, writtenRanges: [], bytes: Infinity };
       const found = await engine.runTask(listSweepCandidates, request, options);
       yield found.bytesRead;
-      for (const candidates = [...found.entries]; candidates.length > 0;) {
-        await this.writeBetweenBatches((batch) => this.deleteStaleEntries(batch, candidates));
-        yield 0;
-      }
+      for (const candidates = [...found.entries]; candidates.length > 0;)
+        yield this.deleteStaleEntries(candidates.splice(0, this.limits.deletesPerStep));
       if (found.next === undefined) break;
       range = { ...range, start: found.next };
     }
@@ -123,34 +136,25 @@ export class IndexJob {
     });
   }
 
-  /** Takes some entries out of `candidates`, and deletes those whose values are absent. */
-  private async deleteStaleEntries(batch: EngineBatch, candidates: string[]): Promise<void> {
-    const { machine } = this;
-    const lookups: { readonly entry: Buffer; readonly valueKey: Uint8Array }[] = [];
-    for (const text of candidates.splice(0, this.limits.deletesPerStep)) {
-      const entry = Buffer.from(text, 'latin1');
-      const { slot, userKey } = decodeIndexEntry(entry);
-      const state = machine.live.slotState(slot as Slot);
-      if (state.keys === 0) batch.delete(entry);
-      else lookups.push({ entry, valueKey: machine.valueKey(slot as Slot, userKey, state) });
-    }
-    if (lookups.length === 0) return;
-    const keys = lookups.map(({ valueKey }) => valueKey);
-    // The read is urgent, because the apply loop waits for it.
-    const values = await machine.engine.getManyWithinBytes(keys, checkedBytesMax, true);
-    for (const [n, { entry }] of lookups.entries())
-      if (values[n] === undefined) batch.delete(entry);
-      else if (values[n] === null) candidates.push(entry.toString('latin1'));
+  private deleteStaleEntries(candidates: readonly string[]): Promise<number> {
+    return this.writeBetweenBatches((batch) => {
+      for (const text of candidates) {
+        const entry = Buffer.from(text, 'latin1');
+        const { slot, instance } = decodeIndexEntry(entry);
+        const state = this.machine.live.slotState(slot as Slot);
+        if (state.keys === 0 || state.instance !== instance) batch.delete(entry);
+      }
+    });
   }
 
-  /** Fills and writes a batch while nothing is applied. Does nothing if the job is obsolete. */
-  private writeBetweenBatches(fill: (batch: EngineBatch) => Promise<void> | void): Promise<void> {
+  /** Fills and writes a batch while nothing is applied, unless the job is obsolete. Returns its size. */
+  private writeBetweenBatches(fill: (batch: EngineBatch) => Promise<void> | void): Promise<number> {
     const { engine } = this.machine;
     return this.group.runBetweenBatches(async () => {
-      if (this.isObsolete) return;
       const batch = engine.batch();
-      await fill(batch);
+      if (!this.isObsolete) await fill(batch);
       if (batch.length > 0) await engine.write(batch, { sync: false });
+      return batch.bytes;
     });
   }
 }

@@ -1,11 +1,11 @@
 /** The engine tasks that build and sweep a key index. A worker thread runs them on a large shard. */
 import {
+  decodeIndexEntry,
   decodeSlotKey,
   encodeIndexEntry,
   getNextKey,
   KeyKind,
   kindRange,
-  readIndexedSlot,
   type EngineTask,
   type KeyRange,
   type SlotInstance,
@@ -25,6 +25,7 @@ export interface TaskProgress {
 export interface BuildRequest {
   /** The prefix of all engine keys of the replica. */
   readonly prefix: Uint8Array;
+  readonly indexPrefix: Uint8Array;
   /** The slots whose keys need entries, in ascending order. */
   readonly slots: readonly SlotInstance[];
   /** Values before this engine key have their entries already. */
@@ -32,17 +33,17 @@ export interface BuildRequest {
   readonly keysMax: number;
 }
 
-/** Adds entries for stored values. It deletes nothing, so it can run while entries are applied. */
+/** Adds entries for stored values. It deletes nothing, so it can run beside the apply loop. */
 export const addIndexEntries: EngineTask<BuildRequest, TaskProgress> = {
   module: import.meta.url,
   name: 'addIndexEntries',
-  run: (store, { prefix, slots, start, keysMax }) => {
+  run: (store, { prefix, indexPrefix, slots, start, keysMax }) => {
     let [keys, bytesRead] = [0, 0];
     for (const slotInstance of slots) {
       const values = kindRange(prefix, slotInstance, KeyKind.value);
       const unread = Buffer.compare(start, values.start) > 0 ? { ...values, start } : values;
       for (const { key, value } of store.read(unread)) {
-        store.put(encodeIndexEntry(prefix, slotInstance.slot, decodeSlotKey(key).userKey), noBytes);
+        store.put(encodeIndexEntry(indexPrefix, slotInstance, decodeSlotKey(key).userKey), noBytes);
         bytesRead += key.length + value.length;
         if (++keys >= keysMax || bytesRead >= taskBytesMax)
           return { bytesRead, next: getNextKey(key) };
@@ -55,8 +56,8 @@ export const addIndexEntries: EngineTask<BuildRequest, TaskProgress> = {
 export interface SweepRequest {
   /** The part of the index that the sweep has yet to read. */
   readonly range: KeyRange;
-  /** Holds a 1 at the number of each slot that may have stale entries. */
-  readonly isSwept: Uint8Array;
+  /** Holds the instance of each slot that has keys, at the slot's number, and -1 for other slots. */
+  readonly instances: Float64Array;
   readonly candidatesMax: number;
 }
 
@@ -65,16 +66,17 @@ export interface SweepCandidates extends TaskProgress {
   readonly entries: readonly string[];
 }
 
-/** Lists the entries of the swept slots. The caller checks which of them are stale. */
+/** Lists the entries of all other slot instances. Some may have gained keys since, so the caller checks again. */
 export const listSweepCandidates: EngineTask<SweepRequest, SweepCandidates> = {
   module: import.meta.url,
   name: 'listSweepCandidates',
-  run: (store, { range, isSwept, candidatesMax }) => {
+  run: (store, { range, instances, candidatesMax }) => {
     const entries: string[] = [];
     let bytesRead = 0;
     for (const { key } of store.read(range)) {
       bytesRead += key.length;
-      if (isSwept[readIndexedSlot(key)] === 1) entries.push(Buffer.from(key).toString('latin1'));
+      const { slot, instance } = decodeIndexEntry(key);
+      if (instances[slot] !== instance) entries.push(Buffer.from(key).toString('latin1'));
       if (entries.length >= candidatesMax || bytesRead >= taskBytesMax)
         return { entries, bytesRead, next: getNextKey(key) };
     }

@@ -1,6 +1,6 @@
 /**
- * Builds and sweeps the key indexes of all replicas on a node. The replicas take turns, one step at a
- * time, and the indexer rests after each step. Its cost therefore does not grow with their number.
+ * Builds and sweeps the key indexes of all replicas on a node. It runs one step at a time, and rests
+ * after each, so that it takes about half a core at most, however many replicas wait.
  */
 import type { GroupId } from '../../../raft/index.js';
 import { hasFeature } from '../../config/level.js';
@@ -67,21 +67,29 @@ export class Indexer {
   private async runUntilIdle(): Promise<void> {
     const { clock, waitForBulkLimits } = this.options;
     this.isRunning = true;
-    for (let isIdle = false; !isIdle;) {
-      isIdle = true;
-      for (const work of this.replicas.values()) {
-        const job = (work.job ??= this.startDueJob(work));
-        // A build needs disk space, while a sweep frees some.
-        if (job === undefined || (job.kind === 'build' && this.options.isDiskFull())) continue;
-        isIdle = false;
-        const startMs = clock.monotonicMs();
-        const bytes = await (work.step = this.runStep(work, job));
-        const restMs = Math.min(restMsMax, Math.max(1, clock.monotonicMs() - startMs));
-        await new Promise<void>((resolve) => clock.after(restMs, resolve));
-        if (bytes > 0) await waitForBulkLimits(bytes);
-      }
+    for (let work = this.chooseWork(); work?.job !== undefined; work = this.chooseWork()) {
+      const startMs = clock.monotonicMs();
+      const bytes = await (work.step = this.runStep(work, work.job));
+      const restMs = Math.min(restMsMax, Math.max(1, clock.monotonicMs() - startMs));
+      await new Promise<void>((resolve) => clock.after(restMs, resolve));
+      if (bytes > 0) await waitForBulkLimits(bytes);
     }
     this.isRunning = false;
+  }
+
+  /** Chooses builds before sweeps, and small replicas first, so that most ranges become fast early. */
+  private chooseWork(): ReplicaWork | undefined {
+    // Even a sweep needs disk space at first, for its tombstones.
+    if (this.options.isDiskFull()) return undefined;
+    const getRank = ({ job, replica }: ReplicaWork): number =>
+      job?.kind === 'build' ? replica.machine.bytes : Infinity;
+    let chosen: ReplicaWork | undefined;
+    for (const work of this.replicas.values()) {
+      work.job ??= this.startDueJob(work);
+      if (work.job !== undefined && (chosen === undefined || getRank(work) < getRank(chosen)))
+        chosen = work;
+    }
+    return chosen;
   }
 
   private startDueJob(work: ReplicaWork): IndexJob | undefined {
@@ -97,7 +105,7 @@ export class Indexer {
     return new IndexJob(work.replica);
   }
 
-  /** Returns the number of bytes that the step has read. Never rejects. */
+  /** Returns the number of bytes that the step has read or written. Never rejects. */
   private async runStep(work: ReplicaWork, job: IndexJob): Promise<number> {
     const { group, machine } = work.replica;
     try {

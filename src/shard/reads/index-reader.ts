@@ -10,15 +10,12 @@ import {
   type IndexEntry,
   type KeyRange,
 } from '../../../storage/index.js';
-import { KiB } from '../../bytes.js';
 import type { Pause } from '../../observe/time-slice.js';
 import { prefixInterval, type KeyInterval } from '../../slots/key-interval.js';
-import type { ReplicaStorage } from '../migration/orphaned-ranges.js';
+import type { ShardMachine } from '../apply/shard-machine.js';
 
 /** The first page is short, because many readers want only a few keys. Later pages double in length. */
 const [pageLengthMin, pageLengthMax] = [16, 256];
-/** A node may have thousands of readers open, so each gets only a small undo log. */
-const undoLogBytesMax = 64 * KiB;
 /** A prefix with more keys than this is likely to be in most slots, so a scan wastes few seeks on it. */
 export const prefixEntriesMax = 8192;
 
@@ -30,11 +27,14 @@ export class IndexReader {
   private unread: KeyRange;
   private pageLength = pageLengthMin;
 
-  constructor({ engine, prefix }: ReplicaStorage, interval: KeyInterval, reverse: boolean) {
+  constructor({ engine, keyIndex }: ShardMachine, interval: KeyInterval, reverse: boolean) {
     this.engine = engine;
     this.reverse = reverse;
-    this.unread = keyIndexRange(prefix, interval);
-    this.snapshot = engine.openSnapshot(this.unread, { undoLogBytesMax, isForwardOnly: !reverse });
+    this.unread = keyIndexRange(keyIndex.prefix, interval);
+    this.snapshot = engine.openSnapshot(this.unread, {
+      isLongLived: true,
+      isForwardOnly: !reverse,
+    });
   }
 
   /** Returns the next entries, of which some may be stale. */
@@ -48,6 +48,8 @@ export class IndexReader {
     const last = pairs.at(-1)?.key;
     if (last !== undefined)
       this.unread = reverse ? { ...unread, end: last } : { ...unread, start: getNextKey(last) };
+    if (this.isExhausted) this.close();
+    else this.snapshot.narrow?.(this.unread);
     this.pageLength = Math.min(2 * lengthMax, pageLengthMax);
     return pairs.map(({ key }) => decodeIndexEntry(key));
   }
@@ -59,11 +61,11 @@ export class IndexReader {
 
 /** Returns the slots that have entries with a prefix, or undefined if the prefix has too many entries. */
 export async function findSlotsOfPrefix(
-  replica: ReplicaStorage,
+  machine: ShardMachine,
   prefix: Uint8Array,
   pause: Pause,
 ): Promise<ReadonlySet<number> | undefined> {
-  const reader = new IndexReader(replica, prefixInterval(prefix), false);
+  const reader = new IndexReader(machine, prefixInterval(prefix), false);
   const slots = new Set<number>();
   try {
     for (let entries = 0; !reader.isExhausted; await pause()) {

@@ -15,7 +15,7 @@ import { isEmptyInterval, prefixInterval } from '../../../src/slots/key-interval
 import type { PinRule } from '../../../src/slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 import { slotsToSpans } from '../../../src/slots/slot-spans.js';
-import type { Engine } from '../../../storage/index.js';
+import { MemoryEngine, type Engine } from '../../../storage/index.js';
 import { bytes, put, remove, text, write } from '../support/command-texts.js';
 import { packScanParts } from '../support/pack-scan-parts.js';
 import { carryOf, sayOfPin } from '../support/pinning.js';
@@ -44,12 +44,9 @@ export class IndexWorld {
   private lastId = 0;
   private timeMs = 1000;
 
-  constructor(seed: number, [one, other]: readonly [Engine, Engine]) {
+  constructor(seed: number, engines: readonly [Engine, Engine]) {
     this.random = new Random(seed);
-    this.shards = [
-      new IndexedShard(Replica.fresh(one)),
-      new IndexedShard(Replica.fresh(other, 2, (...at) => new SlotlessShard(...at))),
-    ];
+    this.shards = createShards(engines);
   }
 
   async run(steps: number): Promise<void> {
@@ -59,8 +56,15 @@ export class IndexWorld {
       for (const shard of this.shards) await this.checkShard(shard);
       await this.readOldViews(8);
     }
+    const followers = createShards([new MemoryEngine(), new MemoryEngine()]);
+    for (const [n, follower] of followers.entries()) {
+      // A follower that catches up applies the same log in much larger batches.
+      await follower.runIndexSteps();
+      await follower.replica.apply(this.shards[n]?.replica.applied ?? []);
+      await this.checkShard(follower);
+    }
     await this.readOldViews(0);
-    for (const shard of this.shards) {
+    for (const shard of [...this.shards, ...followers]) {
       await shard.runIndexSteps();
       expect(await shard.listEntries(), 'the swept index').to.have.members(await listWanted(shard));
     }
@@ -127,13 +131,13 @@ export class IndexWorld {
     const chunk = packScanParts(part === undefined ? [] : [part]);
     yield move.step(move.target, { kind: 'packedChunk', id, peer: sourceShard, ...chunk });
     yield move.freeze(this.timeMs);
+    await move.copyAll();
     if (this.random.nextInt(4) === 0) {
       await move.say(move.source, 'endExport');
       await move.say(move.target, 'endImport');
       this.reached.add('an aborted migration');
       return;
     }
-    await move.copyAll();
     await move.seal();
     await move.handover();
     yield move.activate();
@@ -190,9 +194,19 @@ export class IndexWorld {
   }
 }
 
+/** Creates a shard with all slots, and one without any. */
+function createShards([one, other]: readonly [Engine, Engine]): [IndexedShard, IndexedShard] {
+  return [
+    new IndexedShard(Replica.fresh(one)),
+    new IndexedShard(Replica.fresh(other, 2, (...at) => new SlotlessShard(...at))),
+  ];
+}
+
 /** Lists the entries that the stored values need. */
 async function listWanted(shard: IndexedShard): Promise<string[]> {
-  return (await shard.scanValues()).map(({ key, slot }) => `${key}@${slot}`);
+  return (await shard.scanValues()).map(
+    ({ key, slot }) => `${key}@${slot}/${shard.machine.slotState(slot as Slot).instance}`,
+  );
 }
 
 async function answerByFullScan(

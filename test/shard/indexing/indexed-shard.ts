@@ -95,12 +95,12 @@ export class IndexedShard implements IndexedReplica {
     return found.map((pair) => pair.slice(0, pair.lastIndexOf('=')));
   }
 
-  /** Lists the entries of the index as `key@slot`. */
+  /** Lists the entries of the index as `key@slot/instance`. */
   async listEntries(): Promise<readonly string[]> {
     const entries = (await this.readPairs(this.machine.keyIndex.range)).map(({ key }) =>
       decodeIndexEntry(key),
     );
-    return entries.map(({ userKey, slot }) => `${text(userKey)}@${slot}`);
+    return entries.map(({ userKey, slot, instance }) => `${text(userKey)}@${slot}/${instance}`);
   }
 
   /** Finds the stored values by a full scan of the engine. */

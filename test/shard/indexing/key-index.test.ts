@@ -15,8 +15,8 @@ import type { EngineSnapshot, KeyRange } from '../../../storage/index.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { bytes, put, remove, text, write } from '../support/command-texts.js';
 import { HookedEngine } from '../support/hooked-engine.js';
-import { Replica } from '../support/replica.js';
-import { TwoShards } from '../support/two-shards.js';
+import { packScanParts } from '../support/pack-scan-parts.js';
+import { sourceShard, TwoShards } from '../support/two-shards.js';
 import { IndexedShard, readView } from './indexed-shard.js';
 
 /** An engine that counts the reads of its snapshots. */
@@ -41,16 +41,17 @@ class CountingEngine extends HookedEngine {
 
 const nameKeys = (prefix: string, length: number): readonly string[] =>
   Array.from({ length }, (_, n) => `${prefix}${n}`).sort();
-const flushTag = (tag: string): Uint8Array =>
-  encodeFlushCommand(slotsToSpans([slotOf(bytes(tag))]), 1000);
 const flushAll = encodeFlushCommand([{ first: 0, last: 16_383 }], 1000);
 
 let engine: CountingEngine;
 let shard: IndexedShard;
+/** The migration of the keys with the tag `{t}` from `shard` to another one. */
+let move: TwoShards;
 
 function createShard(): void {
   engine = new CountingEngine();
-  shard = new IndexedShard(Replica.fresh(engine));
+  move = new TwoShards([slotOf(bytes('t'))], engine);
+  shard = new IndexedShard(move.source);
 }
 
 async function scanKeys(prefix: string): Promise<readonly string[]> {
@@ -83,11 +84,12 @@ describe('reads by the key index', () => {
 
   it('end a page by time while they skip stale entries', async () => {
     await shard.put(nameKeys('a{t}', 200));
-    await shard.replica.apply([flushTag('t')]);
+    await move.migrate();
     const view = await shard.open({ range: prefixInterval(bytes('')), limit: 1 });
-    engine.onRead = () => shard.served.clock.stall(1);
+    engine.onRead = () => shard.served.clock.stall(50);
     expect(await view.read(MiB)).to.eql({ kvs: [], done: false });
     expect(await readView(view)).to.eql(['p1=v']);
+    expect(engine.reads, 'stale entries need no lookup').to.be.below(10);
   });
 
   it('let the first scan of a prefix seek only in the slots that have it', async () => {
@@ -118,19 +120,22 @@ describe('the key index', () => {
     const hash = await shard.replica.hash();
     await shard.runIndexSteps();
     expect(await shard.replica.hash()).to.eql(hash);
-    await shard.replica.apply([flushTag('t')]);
+    await move.migrate();
     const toKey = (hex: string): Buffer => Buffer.from(`0000000100000001ffff${hex}`, 'hex');
     const slot = slotOf(bytes('a\0b')).toString(16).padStart(4, '0');
-    const stored = await engine.getMany([toKey(`6b6100ff620001${slot}`), toKey('696e646578')]);
+    const stored = await engine.getMany([
+      toKey(`6b000000006100ff620001${slot}0000000000000000`),
+      toKey('696e646578'),
+    ]);
     expect(stored.map((value) => value && Buffer.from(value).toString('hex'))).to.eql([
       '',
-      '0101000000013e133e13',
+      '01000000000101',
     ]);
   });
 
   it('D374: gains the keys that are written during its build', async () => {
     await shard.put(nameKeys('{t}', 9));
-    await shard.runIndexSteps(2);
+    await shard.runIndexSteps(3);
     await shard.replica.write([
       write(put('{t}', 'v')),
       write(put('a', 'v')),
@@ -140,36 +145,60 @@ describe('the key index', () => {
     expect(await shard.listKeys()).to.eql(['a', '{t}', ...nameKeys('{t}', 9).slice(1)]);
   });
 
-  it('D374: keeps the entries of a migrating slot, which a flush spares', async () => {
-    const shards = new TwoShards([slotOf(bytes('moving'))]);
-    shard = new IndexedShard(shards.source);
+  it('D374: is built again for a migrating slot, which a flush spares', async () => {
     await shard.runIndexSteps();
-    await shard.put(['moving', 'other']);
-    await shards.begin();
+    await shard.put(['{t}', 'other']);
+    await move.begin();
     await shard.replica.apply([flushAll]);
-    expect(await shard.listKeys()).to.eql(['moving']);
+    expect(await shard.listKeys()).to.eql(['{t}']);
+    await shard.runIndexSteps();
+    expect([await shard.listKeys(), await shard.listEntries()]).to.eql([['{t}'], ['{t}@15891/0']]);
+  });
+
+  it('D374: keeps an imported key that an aborted import has deleted in the same batch', async () => {
+    const importKey = async (id: number): Promise<void> => {
+      move.id = id;
+      await shard.put(['{t}']);
+      await move.begin();
+      const part = (await move.nextPart(slotOf(bytes('t')))) ?? expect.fail('no part');
+      await move.step(move.target, {
+        kind: 'packedChunk',
+        id,
+        peer: sourceShard,
+        ...packScanParts([part]),
+      });
+    };
+    await importKey(1);
+    await shard.replica.one(write(remove('{t}')));
+    await move.copyAll();
+    await move.say(move.source, 'endExport');
+    await move.say(move.target, 'endImport');
+    await importKey(2);
+    await move.migrate();
+    const follower = new IndexedShard(new TwoShards([]).target);
+    await follower.runIndexSteps();
+    await follower.replica.apply(move.target.applied);
+    expect(await follower.listKeys()).to.eql(['{t}']);
   });
 
   it('needs no sweep after the flush of a numbered database, or of everything', async () => {
     await shard.runIndexSteps();
     await shard.put(['{redis.db1}a', '{redis.db10}a']);
     await shard.replica.apply([encodeFlushCommand(slotsToSpans([getDatabaseSlot(1)]), 1000, 1)]);
-    expect(await shard.listEntries()).to.eql([`{redis.db10}a@${getDatabaseSlot(10)}`]);
+    expect(await shard.listEntries()).to.eql([`{redis.db10}a@${getDatabaseSlot(10)}/0`]);
     expect(shard.machine.keyIndex.hasStaleEntries).to.equal(false);
     await shard.replica.apply([flushAll]);
     expect([await shard.listEntries(), shard.machine.keyIndex.hasStaleEntries]).to.eql([[], false]);
   });
 
-  it('D375: keeps the entry of a key that returns after a sweep has listed it', async () => {
+  it('D375: keeps the entry of a key whose slot was empty when the sweep began', async () => {
     await shard.runIndexSteps();
-    await shard.put(['a', '{t}1', '{t}2']);
-    await shard.replica.apply([flushTag('t')]);
+    await shard.put(nameKeys('a{t}', 9));
+    await move.migrate();
     await shard.runIndexSteps(1);
-    // The value is so large that the sweep has to read the next one in a further step.
-    await shard.replica.one(write(put('{t}1', 'v'.repeat(MiB))));
+    await shard.put(['z']);
     await shard.runIndexSteps();
-    expect(await shard.listKeys()).to.eql(['a', '{t}1']);
-    expect(await shard.listEntries()).to.have.length(2);
+    expect(await shard.listEntries()).to.eql([`z@${slotOf(bytes('z'))}/0`]);
   });
 
   for (const [when, steps] of [
@@ -229,10 +258,9 @@ describe('the indexer of a node', () => {
     expect(shard.machine.keyIndex.phase).to.equal('complete');
   });
 
-  it('sweeps after a delay, even on a full disk', async () => {
+  it('sweeps after a delay', async () => {
     await pass();
-    node.isDiskFull = true;
-    await shard.replica.apply([flushTag('t')]);
+    await move.migrate();
     await pass(sweepDelayMs);
     expect(await shard.listEntries()).to.have.length(2);
     await pass();

@@ -97,6 +97,20 @@ describe('R83: a page read across many tombstones', () => {
     expect(directions.slice(1)).to.include(false).and.not.include(true);
   });
 
+  it('opens no iterator across them to keep a long-lived snapshot small, but one once it has passed them', async () => {
+    const view = engine.openSnapshot(range, { isLongLived: true, isForwardOnly: true });
+    const countIteratorsOfWrites = async (): Promise<number> => {
+      const before = engine.statistics()['iterators-opened'] ?? NaN;
+      for (const keys of [all.slice(-2000), [1]]) await write(keys, 6);
+      return (engine.statistics()['iterators-opened'] ?? NaN) - before;
+    };
+    expect(await countIteratorsOfWrites()).to.equal(0);
+    const rest = { ...range, start: toKey(18_000) };
+    view.narrow?.(rest);
+    expect(await countIteratorsOfWrites()).to.equal(1);
+    expect(view.page({ ...rest, lengthMax: 100 }).map(toNumber)).to.deep.equal(live.slice(-3));
+  });
+
   it('is still divided after a restart, and correct with a damaged file of samples', async () => {
     const splitKey =
       engine.tombstones.findSplitKey(range) ?? expect.fail('the range is not divided');

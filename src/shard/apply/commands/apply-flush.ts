@@ -66,7 +66,7 @@ export async function applyFlush(
     storedSlots.filter((slot) => isFlushable(state, slot, hashSlots) && mayHaveData(state, slot)),
   );
   markFlush(state, flushed, scope);
-  const withKeys = [...flushed].filter((slot) => state.slot(slot).keys > 0);
+  const keysBefore = state.keys;
   const withSessions = new Set<Slot>();
   for (const slot of flushed) {
     // Every session has an expiry, so most slots of a shard without sessions need no read.
@@ -81,7 +81,7 @@ export async function applyFlush(
     await engine.clear(range);
     await pause();
   }
-  await dropIndexEntries(context, withKeys, scope);
+  if (state.keys < keysBefore) await dropIndexEntries(context, scope);
   for (const slot of withSessions) await recountSessions(context, slot);
   const isEmptied = (slot: Slot): boolean =>
     isFlushable(state, slot, hashSlots) &&
@@ -90,24 +90,21 @@ export async function applyFlush(
 }
 
 /**
- * Removes the flushed keys from the key index if their entries form one range. Otherwise they lie
- * between the entries of keys that stay, such as those of a migrating slot, and a sweep removes them (D374).
+ * Removes the flushed keys from the key index. The entries of a numbered database form one range. Other
+ * entries lie between those of keys that stay, such as the keys of a migrating slot. Only few slots
+ * usually stay, so the whole index is deleted, and built again for them (D374).
  */
-async function dropIndexEntries(
-  { engine, state }: FlushContext,
-  slots: readonly Slot[],
-  database: number,
-): Promise<void> {
-  const { keyIndex, prefix } = state;
-  if (keyIndex.phase === 'absent' || slots.length === 0) return;
-  if (state.keys === 0) {
-    await engine.clear(keyIndex.range);
-    keyIndex.forgetStaleSlots();
-  } else if (database !== 0)
-    await engine.clear(keyIndexRange(prefix, prefixInterval(getDatabasePrefix(database))));
-  // A running build may still add entries for the values that it read before this flush.
-  const needsSweep = keyIndex.phase === 'building' || (state.keys > 0 && database === 0);
-  if (needsSweep) for (const slot of slots) keyIndex.markStale(slot);
+async function dropIndexEntries({ engine, state }: FlushContext, database: number): Promise<void> {
+  const { keyIndex } = state;
+  if (keyIndex.phase === 'absent') return;
+  if (database !== 0)
+    return engine.clear(
+      keyIndexRange(keyIndex.prefix, prefixInterval(getDatabasePrefix(database))),
+    );
+  const batch = engine.batch();
+  keyIndex.restart(batch, state.keys === 0 ? keyIndex.phase : 'building');
+  await engine.write(batch, { sync: false });
+  await engine.clear(keyIndex.range);
 }
 
 /** Tells watchers which hash slots lose keys, because these keys get no events (W2). */

@@ -46,8 +46,8 @@ interface ImportRequest {
   readonly prefix: Uint8Array;
   readonly parts: readonly AcceptedPart[];
   readonly records: Uint8Array;
-  /** True if the keys need entries in the key index. */
-  readonly isIndexed: boolean;
+  /** The prefix of the key index's entries, or undefined if the replica has no index. */
+  readonly indexPrefix: Uint8Array | undefined;
 }
 
 /** What the records of one part add to their slot's state. */
@@ -77,14 +77,10 @@ export async function importPackedChunk(
       accepted.push({ slot, instance: state.slot(slot).instance, start: end - length, end });
   }
   if (accepted.length === 0) return;
-  const { prefix } = state;
-  const request = {
-    prefix,
-    parts: accepted,
-    records,
-    isIndexed: state.keyIndex.phase !== 'absent',
-  };
-  // Open views may see the new entries of the key index, which are like stale entries to them.
+  const { prefix, keyIndex } = state;
+  const indexPrefix = keyIndex.phase === 'absent' ? undefined : keyIndex.prefix;
+  const request = { prefix, indexPrefix, parts: accepted, records };
+  // The index need not be among these ranges, because views skip the entries of slots that they do not own.
   const writtenRanges = accepted.map((part) => instanceRange(prefix, part));
   const work = { range: stateMachineRange(prefix), writtenRanges, bytes: records.length };
   for (const totals of await engine.runTask(storeParts, request, work))
@@ -111,7 +107,7 @@ export const storeParts: EngineTask<ImportRequest, readonly PartTotals[]> = {
 };
 
 function storePart(store: TaskStore, request: ImportRequest, part: AcceptedPart): PartTotals {
-  const { prefix, isIndexed } = request;
+  const { prefix, indexPrefix } = request;
   const records = request.records.subarray(part.start, part.end);
   const { slot } = part;
   const totals: PartTotals = {
@@ -128,8 +124,8 @@ function storePart(store: TaskStore, request: ImportRequest, part: AcceptedPart)
     if (stored === undefined) throw removedRecordError();
     store.put(slotKey(prefix, part, kind, key), stored);
     if (kind === KeyKind.value) totals.keys++;
-    if (kind === KeyKind.value && isIndexed)
-      store.put(encodeIndexEntry(prefix, slot, key), noBytes);
+    if (kind === KeyKind.value && indexPrefix !== undefined)
+      store.put(encodeIndexEntry(indexPrefix, part, key), noBytes);
     totals.bytes += key.length + stored.length;
     totals.checksum = addChecksum(totals.checksum, computeRecordChecksum(kind, key, stored));
     if (kind === KeyKind.value && isStringWithoutExpiry(stored)) continue;

@@ -243,7 +243,7 @@ export class WorkingState {
     // A slot that was never written has no range to clear.
     if (bytes > 0 || expiring || indexed)
       this.droppedInstances.push({ slot, instance: state.instance });
-    if (state.keys > 0) this.keyIndex.markStale(slot);
+    if (state.keys > 0) this.keyIndex.requestSweep(this.batch);
     this.keys -= state.keys;
     this.tallyChanges.push({ kind: 'empty', slot });
     Object.assign(state, { instance: 0, expiring: false, keys: 0, bytes: 0, checksum: 0 });
@@ -337,7 +337,7 @@ export class WorkingState {
 
   private recordInsert(slot: Slot, key: Uint8Array): void {
     this.insertedKeys.push({ slot, key });
-    this.keyIndex.addEntry(this.batch, slot, key);
+    this.keyIndex.addEntry(this.batch, this.getSlotInstance(slot), key);
   }
 
   /**
@@ -375,7 +375,7 @@ export class WorkingState {
     if (record.value === undefined) return;
     if (kind === KeyKind.value) {
       this.removals.add(slot, key, decodeValue(record.value).revision);
-      this.keyIndex.removeEntry(this.batch, slot, key);
+      this.keyIndex.removeEntry(this.batch, this.getSlotInstance(slot), key);
     }
     this.subtractFromTotals(slot, kind, key, record);
     this.overlay.set(record, undefined);

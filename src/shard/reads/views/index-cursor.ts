@@ -92,9 +92,8 @@ class IndexCursor implements RecordSource {
     const lookups: Lookup[] = [];
     for (const entry of await this.index.readPage()) {
       const [slot, key] = [entry.slot as Slot, entry.userKey];
-      const instance = instances.get(slot);
-      if (instance === undefined) continue;
-      const engineKey = slotKey(machine.prefix, { slot, instance }, KeyKind.value, key);
+      if (instances.get(slot) !== entry.instance) continue;
+      const engineKey = slotKey(machine.prefix, entry, KeyKind.value, key);
       lookups.push({ slot, key, engineKey });
     }
     return lookups;

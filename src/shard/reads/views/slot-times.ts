@@ -11,7 +11,7 @@ export function getSlotTime(machine: ShardMachine, slot: Slot): number {
   return frozenAtMs ?? machine.locks.get(slot)?.preparedAtMs ?? machine.logTimeMs;
 }
 
-/** Returns a function that keeps giving the present results of `getSlotTime`, for any slot. */
+/** Records the time of every slot as it is now, and returns a function that looks it up later. */
 export function captureSlotTimes(machine: ShardMachine): (slot: Slot) => number {
   const { logTimeMs, slotsInMigration, locks } = machine;
   const exceptions = [...slotsInMigration, ...[...locks.rounds()].flatMap(({ slots }) => slots)];
