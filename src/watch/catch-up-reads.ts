@@ -41,8 +41,8 @@ class ReadQueue {
 
   /**
    * Returns the track at whose position the next read starts, normally the one that has waited longest.
-   * Every second read from disk is for the track that is furthest behind, which so reaches the others
-   * and then shares their reads.
+   * Every second read from disk is for the track that is furthest behind, so that it reaches the
+   * others and then shares their reads.
    */
   chooseFirst(): Track | undefined {
     let [first] = this.tracks;

@@ -326,13 +326,10 @@ describe('the watch history on disk', () => {
     beforeEach(async () => {
       target = cluster.addShard();
       requests = [await leave(), await leave('k', { prefix: false })];
-      target.replicas[0].state = 'cutOff';
       migrate('k', shard, target, 1);
       target.commit('k=1');
-      target.replicas[0].apply();
       await target.replicas[0].history.stored?.drop();
       await cluster.reboot();
-      target.replicas[0].state = 'current';
       target.replicas[1].state = 'cutOff';
     });
 

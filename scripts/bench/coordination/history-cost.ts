@@ -3,7 +3,8 @@
  * With `--vs COMMIT`, the build of that commit takes part too.
  *
  * A short run cannot fill the default history, so two clusters show its two costs. One has a small
- * limit and trims all the time, and the other keeps every record, which RocksDB has to compact.
+ * limit and trims all the time, and the other keeps every record, which RocksDB has to compact. A full
+ * history has both costs.
  */
 import { MiB } from '../../../src/bytes.js';
 import { limitDuration, valueBytes, type KeySource } from '../load/key-space.js';
@@ -16,6 +17,8 @@ import { startQuorate } from '../stores/quorate-cluster.js';
 import { RatioTable, scaleCount, type RoundOptions } from './ratio-table.js';
 
 const trimmedHistoryMib = 16;
+/** Unmeasured load precedes each round, because the thread that trims ends while other clusters have their turns. */
+const leadInSeconds = 1;
 const backgroundWorkTimeoutMs = 3000;
 
 /** The result of one round. The CPU time is that of all threads of the three nodes, for 1,000 puts. */
@@ -26,7 +29,7 @@ interface Contender {
   readonly start: (directory: string) => Promise<ComparedStore>;
 }
 
-/** Puts new keys at the leader of a running cluster, from 64 connections with 16 requests in flight on each. */
+/** Puts new keys at the leader of a running cluster, from 64 connections with 4 requests in flight on each. */
 class Inserter {
   readonly rounds: Round[] = [];
   private readonly store: ComparedStore;
@@ -41,13 +44,15 @@ class Inserter {
   }
 
   async measureRound(seconds: number): Promise<void> {
-    this.rounds.push(await this.insertKeys(limitDuration(() => this.insertedKeys++, seconds)));
+    const nextKey: KeySource = () => this.insertedKeys++;
+    await this.insertKeys(limitDuration(nextKey, leadInSeconds));
+    this.rounds.push(await this.insertKeys(limitDuration(nextKey, seconds)));
   }
 
   private async insertKeys(nextKey: KeySource): Promise<Round> {
     const { pids, addresses, putPath: path, encodePutRequest: encodeRequest } = this.store;
     const cpuSecondsBefore = sumCpuSeconds(pids);
-    const load = { path, encodeRequest, nextKey, connections: 64, streams: 16 };
+    const load = { path, encodeRequest, nextKey, connections: 64, streams: 4 };
     const { failures, operations, seconds } = await runUnaryLoad({
       ...load,
       operation: 'put',

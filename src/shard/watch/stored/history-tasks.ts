@@ -1,6 +1,6 @@
 /**
  * The engine tasks that read the stored history. They run in a worker thread unless the chain is
- * small, use neither the record cache nor the block cache, and write nothing.
+ * small, fill neither the record cache nor the block cache, and write nothing.
  */
 import type { LogIndex } from '../../../../raft/index.js';
 import type { EngineTask, KeyRange } from '../../../../storage/engine.js';
