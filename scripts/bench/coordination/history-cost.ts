@@ -17,6 +17,8 @@ import { startQuorate } from '../stores/quorate-cluster.js';
 import { RatioTable, scaleCount, type RoundOptions } from './ratio-table.js';
 
 const trimmedHistoryMib = 16;
+/** Compaction is the largest cost of the history, and would not begin in a short run with larger memtables. */
+const flags = { 'engine-memory-mib': '128' };
 /** Unmeasured load precedes each round, because the thread that trims ends while other clusters have their turns. */
 const leadInSeconds = 1;
 const backgroundWorkTimeoutMs = 3000;
@@ -79,7 +81,7 @@ function withInserters(
 
 const defineRetention = (name: string, rules: string): Contender => ({
   name,
-  start: (directory) => startQuorate(directory, { flags: { 'watch-retain': rules } }),
+  start: (directory) => startQuorate(directory, { flags: { ...flags, 'watch-retain': rules } }),
 });
 
 export function measureHistoryCost(
@@ -98,7 +100,10 @@ export function measureHistoryCost(
   ];
   if (commit !== undefined) {
     const { name, program } = commit;
-    const base: Contender = { name, start: (directory) => startQuorate(directory, { program }) };
+    const base: Contender = {
+      name,
+      start: (directory) => startQuorate(directory, { program, flags }),
+    };
     comparisons.push([off, base], [trimming, base, 0.8], [growing, base, 0.8]);
   }
   const contenders = new Set(comparisons.flatMap(([measured, base]) => [measured, base]));
