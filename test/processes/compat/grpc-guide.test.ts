@@ -118,8 +118,10 @@ describe('the programs for generated gRPC stubs', function () {
         heal: () => network.cut([]),
       },
     };
-    for (const [state, { inject, heal }] of Object.entries(faults))
-      for (const node of rotate(`nodes that are ${state}`, ['1', '2', '3']).map(Number))
+    // Consecutive faults hit different nodes, because clients may not have returned to a healed one yet.
+    const killedNodes = rotate('nodes to kill under generated stubs', ['1', '2', '3']).map(Number);
+    for (const [shift, [state, { inject, heal }]] of Object.entries(faults).entries())
+      for (const node of killedNodes.map((killed) => ((killed - 1 + shift) % 3) + 1))
         it(`keep working while node ${node} is ${state}`, async () => {
           counters.request(burstLength);
           await counters.expectProgress();
