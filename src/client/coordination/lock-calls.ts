@@ -22,12 +22,12 @@ const longPollMs = 10_000;
 export const waitMsMax = 2 ** 31 - 1;
 
 export interface LockCallsOptions {
-  readonly calls: RetryingRpcCaller;
+  readonly calls: Pick<RetryingRpcCaller, 'call'>;
   readonly routes: Pick<Routes, 'mapVersion'>;
   readonly createContext: (options: OperationOptions) => RequestContext;
 }
 
-/** The lock calls of each client. They are kept here because they are no part of its public type. */
+/** The lock calls of each client. They are kept here because they are not part of its public type. */
 export const lockCallsByClient = new WeakMap<object, LockCalls>();
 
 export function getLockCalls(client: object): LockCalls {

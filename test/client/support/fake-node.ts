@@ -257,6 +257,7 @@ export class FakeNode {
       'ScanPage',
       'Command',
       'Renew',
+      'Lock',
     ]) {
       kv[name] = (call: ServerUnaryCall<object, object>, done: sendUnaryData<object>) => {
         this.unaryTimeoutsMs.push(Number(call.getDeadline()) - Date.now());

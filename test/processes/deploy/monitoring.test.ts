@@ -77,6 +77,7 @@ const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>>
   RepeatedElections: vary('quorate_shard_term{shard="1"}', '1+1x9', '7x5 8 9 9 9'),
   GrpcErrors: vary('quorate_client_requests_total{code="UNAVAILABLE"}', '0+120x9', '0+30x9', {
     'quorate_client_requests_total{code="OK"}': '0+900x9',
+    'quorate_client_requests_total{method="Lock",code="DEADLINE_EXCEEDED"}': '0+900x9',
   }),
   RedisErrors: vary('quorate_redis_commands_total{error="CLUSTERDOWN"}', '0+120x9', '0+30x9', {
     'quorate_redis_commands_total{error="MOVED"}': '0+900x9',

@@ -1,0 +1,43 @@
+import { expect } from 'chai';
+import { OutcomeCode } from '../../proto/messages.js';
+import { getLockCalls, LockCalls } from '../../src/client/coordination/lock-calls.js';
+import { KvError } from '../../src/errors.js';
+import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
+
+const key = bytes('lock/{jobs}/');
+const request = { name: 'jobs', id: 'ab'.repeat(12) };
+const { signal } = new AbortController();
+const outcome = OutcomeCode.NOT_APPLIED;
+
+describe('the lock calls of the client', () => {
+  it('repeat a wait that its node has ended at that node, and move on only when it fails', () =>
+    withNodes({ nodes: 2 }, async ({ client, nodes }) => {
+      const codes = ['KV_DEADLINE', 'KV_DEADLINE', 'KV_UNAVAILABLE', 'KV_LEASE_GONE'];
+      for (const node of nodes)
+        node.onUnary = () => ({ code: codes.shift() ?? '', outcome, message: 'scripted' });
+      const error = await errorOf(getLockCalls(client).lock(key, request, signal));
+      expect(error.code).to.equal('KV_LEASE_GONE');
+      expect(nodes.map(({ unary }) => unary.length)).to.have.members([3, 1]);
+    }));
+
+  it('ask a cluster that lacks the RPCs again only after its topology has changed', async () => {
+    const routes = { mapVersion: 0 };
+    const askedAtVersions: number[] = [];
+    const call = (): Promise<never> => {
+      askedAtVersions.push(routes.mapVersion);
+      return Promise.reject(
+        new KvError('scripted', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' }),
+      );
+    };
+    const calls = new LockCalls({
+      calls: { call },
+      routes,
+      createContext: () => ({ deadline: 0, signal }),
+    });
+    for (const version of [1, 1, 2, 2]) {
+      routes.mapVersion = version;
+      expect(await calls.tryLock(key, request, {})).to.equal('unsupported');
+    }
+    expect(askedAtVersions).to.deep.equal([1, 2]);
+  });
+});
