@@ -34,6 +34,7 @@ export class FakeReplica implements Replica {
   readonly group: { -readonly [K in keyof Replica['group']]: Replica['group'][K] };
   private readonly log: readonly (readonly Change[])[];
   private readonly epochs = new Map<Slot, number>();
+  private readonly ring = new HistoryRing(8 * MiB);
   private readonly disk: FakeDisk;
   private readonly prefix: Uint8Array;
 
@@ -101,10 +102,7 @@ export class FakeReplica implements Replica {
   }
 
   private openHistory(): EventHistory {
-    return new EventHistory(
-      new HistoryRing(8 * MiB),
-      this.disk.retention.openHistory(0, this.prefix),
-    );
+    return new EventHistory(this.ring, this.disk.retention.openHistory(0, this.prefix));
   }
 }
 

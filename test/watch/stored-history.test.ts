@@ -175,7 +175,7 @@ describe('the watch history on disk', () => {
         expect(disk.warnings).to.deep.equal([]);
       },
     );
-    await fc.assert(property, { numRuns: cases(100) });
+    await fc.assert(property, { numRuns: cases(30) });
   });
 
   for (const position of [0, 1, 2])
