@@ -10,6 +10,7 @@
  * A watcher that prefers a reset to old events goes from the first queue to `recentSearch` instead.
  */
 import { KiB, startsWith } from '../bytes.js';
+import type { Clock } from '../observe/clock.js';
 import { toKvError } from '../wire/status.js';
 import { yieldToEventLoop, type Gap } from './event-source.js';
 import { PageShares } from './page-shares.js';
@@ -19,8 +20,10 @@ import {
   type ReadEffort,
   type ReadResult,
   type ReplicaPage,
+  type ReplicaReader,
 } from './replica-reader.js';
-import type { ShardFeedOptions, Subscriber, Track } from './shard-feed.js';
+import type { Subscriptions } from './subscriptions.js';
+import type { Subscriber, Track } from './track.js';
 import type { WatchedKeys } from './watch-types.js';
 
 /** One read from disk serves at most this many different keys and prefixes, of this total size. */
@@ -63,8 +66,16 @@ interface SharedRead {
   readonly watches: ReadonlyMap<WatchedKeys, number>;
 }
 
+export interface CatchUpOptions {
+  readonly shard: number;
+  readonly generation: number;
+  readonly clock: Clock;
+  readonly reader: Pick<ReplicaReader, 'read'>;
+  readonly subscriptions: Subscriptions<Subscriber>;
+}
+
 export class CatchUpReads {
-  private readonly options: ShardFeedOptions;
+  private readonly options: CatchUpOptions;
   private readonly wake: (tracks: readonly Track[]) => Promise<void>;
   private readonly recent = new ReadQueue('quick', 'memory');
   private readonly recentSearch = new ReadQueue('thorough', 'memory');
@@ -73,7 +84,7 @@ export class CatchUpReads {
   private readonly queues = [this.recent, this.recentSearch, this.stored, this.storedSearch];
 
   /** `wake` is called with the tracks that have received a page. */
-  constructor(options: ShardFeedOptions, wake: CatchUpReads['wake']) {
+  constructor(options: CatchUpOptions, wake: CatchUpReads['wake']) {
     this.options = options;
     this.wake = wake;
   }

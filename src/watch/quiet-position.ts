@@ -5,7 +5,7 @@
  * It also stops at a change of a key that is not listed yet, because the open view has the old value.
  */
 import type { WatchPosition } from './resume-token.js';
-import type { Subscriber, Track } from './shard-feed.js';
+import type { Subscriber, Track } from './track.js';
 import { locateTrack, type MergeHost } from './shard-merge.js';
 
 export class QuietPosition {

@@ -5,15 +5,12 @@
  * does not want costs it nothing. A watcher whose client is too slow keeps only its log index (rule
  * W4). It later catches up from the shard's history (catch-up-reads.ts), and then becomes live again.
  */
-import type { KvError } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
 import type { Pause } from '../observe/time-slice.js';
 import { toKvError } from '../wire/status.js';
-import { CatchUpReads } from './catch-up-reads.js';
+import { CatchUpReads, type CatchUpOptions } from './catch-up-reads.js';
 import { yieldToEventLoop, type EventPage } from './event-source.js';
-import { PageShares, type TrackPage } from './page-shares.js';
-import type { ReplicaReader } from './replica-reader.js';
-import type { Subscription, Subscriptions } from './subscriptions.js';
+import { PageShares } from './page-shares.js';
+import { Track, type Subscriber } from './track.js';
 
 /** At this interval, a feed checks with a read index that its replica is not partitioned from the shard. */
 const confirmIntervalMs = 5000;
@@ -23,75 +20,9 @@ const pollWaitMs = 1000;
 /** A feed wakes this many watchers between two checks of its time slice. */
 const wakesPerCheck = 128;
 
-/** A watcher, as its feeds see it. */
-export interface Subscriber {
-  readonly subscription: Subscription<Subscriber>;
-  /** See `WatchSink.prefersReset`. */
-  readonly prefersReset: boolean;
-  /** Called when one of the watcher's tracks has a page, or may become live. */
-  advance(): void;
-  /** Called when no replica has the events after the track's index. */
-  onGap(track: Track, isShardRemoved: boolean): void;
-  fail(error: KvError): void;
-}
-
-/** The position of one watcher in one shard. */
-export class Track {
-  readonly subscriber: Subscriber;
-  readonly feed: ShardFeed;
-  /** All events up to this log index have been delivered. While live, see `position`. */
-  index: number;
-  isLive = false;
-  page: TrackPage | undefined;
-  /** True once the track has reached a read index that was requested since `round` last increased. */
-  isConfirmed = false;
-  round = 0;
-  /** The index of the latest entry at which the track had to wait for another shard. */
-  blockedIndex = 0;
-  /** While the track catches up from a disk, this is the node that supplied its last page. */
-  diskNode: number | undefined;
-  /** The time since which only an absent replica can have the track's next events. */
-  gapSinceMs: number | undefined;
-
-  constructor(subscriber: Subscriber, feed: ShardFeed, index: number) {
-    this.subscriber = subscriber;
-    this.feed = feed;
-    this.index = index;
-  }
-
-  get position(): number {
-    return this.isLive ? Math.max(this.index, this.feed.index) : this.index;
-  }
-
-  /** Moves to the end of the track's page, once all its entries have been delivered. */
-  finishPage(page: TrackPage): void {
-    this.index = Math.max(this.index, page.through);
-    this.page = undefined;
-    this.isConfirmed ||= page.confirmedRound === this.round;
-  }
-
-  /** Ends the live state, so that the track's position no longer advances with the feed. */
-  detach(): void {
-    this.index = this.position;
-    this.isLive = false;
-  }
-
-  /** Makes the track read up to a new read index before it becomes live again. */
-  requireConfirmation(): void {
-    this.detach();
-    this.isConfirmed = false;
-    this.round++;
-  }
-}
-
-export interface ShardFeedOptions {
-  readonly shard: number;
-  readonly generation: number;
-  readonly clock: Clock;
+export interface ShardFeedOptions extends CatchUpOptions {
   /** All feeds share one time slice. */
   readonly pause: Pause;
-  readonly reader: Pick<ReplicaReader, 'read'>;
-  readonly subscriptions: Subscriptions<Subscriber>;
   /** Called when the last track has left. The feed must not be used afterwards. */
   readonly onUnused: () => void;
 }

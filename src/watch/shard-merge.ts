@@ -17,7 +17,8 @@ import { OpenCommits } from './open-commits.js';
 import type { TrackEntry, TrackPage } from './page-shares.js';
 import type { ReplicaReader } from './replica-reader.js';
 import type { ShardPosition, WatchPosition } from './resume-token.js';
-import type { ShardFeed, Subscriber, Track } from './shard-feed.js';
+import type { ShardFeed } from './shard-feed.js';
+import type { Subscriber, Track } from './track.js';
 import { passMarks, type SlotsInTransit } from './slots-in-transit.js';
 import { followSlot, isFlushed } from './watch-scope.js';
 

@@ -13,7 +13,7 @@ import { toKvError } from '../wire/status.js';
 import { measureEvent } from './key-events.js';
 import { ResumableListing, type ListingOwner } from './resumable-listing.js';
 import type { DecodedToken, ListingCursor, TokenCodec, WatchPosition } from './resume-token.js';
-import type { Subscriber, Track } from './shard-feed.js';
+import type { Subscriber, Track } from './track.js';
 import { ShardMerge, type MergeHost } from './shard-merge.js';
 import type { Subscription } from './subscriptions.js';
 import { findHashSlot, type WatchStarts } from './watch-starts.js';

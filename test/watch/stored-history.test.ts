@@ -3,7 +3,6 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import type { KeyWatchRequest } from '../../proto/messages.js';
 import { KiB, MiB } from '../../src/bytes.js';
-import type { Slot } from '../../src/slots/slot.js';
 import { cases } from '../support/cases.js';
 import type { FakeDisk } from './fake-disk.js';
 import { FakeCluster, migrate, RecordingSink, type FakeShard } from './fake-shards.js';
@@ -258,7 +257,7 @@ describe('the watch history on disk', () => {
     shard.commit({
       kind: 'flush',
       database: 0,
-      hashSlots: [{ first: 0 as Slot, last: 9 as Slot }],
+      hashSlots: [{ first: 0, last: 9 }],
     });
     requests.push(await leave());
     shard.commit('k=2');

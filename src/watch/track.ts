@@ -1,0 +1,74 @@
+/** A track connects one watcher with the feed of one shard, and holds the watcher's position there. */
+import type { KvError } from '../errors.js';
+import type { TrackPage } from './page-shares.js';
+import type { Subscription } from './subscriptions.js';
+
+/** A `ShardFeed`, as its tracks see it. */
+interface TrackFeed {
+  readonly shard: number;
+  readonly generation: number;
+  readonly index: number;
+  request(track: Track): void;
+  remove(track: Track): void;
+}
+
+/** A watcher, as its feeds see it. */
+export interface Subscriber {
+  readonly subscription: Subscription<Subscriber>;
+  /** See `WatchSink.prefersReset`. */
+  readonly prefersReset: boolean;
+  /** Called when one of the watcher's tracks has a page, or may become live. */
+  advance(): void;
+  /** Called when no replica has the events after the track's index. */
+  onGap(track: Track, isShardRemoved: boolean): void;
+  fail(error: KvError): void;
+}
+
+/** The position of one watcher in one shard. */
+export class Track {
+  readonly subscriber: Subscriber;
+  readonly feed: TrackFeed;
+  /** All events up to this log index have been delivered. While live, see `position`. */
+  index: number;
+  isLive = false;
+  page: TrackPage | undefined;
+  /** True once the track has reached a read index that was requested since `round` last increased. */
+  isConfirmed = false;
+  round = 0;
+  /** The index of the latest entry at which the track had to wait for another shard. */
+  blockedIndex = 0;
+  /** While the track catches up from a disk, this is the node that supplied its last page. */
+  diskNode: number | undefined;
+  /** The time since which only an absent replica can have the track's next events. */
+  gapSinceMs: number | undefined;
+
+  constructor(subscriber: Subscriber, feed: TrackFeed, index: number) {
+    this.subscriber = subscriber;
+    this.feed = feed;
+    this.index = index;
+  }
+
+  get position(): number {
+    return this.isLive ? Math.max(this.index, this.feed.index) : this.index;
+  }
+
+  /** Moves to the end of the track's page, once all its entries have been delivered. */
+  finishPage(page: TrackPage): void {
+    this.index = Math.max(this.index, page.through);
+    this.page = undefined;
+    this.isConfirmed ||= page.confirmedRound === this.round;
+  }
+
+  /** Ends the live state, so that the track's position no longer advances with the feed. */
+  detach(): void {
+    this.index = this.position;
+    this.isLive = false;
+  }
+
+  /** Makes the track read up to a new read index before it becomes live again. */
+  requireConfirmation(): void {
+    this.detach();
+    this.isConfirmed = false;
+    this.round++;
+  }
+}
