@@ -401,8 +401,8 @@ export class LocalShards {
       replica,
       firstMembers: founders.map((founder) => ({ id: founder.replica, node: founder.node })),
       generation,
-      createMachine: (prefix) => {
-        const stored = this.options.retention?.openHistory(id, prefix);
+      createMachine: (prefix, logGeneration) => {
+        const stored = this.options.retention?.openHistory(id, prefix, logGeneration);
         machine = new ShardMachine(engine, prefix, clock, this.historyRing, stored);
         machine.onOwnership = (slot, state) => {
           const owner = ownerFromSlotState(id, state);

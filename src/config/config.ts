@@ -307,6 +307,8 @@ const configSchema = z
     }
     const ids = config.initialCluster.map((member) => member.node);
     if (new Set(ids).size !== ids.length) problem('initialCluster', 'names a node id twice');
+    if (config.watchHistoryMib === 0 && (config.watchRetain ?? 'off') !== 'off')
+      problem('watchRetain', 'needs watches, which watchHistoryMib 0 disables: remove one of them');
     validateSeedOptions(config, problem);
     const [source, second] = (['seeds', 'join'] as const).filter((name) => config[name].length > 0);
     if (source !== undefined) {

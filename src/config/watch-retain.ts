@@ -23,7 +23,7 @@ export interface RetentionRule {
 
 /** Accepts rules that are separated by semicolons, or an array of the TOML file, and returns the first form. */
 export const watchRetainOption = z.unknown().transform((value, context) => {
-  const text = [value].flat().join(';') || 'off';
+  const text = [value].flat().join(';');
   const problem = findProblem(splitRules(text));
   if (problem === undefined) return text;
   context.addIssue({ code: 'custom', message: problem });

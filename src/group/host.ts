@@ -81,7 +81,7 @@ export interface GroupOptions<R> {
    */
   readonly isUrgent?: boolean;
   /** Creates the state machine, whose engine keys must all start with `prefix`. */
-  readonly createMachine: (prefix: Uint8Array) => StateMachine<R>;
+  readonly createMachine: (prefix: Uint8Array, generation: Generation) => StateMachine<R>;
 }
 
 /** The driver methods that the host uses, independent of the state machine's result type. */
@@ -157,8 +157,8 @@ export class Host {
     const { id, replica } = options;
     const { raft, seed } = this.options;
     const prefix = replicaPrefix(id, replica);
-    const machine = options.createMachine(prefix);
     const { state, isNew, needsSnapshot } = await this.restoreReplica(options, prefix);
+    const machine = options.createMachine(prefix, state.generation);
     if (!needsSnapshot) await machine.load();
     // Two drivers of one replica would apply its log twice, and vote twice in a term.
     if (this.groups.has(id))

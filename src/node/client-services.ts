@@ -321,7 +321,15 @@ function createRangeViews(components: NodeComponents): RangeViews {
 }
 
 function createWatchService(
-  { clock, infrastructure, view, shards, accessControl, findClientAddress }: NodeComponents,
+  {
+    clock,
+    infrastructure,
+    view,
+    shards,
+    accessControl,
+    findClientAddress,
+    retention,
+  }: NodeComponents,
   views: RangeViews,
   limits: ApiLimits,
 ): WatchService {
@@ -331,6 +339,7 @@ function createWatchService(
     node: infrastructure.node,
     forwarder: infrastructure.peerForwarder,
     starts: new WatchStarts(views),
+    isRetained: ({ key }) => retention.hasRuleFor(key),
     topology: () => view.topology,
     findReplica: (shard) => shards.findServingShard(groupId(shard)),
     findAddress: findClientAddress,

@@ -71,7 +71,7 @@ export function listHistoryMetrics(
       ),
       perNode(
         'suspended',
-        '1 while the node keeps no watch history on disk because space is low, otherwise 0',
+        '1 while the node has suspended a rule of its watch history because disk space is low, otherwise 0',
         'isDiskLow',
       ),
     ],

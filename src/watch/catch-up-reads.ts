@@ -44,8 +44,8 @@ class ReadQueue {
 
   /**
    * Returns the track at whose position the next read starts, normally the one that has waited longest.
-   * Every second read from disk is for the track that is furthest behind, so that it reaches the
-   * others and then shares their reads.
+   * Reads from disk alternate between that track and the one that is furthest behind, so that the
+   * latter reaches the others and then shares their reads.
    */
   chooseFirst(): Track | undefined {
     let [first] = this.tracks;
@@ -70,7 +70,7 @@ export interface CatchUpOptions {
   readonly shard: number;
   readonly generation: number;
   readonly clock: Clock;
-  readonly reader: Pick<ReplicaReader, 'read'>;
+  readonly reader: Pick<ReplicaReader, 'read' | 'isRetained'>;
   readonly subscriptions: Subscriptions<Subscriber>;
 }
 
@@ -93,13 +93,15 @@ export class CatchUpReads {
     return this.queues.some(({ tracks }) => tracks.has(track));
   }
 
-  /** Requests the track's next page. */
+  /** Requests the track's next page. If it gets no permit to read from disk, its watcher asks again later. */
   add(track: Track): void {
-    this.enqueue(track.diskNode === undefined ? this.recent : this.stored, track);
+    if (!track.needsDisk) this.enqueue(this.recent, track);
+    else if (track.subscriber.diskPages.acquirePermit(track)) this.enqueue(this.stored, track);
   }
 
   remove(track: Track): void {
     for (const { tracks } of this.queues) tracks.delete(track);
+    track.subscriber.diskPages.releasePermit(track);
   }
 
   private enqueue(queue: ReadQueue, track: Track): void {
@@ -152,7 +154,9 @@ export class CatchUpReads {
       if (track.index > through || !isCovered(subscription) || !queue.tracks.delete(track))
         continue;
       track.page = shares.createPage(subscription, track.index, isAtHead ? round : undefined);
-      track.diskNode = retainedPrefix === undefined || isAtHead ? undefined : page.node;
+      if (queue.source === 'disk') track.subscriber.diskPages.countPage(track, track.page);
+      track.needsDisk = retainedPrefix !== undefined && !isAtHead;
+      track.diskNode = track.needsDisk ? page.node : undefined;
       track.gapSinceMs = undefined;
       served.push(track);
     }
@@ -165,21 +169,33 @@ export class CatchUpReads {
   ): Promise<void> {
     const { queue } = read;
     const { clock } = this.options;
-    const nowMs = clock.monotonicMs();
     const isProvisional =
       queue === this.storedSearch && result.kind === 'gap' && result.isProvisional === true;
     for (const track of Array.from(queue.tracks)) {
       if (result.kind === 'gap' && !isInGap(track, read, result)) continue;
       if (!queue.tracks.delete(track)) continue;
-      if (queue === this.recent)
-        this.enqueue(track.subscriber.prefersReset ? this.recentSearch : this.stored, track);
+      if (queue === this.recent) this.leaveRecentQueue(track);
       else if (queue === this.stored) this.enqueue(this.storedSearch, track);
       // The track goes to the end of the queue while an absent replica may still return (D390).
-      else if (isProvisional && nowMs - (track.gapSinceMs ??= nowMs) < absenceMsMax)
-        queue.tracks.add(track);
+      else if (isProvisional && this.mayWaitForReplica(track)) queue.tracks.add(track);
       else track.subscriber.onGap(track, result.kind === 'removed');
     }
     if (isProvisional) await new Promise<void>((resolve) => clock.after(absenceRetryMs, resolve));
+  }
+
+  private leaveRecentQueue(track: Track): void {
+    track.needsDisk = !track.subscriber.prefersReset;
+    if (track.needsDisk) this.add(track);
+    else this.enqueue(this.recentSearch, track);
+  }
+
+  private mayWaitForReplica(track: Track): boolean {
+    const { clock, reader } = this.options;
+    const nowMs = clock.monotonicMs();
+    track.gapSinceMs ??= nowMs;
+    return (
+      reader.isRetained(track.subscriber.subscription) && nowMs - track.gapSinceMs < absenceMsMax
+    );
   }
 }
 

@@ -44,7 +44,7 @@ export interface Gap {
   readonly floor: number;
   /** If the replica keeps events on disk, this holds its floor for each of the query's `storedWatches`. */
   readonly watchFloors?: readonly number[];
-  /** True if a replica that has not answered may have the events on its disk. */
+  /** True if some replica has not answered, and may still have the events. */
   readonly isProvisional?: boolean;
 }
 
@@ -216,8 +216,7 @@ async function findActivation(replica: Replica, query: SlotActivation): Promise<
   const { stored } = shard.history;
   const through =
     shard.history.findActivation(slot, query.epoch) ?? (await stored?.findActivation(query));
-  if (through === undefined)
-    return stored?.isEnabled === true ? { ...totalGap, watchFloors: [] } : totalGap;
+  if (through === undefined) return totalGap;
   return { kind: 'page', generation: group.generation, entries: [], through, isAtHead: false };
 }
 

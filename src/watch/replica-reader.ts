@@ -20,6 +20,7 @@ import {
   type SourceResult,
 } from './event-source.js';
 import type { EventFilter, KeyFilter } from './key-filter.js';
+import type { WatchedKeys } from './watch-types.js';
 
 /** A read fails if no replica has answered for this long, which is longer than an election. */
 const retryTimeoutMs = 5000;
@@ -44,6 +45,8 @@ export interface ReplicaReaderOptions extends EventSourceOptions {
   readonly topology: () => Topology;
   readonly findAddress: (node: number) => string | undefined;
   readonly forwarder: Pick<PeerForwarder, 'forward'>;
+  /** Returns whether a rule of this node's `--watch-retain` contains the keys. */
+  readonly isRetained: (keys: WatchedKeys) => boolean;
 }
 
 /** The keys that this node's watchers follow, for local and for remote reads. */
@@ -69,7 +72,7 @@ export class ReplicaReader {
   /**
    * Rejects with KV_UNAVAILABLE if no replica answers in time. A `quick` read reports the first gap
    * that it meets. A `thorough` one asks all replicas, which takes seconds if one is unreachable.
-   * `preferredNode` is asked first.
+   * `preferredNode` is asked first, unless it has failed since its last page from disk.
    */
   async read(
     query: EventQuery,
@@ -84,15 +87,13 @@ export class ReplicaReader {
     while (!this.isClosed && clock.monotonicMs() < untilMs) {
       if (findShard(topology(), shard) === undefined && shard < topology().next.shard)
         return topology().removedShards.some((id) => id === shard) ? { kind: 'removed' } : totalGap;
-      const nodes = this.listNodes(shard).toSorted(
-        (a, b) => Number(b === preferredNode) - Number(a === preferredNode),
-      );
+      const nodes = this.listNodes(shard, preferredNode);
       const hadGap = gap !== undefined;
       let gaps = 0;
       for (const node of nodes) {
         try {
           const result = await this.readFrom(node, query);
-          if (result.kind === 'page') return { ...result, node };
+          if (result.kind === 'page') return await this.avoidBusyDisk({ ...result, node }, query);
           if (effort === 'quick') return result;
           // The position lies beyond the end of the log.
           if (result.floor <= query.after) return result;
@@ -100,8 +101,7 @@ export class ReplicaReader {
           gaps++;
         } catch (error) {
           problem = `node ${node}: ${messageOf(error)}`;
-          const failures = this.failures.get(shard) ?? new Map<number, number>();
-          this.failures.set(shard, failures.set(node, clock.monotonicMs()));
+          this.recordFailure(shard, node);
           if (clock.monotonicMs() >= untilMs) break;
         }
       }
@@ -110,7 +110,7 @@ export class ReplicaReader {
       if (gaps > 0 && hadGap) break;
       await new Promise<void>((resolve) => clock.after(retryDelayMs, resolve));
     }
-    if (gap !== undefined) return { ...gap, isProvisional: gap.watchFloors !== undefined };
+    if (gap !== undefined) return { ...gap, isProvisional: true };
     throw unavailableError(
       `cannot follow shard ${shard} (${problem}): resume the watch, on another node if possible`,
     );
@@ -128,18 +128,47 @@ export class ReplicaReader {
     }
   }
 
+  /** Returns whether replicas are configured to keep these keys' events, so that an absent one is worth waiting for (D390). */
+  isRetained(keys: WatchedKeys): boolean {
+    return this.options.isRetained(keys);
+  }
+
   close(): void {
     this.isClosed = true;
   }
 
+  /** Returns `page`, unless its node was too busy to read from disk and another replica supplies the events. */
+  private async avoidBusyDisk(page: ReplicaPage, query: EventQuery): Promise<ReplicaPage> {
+    const { shard, after } = query;
+    if (page.retainedPrefix === undefined) return page;
+    this.failures.get(shard)?.delete(page.node);
+    if (page.through > after) return page;
+    for (const node of this.listNodes(shard).filter((each) => each !== page.node)) {
+      try {
+        const result = await this.readFrom(node, query);
+        if (result.kind === 'page' && result.through > after) return { ...result, node };
+      } catch {
+        // The busy node has the events, so the caller can ask it again.
+        this.recordFailure(shard, node);
+      }
+    }
+    return page;
+  }
+
+  private recordFailure(shard: number, node: number): void {
+    const failures = this.failures.get(shard) ?? new Map<number, number>();
+    this.failures.set(shard, failures.set(node, this.options.clock.monotonicMs()));
+  }
+
   /** Lists the nodes to ask. Those that failed come last, the latest failure at the end. */
-  private listNodes(shard: number): readonly number[] {
+  private listNodes(shard: number, preferredNode?: number): readonly number[] {
     const { node: own, topology, findReplica } = this.options;
     const others = (findShard(topology(), shard)?.replicas ?? [])
       .map(({ node }): number => node)
       .filter((node) => node !== own);
     const local = findReplica(shard);
     const nodes = local === undefined ? others : [own, ...others];
+    nodes.sort((a, b) => Number(b === preferredNode) - Number(a === preferredNode));
     const failures = this.failures.get(shard);
     if (failures === undefined) return nodes;
     if (local !== undefined && local.group.caughtUpAtMs > (failures.get(own) ?? Infinity))

@@ -27,7 +27,7 @@ export const replyBytesMax = 64 * KiB;
 
 /** The node's services that a merge needs. */
 export interface MergeHost {
-  readonly reader: Pick<ReplicaReader, 'readOrWait'>;
+  readonly reader: Pick<ReplicaReader, 'readOrWait' | 'isRetained'>;
   /**
    * Returns whether a shard that a token does not name may have been created since. That is false
    * for a shard that was removed, or that owned slots from its creation: a token omits such a shard
@@ -122,9 +122,10 @@ export class ShardMerge {
       );
   }
 
-  /** Frees the events that a stalled watcher has not received yet (W4). */
+  /** Frees the events that a stalled watcher has not received yet (W4). Its few pages from disk stay, because they are costly to read. */
   dropPages(): void {
-    for (const track of this.tracks) track.page = undefined;
+    for (const track of this.tracks)
+      if (!this.owner.diskPages.hasPermit(track)) track.page = undefined;
   }
 
   close(): void {
@@ -146,7 +147,7 @@ export class ShardMerge {
           continue;
         }
         const step = this.deliver(track, track.page);
-        if (step === 'progress') hasProgressed = true;
+        if (step === 'progress' || this.owner.diskPages.yieldPermit(track)) hasProgressed = true;
         else if (step !== 'wait') (waits ??= new Map()).set(track, step);
       }
       if (!hasProgressed && waits !== undefined && isStuck(waits))
@@ -225,7 +226,8 @@ export class ShardMerge {
       if (bytes > replyBytesMax && events.length > 0) break;
       events.push(event);
     }
-    this.fragmented = sent < entry.events.length ? { track, sent } : undefined;
+    track.isWithinEntry = sent < entry.events.length;
+    this.fragmented = track.isWithinEntry ? { track, sent } : undefined;
     return this.fragmented === undefined;
   }
 
@@ -279,7 +281,10 @@ export class ShardMerge {
     const query = { shard, generation: 0, after: 0, confirm: true, waitMs: 0 };
     const result = await this.host.reader.readOrWait(
       { ...query, activation: { slot, epoch } },
-      () => !this.isClosed && !this.owner.prefersReset,
+      () =>
+        !this.isClosed &&
+        !this.owner.prefersReset &&
+        this.host.reader.isRetained(this.owner.subscription),
     );
     if (this.isClosed) return;
     if (result.kind !== 'page') this.reset(`shard ${shard} lacks the events of slot ${slot}`);

@@ -1,5 +1,6 @@
 /** A track connects one watcher with the feed of one shard, and holds the watcher's position there. */
 import type { KvError } from '../errors.js';
+import type { DiskPages } from './disk-pages.js';
 import type { TrackPage } from './page-shares.js';
 import type { Subscription } from './subscriptions.js';
 
@@ -17,6 +18,7 @@ export interface Subscriber {
   readonly subscription: Subscription<Subscriber>;
   /** See `WatchSink.prefersReset`. */
   readonly prefersReset: boolean;
+  readonly diskPages: DiskPages;
   /** Called when one of the watcher's tracks has a page, or may become live. */
   advance(): void;
   /** Called when no replica has the events after the track's index. */
@@ -37,6 +39,10 @@ export class Track {
   round = 0;
   /** The index of the latest entry at which the track had to wait for another shard. */
   blockedIndex = 0;
+  /** True while only some fragments of the track's next entry have been sent. */
+  isWithinEntry = false;
+  /** True if the track's next events have left the ring buffer. */
+  needsDisk = false;
   /** While the track catches up from a disk, this is the node that supplied its last page. */
   diskNode: number | undefined;
   /** The time since which only an absent replica can have the track's next events. */
@@ -56,6 +62,7 @@ export class Track {
   finishPage(page: TrackPage): void {
     this.index = Math.max(this.index, page.through);
     this.page = undefined;
+    this.subscriber.diskPages.releasePermit(this);
     this.isConfirmed ||= page.confirmedRound === this.round;
   }
 

@@ -172,9 +172,20 @@ export class WatchService {
     for (const [watcher, { group }] of this.watchers)
       if (group === due) watcher.sendHeartbeat();
       else if (haveRulesChanged) watcher.checkAccess();
+    this.limitDiskPages();
     if (due !== 0) return;
     this.subscriptions.filter.compact();
     this.limitUnreadBytes();
+  }
+
+  /** Drops the pages from disk for which the stalled watchers' replies leave no room in the budget (D415). */
+  private limitDiskPages(): void {
+    const stalled = [...this.watchers.keys()].filter(({ isStalled }) => isStalled);
+    let bytes = stalled.reduce((sum, { lastReplyBytes }) => sum + lastReplyBytes, 0);
+    for (const { diskPages } of stalled) {
+      bytes += diskPages.bytes;
+      if (bytes > this.options.limits.unreadWatchBytesMax) diskPages.dropPages();
+    }
   }
 
   /** Ends the watchers that have been stalled longest, if their replies hold too much memory. */

@@ -10,6 +10,7 @@ import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
+import { DiskPages } from './disk-pages.js';
 import { measureEvent } from './key-events.js';
 import { ResumableListing, type ListingOwner } from './resumable-listing.js';
 import type { DecodedToken, ListingCursor, TokenCodec, WatchPosition } from './resume-token.js';
@@ -43,6 +44,7 @@ export type WatchStart = 'now' | 'current' | DecodedToken;
 export class Watcher implements Watch, ListingOwner {
   readonly subscription: Subscription<Subscriber>;
   readonly hashSlot: Slot | undefined;
+  readonly diskPages = new DiskPages();
   ended = false;
   /** The time since which the sink has taken no reply, or undefined if it can take one. */
   stalledSinceMs: number | undefined;

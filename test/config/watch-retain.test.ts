@@ -30,11 +30,18 @@ describe('--watch-retain', () => {
       ]);
   });
 
-  it('has no rules if it is off or empty, without watches, and by default with the memory engine', () => {
-    for (const watchRetain of ['off', ['off'], '', [''], []])
+  it('has no rules if it is off, without watches, and by default with the memory engine', () => {
+    for (const watchRetain of ['off', ['off']])
       expect(resolveRules({ watchRetain })).to.deep.equal([]);
-    expect(resolveRules({ watchRetain: '=1h,1', watchHistoryMib: 0 })).to.deep.equal([]);
+    expect(resolveRules({ watchHistoryMib: 0 })).to.deep.equal([]);
     expect(resolveRules({ engine: 'memory' })).to.deep.equal([]);
+  });
+
+  it('rejects rules on a node whose watches are disabled', () => {
+    expect(() => resolveRules({ watchRetain: '=1h,1', watchHistoryMib: 0 })).to.throw(
+      ConfigInvalid,
+      'needs watches',
+    );
   });
 
   it('rejects malformed, repeated and too many rules', () => {
@@ -42,6 +49,9 @@ describe('--watch-retain', () => {
       expect(() => resolveRules({ watchRetain })).to.throw(ConfigInvalid, text);
     };
     for (const rules of [
+      '',
+      [''],
+      [],
       'a',
       'a=1h',
       'a=60,1',

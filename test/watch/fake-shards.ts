@@ -42,7 +42,6 @@ export class FakeReplica implements Replica {
     this.log = log;
     this.disk = disk;
     this.prefix = replicaPrefix(groupId(id), replicaId(1));
-    this.history = this.openHistory();
     this.group = {
       generation: 0,
       caughtUpAtMs: -1,
@@ -52,6 +51,7 @@ export class FakeReplica implements Replica {
         done({ kind: 'ready', index: log.length, isLeaseValid: () => true });
       },
     };
+    this.history = this.openHistory();
   }
 
   get shard(): Replica['shard'] {
@@ -102,7 +102,10 @@ export class FakeReplica implements Replica {
   }
 
   private openHistory(): EventHistory {
-    return new EventHistory(this.ring, this.disk.retention.openHistory(0, this.prefix));
+    return new EventHistory(
+      this.ring,
+      this.disk.retention.openHistory(0, this.prefix, this.group.generation),
+    );
   }
 }
 
@@ -176,6 +179,7 @@ export class RecordingSink implements WatchSink {
 
 export class FakeCluster {
   readonly clock = new ManualClock();
+  readonly limits = { ...defaultLimits };
   topology: Topology = { ...emptyTopology, version: 1, level: 5 };
   /** The requests and the bytes that have crossed the network. */
   readonly traffic = { requests: 0, requestBytes: 0, replyBytes: 0 };
@@ -264,7 +268,8 @@ export class FakeCluster {
     return new WatchService({
       node,
       clock,
-      limits: defaultLimits,
+      limits: this.limits,
+      isRetained: ({ key }) => this.disks[0].retention.hasRuleFor(key),
       topology: () => this.topology,
       getAccessRules: () => undefined,
       findAddress: String,

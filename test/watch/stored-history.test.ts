@@ -3,6 +3,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import type { KeyWatchRequest } from '../../proto/messages.js';
 import { KiB, MiB } from '../../src/bytes.js';
+import { ReadTurns } from '../../src/shard/watch/stored/read-turns.js';
 import { cases } from '../support/cases.js';
 import type { FakeDisk } from './fake-disk.js';
 import { FakeCluster, migrate, RecordingSink, type FakeShard } from './fake-shards.js';
@@ -219,7 +220,7 @@ describe('the watch history on disk', () => {
       await cluster.reboot();
     },
     'a disk that was nearly full': async () => {
-      for (const freeMib of [199, 299, 300]) {
+      for (const freeMib of [124, 299, 300]) {
         shard.commit('k=lost');
         for (const each of cluster.disks) each.freeBytes = freeMib * MiB;
         await passTime(1000);
@@ -263,6 +264,16 @@ describe('the watch history on disk', () => {
     shard.commit('k=2');
     await cluster.reboot();
     expect(await resume(requests)).to.deep.equal(['KV_COMPACTED', 'k=1 KV_COMPACTED', 'k=2']);
+  });
+
+  it('rejects a token from before a restore into a new cluster, even if the history has its position', async () => {
+    const request = await leave();
+    shard.commit('k=1');
+    await cluster.reboot();
+    cluster.topology = { ...cluster.topology, birth: 'restored' };
+    expect(() => cluster.open(1, request))
+      .to.throw()
+      .with.property('code', 'KV_TOKEN_MISMATCH');
   });
 
   it('begins only at its cluster level, and continues on a restarted node that does not know the level yet', async () => {
@@ -309,13 +320,121 @@ describe('the watch history on disk', () => {
     expect([await resume([recent]), live.events, slow.events]).to.deep.equal([
       ['a=2'],
       ['a=2'],
-      [],
+      // The read that missed its turn has moved to the other replica.
+      ['b=1'],
     ]);
     expect(heldReads).to.have.length(1);
     disk.engine.runTask = runTask;
     heldReads[0]?.();
     await cluster.run();
     expect(slow.events).to.have.members(['a=1', 'a=2', 'b=1']);
+  });
+
+  for (const fitsBudget of [true, false])
+    it(`D415: a stalled watcher reads four pages, and ${fitsBudget ? 'keeps them within' : 'drops them beyond'} the budget`, async () => {
+      const shards = [shard, ...Array.from({ length: 7 }, () => cluster.addShard())];
+      const request = await leave();
+      for (shard of shards) commitLarge('b', 40, 3);
+      await cluster.reboot();
+      if (!fitsBudget) cluster.limits.unreadWatchBytesMax = 512 * KiB;
+      const sink = cluster.open(3, request);
+      sink.room = 2;
+      await cluster.run(6000);
+      expect(disk.retention.takeSample().reads).to.equal(4);
+      sink.resume();
+      await cluster.run();
+      expect(sink.events).to.have.length(24);
+      expect(disk.retention.takeSample().reads).to.equal(fitsBudget ? 8 : 12);
+    });
+
+  it('D415: tracks that wait for a handover leave a permit for its source', async () => {
+    const targets = [shard, ...Array.from({ length: 6 }, () => cluster.addShard())].reverse();
+    let source = cluster.addShard();
+    const request = await leave();
+    for (const [n, target] of targets.entries()) {
+      migrate('k', source, target, n + 1);
+      target.commit(`k=${n}`);
+      source = target;
+    }
+    await cluster.reboot();
+    expect(await resume([request])).to.deep.equal(['k=0 k=1 k=2 k=3 k=4 k=5 k=6']);
+  });
+
+  it('D416: reports a forced recovery of the shard to which a key has moved', async () => {
+    const target = cluster.addShard();
+    const request = await leave('k', { prefix: false });
+    migrate('k', shard, target, 1);
+    target.commit('k=1');
+    for (const { group } of target.replicas) group.generation = 1;
+    await cluster.reboot();
+    expect(await resume([request])).to.deep.equal(['KV_COMPACTED']);
+  });
+
+  it('D417: low disk space deletes the largest rule, and the next one only if it lasts', async () => {
+    start('q=7d,1;=2h,64');
+    const requests = [await leave('q'), await leave()];
+    shard.commit('q=1', 'b=1');
+    await cluster.reboot();
+    for (const each of cluster.disks) each.freeBytes = 199 * MiB;
+    await cluster.run(5000);
+    shard.commit('q=2');
+    expect(await resume(requests)).to.deep.equal(['q=1 q=2', 'KV_COMPACTED']);
+    expect(disk.listPairs('wr')).to.have.length(2);
+    await passTime(30_000);
+    expect(disk.listPairs('w')).to.deep.equal([]);
+  });
+
+  it('applies the age limit to records that were stamped in the future', async () => {
+    for (const stepMs of [1e10, 0, -1e10]) {
+      cluster.clock.wallOffsetMs += stepMs;
+      shard.commit('k=1');
+    }
+    expect(disk.retention.takeSample().rules[0]?.ageMs).to.equal(0);
+    await passTime(1000);
+    expect(disk.listPairs('wr')).to.have.length(3);
+    await passTime(121 * minuteMs);
+    expect(disk.listPairs('wr')).to.deep.equal([]);
+  });
+
+  it('trims all shards without listing the chains again for each', async () => {
+    for (let n = 0; n < 8; n++) cluster.addShard().commit('k=1');
+    const stored = shard.replicas[0].history.stored ?? expect.fail('no history');
+    let lookups = 0;
+    stored.findChain = () => {
+      lookups++;
+      return undefined;
+    };
+    await passTime(121 * minuteMs);
+    expect([disk.retention.bytes, lookups]).to.deep.equal([0, 2]);
+  });
+
+  it('scans less after a slow read, and more again after fast ones', async () => {
+    const turns = new ReadTurns(cluster.clock);
+    const sizes: (number | undefined)[] = [];
+    for (const ms of [3200, 0, 0]) {
+      sizes.push(
+        await turns.run((bytes) => {
+          cluster.clock.stall(ms);
+          return Promise.resolve(bytes / MiB);
+        }),
+      );
+    }
+    expect(sizes).to.deep.equal([4, 0.5, 1]);
+  });
+
+  it('does not ask the node of the previous page first once that node has failed', async () => {
+    const request = await leave();
+    commitLarge('b', 60, 10);
+    await cluster.reboot();
+    const sinks = [cluster.open(3, request), cluster.open(3, request)];
+    for (const sink of sinks) sink.room = 2;
+    await cluster.run();
+    shard.replicas[0].state = 'cutOff';
+    for (const [n, sink] of sinks.entries()) {
+      sink.resume();
+      await cluster.run(n === 0 ? 2500 : 0);
+      expect(sink.events).to.have.length(10);
+    }
   });
 
   describe('when only an absent replica has the events', () => {
@@ -327,7 +446,7 @@ describe('the watch history on disk', () => {
       requests = [await leave(), await leave('k', { prefix: false })];
       migrate('k', shard, target, 1);
       target.commit('k=1');
-      await target.replicas[0].history.stored?.drop();
+      await target.replicas[0].history.stored?.load(0);
       await cluster.reboot();
       target.replicas[1].state = 'cutOff';
     });
@@ -341,6 +460,24 @@ describe('the watch history on disk', () => {
         'k=1',
         'k=1',
       ]);
+    });
+
+    it('D390: waits even if the answering node keeps no history for lack of space', async () => {
+      disk.freeBytes = 0;
+      await passTime(1000);
+      const sinks = requests.map((request) => cluster.open(1, request));
+      await cluster.run(15_000);
+      target.setState('current');
+      await cluster.run(5000);
+      for (const { events } of sinks) expect(events).to.deep.equal(['k=1']);
+    });
+
+    it('D390: does not wait if no rule contains the watch', async () => {
+      await cluster.reboot({ rules: 'other=2h,1' });
+      shard.replicas[1].state = 'cutOff';
+      const sinks = requests.map((request) => cluster.open(1, request));
+      await cluster.run(10_000);
+      for (const { error } of sinks) expect(error?.code).to.equal('KV_COMPACTED');
     });
 
     it('reports the gap after 30 s, and sooner to a watcher that prefers a reset', async () => {

@@ -2,7 +2,7 @@
  * The engine keys and values of a replica's stored history. The keys lie among the replica's markers,
  * which snapshots, backups and state hashes exclude.
  *
- *   "ws"                          = applied index u64, count u32, then each: prefix, the numbers of `Chain` as u64
+ *   "ws"                          = generation u64, applied index u64, count u32, then each: prefix, the numbers of `Chain` as u64
  *   "wr" rule "e" last index u64  = previous index u64, time u64, activations, then each entry: index u64, events
  *   "wr" rule "a" slot, epoch     = the log index of that activation u64
  *   rule                          = length u8, prefix
@@ -16,7 +16,7 @@ import type { KeyRange } from '../../../../storage/engine.js';
 import { prefixUpperBound, replicaMarkerKey } from '../../../../storage/keys.js';
 import { asBuffer, ByteReader, ByteWriter, copyBytes, readU64 } from '../../../bytes.js';
 
-const formatVersion = 1;
+const formatVersion = 2;
 const checksumBytes = 4;
 const [eventsTag, activationTag] = [0x65, 0x61];
 
@@ -40,6 +40,8 @@ export interface Chain {
 }
 
 export interface HistoryState {
+  /** The generation of the replica's log, which a forced recovery changes. */
+  readonly generation: number;
   /** The log index up to which the chains are complete. */
   readonly appliedIndex: LogIndex;
   readonly chains: readonly Chain[];
@@ -105,8 +107,9 @@ export function encodeActivationKey(chainKey: Uint8Array, activation: Activation
 
 // ---- Values. Each decoder returns undefined for a damaged value.
 
-export function encodeState({ appliedIndex, chains }: HistoryState): Uint8Array {
+export function encodeState({ generation, appliedIndex, chains }: HistoryState): Uint8Array {
   const writer = beginValue(64);
+  writer.u64(generation);
   writer.u64(appliedIndex);
   writer.u32(chains.length);
   for (const { prefix, floor, trimmedIndex, headIndex, bytes, oldestMs } of chains) {
@@ -119,6 +122,7 @@ export function encodeState({ appliedIndex, chains }: HistoryState): Uint8Array 
 export function decodeState(value: Uint8Array): HistoryState | undefined {
   const reader = openValue(value);
   if (reader === undefined) return undefined;
+  const generation = reader.u64();
   const appliedIndex = reader.u64();
   const chains = reader.list(() => ({
     prefix: copyBytes(reader.lengthPrefixed()),
@@ -128,7 +132,7 @@ export function decodeState(value: Uint8Array): HistoryState | undefined {
     bytes: reader.u64(),
     oldestMs: reader.u64(),
   }));
-  return { appliedIndex, chains };
+  return { generation, appliedIndex, chains };
 }
 
 export function encodeRecord(record: HistoryRecord): Uint8Array {

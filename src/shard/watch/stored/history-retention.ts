@@ -4,13 +4,13 @@
  * whichever replica has them. A busy shard thus reaches about as far back as a quiet one.
  */
 import { EngineClosed, type Engine } from '../../../../storage/index.js';
-import { MiB } from '../../../bytes.js';
+import { MiB, startsWith } from '../../../bytes.js';
 import type { RetentionRule } from '../../../config/watch-retain.js';
 import type { Cancel, Clock } from '../../../observe/clock.js';
 import type { DiskSpace } from '../../../observe/disk-space.js';
 import type { StoredHistorySample } from '../../../observe/history-metrics.js';
 import type { Log } from '../../../observe/log.js';
-import { timeSlice } from '../../../observe/time-slice.js';
+import { timeSlice, type Pause } from '../../../observe/time-slice.js';
 import type { Chain } from './history-codec.js';
 import { ReadTurns } from './read-turns.js';
 import { StoredHistory, type HistoryHost } from './stored-history.js';
@@ -23,15 +23,21 @@ const trimIntervalMs = 1000;
 const [overdueFractionMax, overdueMsMax] = [1 / 16, 60_000];
 /** One step of trimming by size takes at most this fraction of the retained time from one replica. */
 const trimmedTimeFraction = 1 / 16;
-/** The history is deleted below the first multiple of the disk reserve, and begins again above the second. */
-const [dropBelowReserves, resumeAboveReserves] = [2, 3];
+/** The largest rule is suspended when the free space falls below this multiple of the disk reserve (D417). */
+const suspendBelowReserves = 2;
+/** The next rule is suspended if space stays low for this long, which gives compactions time to free some. */
+const suspendIntervalMs = 30_000;
+/** Below this multiple of the disk reserve, all rules are suspended at once. */
+const suspendAllBelowReserves = 1.25;
+/** Suspended rules record again when the free space reaches this multiple of the disk reserve. */
+const resumeAboveReserves = 3;
 /** A smaller disk reserve counts as this much, so that the history never fills the disk. */
 const reserveBytesMin = 16 * MiB;
 
 const damageWarning =
   'a record of the watch history is damaged or missing: watches that need it use another replica, or are reset; check the disk';
 const lowDiskWarning =
-  'the disk is running low, so this node deletes its watch history and keeps none for now: free space, or lower the sizes in --watch-retain';
+  'the disk is running low, so this node deletes the watch history of a prefix and keeps none of it for now: free space, or lower the sizes in --watch-retain';
 
 export interface RetentionOptions {
   readonly rules: readonly RetentionRule[];
@@ -57,7 +63,9 @@ export class HistoryRetention {
   private readonly readTurns: ReadTurns;
   private readonly counts = { writtenBytes: 0, reads: 0, damagedRecords: 0 };
   private stopTimer: Cancel | undefined;
-  private isDiskLow = false;
+  /** The prefixes of the rules whose history is deleted, and not recorded, for lack of disk space. */
+  private readonly suspended = new Set<Uint8Array>();
+  private nextSuspensionAtMs = 0;
   private isTrimming = false;
 
   constructor(options: RetentionOptions) {
@@ -67,19 +75,26 @@ export class HistoryRetention {
 
   /** The size of the records of all rules and replicas. */
   get bytes(): number {
-    return sumBytes(this.options.rules.flatMap((rule) => this.listChains(rule)));
+    return [...this.histories].reduce((sum, { bytes }) => sum + bytes, 0);
+  }
+
+  /** Returns whether a rule contains a key or prefix, even if this node has suspended that rule. */
+  hasRuleFor(key: Uint8Array): boolean {
+    const { rules, isSupported } = this.options;
+    return isSupported() && rules.some(({ prefix }) => startsWith(key, prefix));
   }
 
   /** Creates the stored history of the replica whose engine keys begin with `replica`. */
-  openHistory(group: number, replica: Uint8Array): StoredHistory {
+  openHistory(group: number, replica: Uint8Array, generation: number): StoredHistory {
     const { rules, engine, clock, log, readBytesMax, isSupported } = this.options;
     const host: HistoryHost = {
       engine,
+      generation,
       prefixes: rules.map(({ prefix }) => prefix),
       entryBytesMax: readBytesMax / 2,
       readTurns: this.readTurns,
       counts: this.counts,
-      mayBeginChains: () => !this.isDiskLow && isSupported(),
+      mayBeginChain: (prefix) => !this.suspended.has(prefix) && isSupported(),
       wallMs: () => this.readWallMs(),
       onDamage: () => {
         this.counts.damagedRecords++;
@@ -102,10 +117,10 @@ export class HistoryRetention {
     const nowMs = this.readWallMs();
     const rules = this.options.rules.map((rule) => {
       const chains = this.listChains(rule);
-      const ageMs = nowMs - (findOldest(chains)?.chain.oldestMs ?? nowMs);
+      const ageMs = chains.reduce((age, { chain }) => Math.max(age, nowMs - chain.oldestMs), 0);
       return { name: rule.name, bytes: sumBytes(chains), bytesMax: rule.bytesMax, ageMs };
     });
-    return { ...this.counts, isDiskLow: this.isDiskLow, rules };
+    return { ...this.counts, isDiskLow: this.suspended.size > 0, rules };
   }
 
   private readonly onTimer = (): void => {
@@ -118,69 +133,99 @@ export class HistoryRetention {
   };
 
   private checkDiskSpace(): void {
-    const { disk, log, isSupported } = this.options;
+    const { disk, clock, log, isSupported } = this.options;
+    if (!isSupported()) return;
     const { freeBytes, reserveBytes } = disk;
-    const reserves = this.isDiskLow ? resumeAboveReserves : dropBelowReserves;
-    const isLow = freeBytes < reserves * Math.max(reserveBytes, reserveBytesMin);
-    if (isLow === this.isDiskLow || !isSupported()) return;
-    this.isDiskLow = isLow;
-    if (isLow) log('warn', { freeBytes }, lowDiskWarning);
-    else log('info', { freeBytes }, 'this node keeps a watch history on disk again');
+    const reserves = freeBytes / Math.max(reserveBytes, reserveBytesMin);
+    const nowMs = clock.monotonicMs();
+    if (reserves < suspendAllBelowReserves) this.suspendLargestRules(Infinity);
+    else if (reserves < suspendBelowReserves) {
+      if (this.suspended.size > 0 && nowMs < this.nextSuspensionAtMs) return;
+      this.suspendLargestRules(1);
+    } else if (reserves >= resumeAboveReserves && this.suspended.size > 0) {
+      this.suspended.clear();
+      log('info', { freeBytes }, 'this node keeps a watch history on disk again');
+    }
+    this.nextSuspensionAtMs = nowMs + suspendIntervalMs;
   }
 
-  /** Trims until every rule is within its limits. The rules take turns, so that a busy one delays no other. */
+  private suspendLargestRules(count: number): void {
+    const { rules, disk, log } = this.options;
+    const largestFirst = rules
+      .filter(({ prefix }) => !this.suspended.has(prefix))
+      .map((rule) => ({ rule, bytes: sumBytes(this.listChains(rule)) }))
+      .sort((a, b) => b.bytes - a.bytes);
+    for (const { rule } of largestFirst.slice(0, count)) {
+      this.suspended.add(rule.prefix);
+      log('warn', { freeBytes: disk.freeBytes, prefix: rule.name }, lowDiskWarning);
+    }
+  }
+
+  /** Trims until every rule is within its limits. The rules take turns, so that a busy one starves no other. */
   private async enforceLimits(): Promise<void> {
     const { rules, clock } = this.options;
     const pause = timeSlice(clock);
     const cutoffs = new Map<RetentionRule, number>();
     this.isTrimming = true;
-    for (let hasTrimmed = true; hasTrimmed && !this.isDiskLow;) {
+    for (let hasTrimmed = true; hasTrimmed;) {
       hasTrimmed = false;
       for (const rule of rules) {
-        if (await this.trimOldestChain(rule, cutoffs)) hasTrimmed = true;
+        if (this.suspended.has(rule.prefix)) await this.dropChains(rule, pause);
+        else if (await this.trimChains(rule, cutoffs, pause)) hasTrimmed = true;
         await pause();
       }
-    }
-    for (const history of this.isDiskLow ? this.histories : []) {
-      await history.drop();
-      await pause();
     }
     this.isTrimming = false;
   }
 
+  private async dropChains({ prefix }: RetentionRule, pause: Pause): Promise<void> {
+    for (const history of this.histories) {
+      const chain = history.findChain(prefix);
+      if (chain === undefined) continue;
+      await history.drop(chain);
+      await pause();
+    }
+  }
+
   /**
-   * Runs one step of trimming, and returns false if none was needed. Once a record is overdue,
-   * `cutoffs` remembers the time up to which the rule's records are deleted on all replicas.
+   * Runs one step of trimming on each chain of a rule that needs it, and returns false if none did. Once a
+   * record is overdue, `cutoffs` remembers the time up to which the rule's records are deleted on all replicas.
    */
-  private async trimOldestChain(
+  private async trimChains(
     rule: RetentionRule,
     cutoffs: Map<RetentionRule, number>,
+    pause: Pause,
   ): Promise<boolean> {
     const chains = this.listChains(rule);
-    const oldest = findOldest(chains);
-    if (oldest === undefined) return false;
-    const { history, chain } = oldest;
     const nowMs = this.readWallMs();
-    const ageMs = Math.max(0, nowMs - chain.oldestMs);
+    // A record that a wrong clock has stamped in the future begins to age now.
+    for (const { chain } of chains) chain.oldestMs = Math.min(chain.oldestMs, nowMs);
+    const oldestMs = chains.reduce((ms, { chain }) => Math.min(ms, chain.oldestMs), nowMs);
+    const ageMs = nowMs - oldestMs;
     if (ageMs - rule.ageMs >= Math.min(rule.ageMs * overdueFractionMax, overdueMsMax))
       cutoffs.set(rule, nowMs - rule.ageMs);
     const cutoffMs = cutoffs.get(rule) ?? -Infinity;
-    const excessBytes = sumBytes(chains) - rule.bytesMax;
-    if (chain.oldestMs <= cutoffMs)
-      await history.trim(chain, { untilMs: cutoffMs, bytesMax: Infinity });
-    else if (excessBytes > 0) {
-      const untilMs = chain.oldestMs + Math.floor(ageMs * trimmedTimeFraction);
-      await history.trim(chain, { untilMs, bytesMax: excessBytes });
-    } else return false;
-    return true;
+    const isOverdue = oldestMs <= cutoffMs;
+    const untilMs = isOverdue ? cutoffMs : oldestMs + Math.floor(ageMs * trimmedTimeFraction);
+    let bytesMax = isOverdue ? Infinity : sumBytes(chains) - rule.bytesMax;
+    if (bytesMax <= 0) return false;
+    const due = chains.filter(({ chain }) => chain.oldestMs <= untilMs);
+    for (const { history, chain } of due.sort((a, b) => a.chain.oldestMs - b.chain.oldestMs)) {
+      bytesMax -= await history.trim(chain, { untilMs, bytesMax });
+      if (bytesMax <= 0 || this.suspended.has(rule.prefix)) break;
+      await pause();
+    }
+    return due.length > 0;
   }
 
   /** Lists a rule's chains that have records. */
   private listChains({ prefix }: RetentionRule): readonly ReplicaChain[] {
-    return [...this.histories].flatMap((history) => {
+    const chains: ReplicaChain[] = [];
+    for (const history of this.histories) {
       const chain = history.findChain(prefix);
-      return chain !== undefined && chain.bytes > 0 ? [{ history, chain }] : [];
-    });
+      if (chain !== undefined && chain.bytes > 0) chains.push({ history, chain });
+    }
+    return chains;
   }
 
   private readWallMs(): number {
@@ -190,11 +235,4 @@ export class HistoryRetention {
 
 function sumBytes(chains: readonly ReplicaChain[]): number {
   return chains.reduce((sum, { chain }) => sum + chain.bytes, 0);
-}
-
-function findOldest(chains: readonly ReplicaChain[]): ReplicaChain | undefined {
-  let [oldest] = chains;
-  for (const each of chains)
-    if (oldest && each.chain.oldestMs < oldest.chain.oldestMs) oldest = each;
-  return oldest;
 }

@@ -15,8 +15,8 @@ import {
 } from './history-codec.js';
 
 /** A task stops after the record with which it has read this many bytes. */
-const scannedBytesMax = 4 * MiB;
-/** The bytes of events that one read of a history returns, unless a single entry is larger. */
+export const scannedBytesMax = 4 * MiB;
+/** A page ends with the log entry that takes its events to this size, so it can be larger by one entry. */
 export const pageBytesMax = 256 * KiB;
 /** One step of trimming deletes about this many keys, which takes the event loop a few milliseconds. */
 const trimmedKeysMax = 1000;
@@ -29,6 +29,8 @@ interface PageRequest {
   /** The page includes no entry after this log index. */
   readonly until: LogIndex;
   readonly watches: readonly WatchedKeys[];
+  /** The page ends after the record with which the task has read this many bytes. */
+  readonly scanBytes: number;
 }
 
 type PageResult =
@@ -40,7 +42,7 @@ type PageResult =
 export const readHistoryPage: EngineTask<PageRequest, PageResult> = {
   module: import.meta.url,
   name: 'readHistoryPage',
-  run: (store, { range, after, headIndex, until, watches }) => {
+  run: (store, { range, after, headIndex, until, watches, scanBytes }) => {
     const tree = new PrefixTree<WatchedKeys>();
     for (const watch of watches) tree.add(watch, watch);
     const matches = (key: Uint8Array): boolean => tree.matches(key);
@@ -61,7 +63,7 @@ export const readHistoryPage: EngineTask<PageRequest, PageResult> = {
         if (pageBytes >= pageBytesMax) return { kind: 'page', entries, through };
       }
       scannedBytes += key.length + value.length;
-      if (scannedBytes >= scannedBytesMax) return { kind: 'page', entries, through };
+      if (scannedBytes >= scanBytes) return { kind: 'page', entries, through };
     }
     if (through < headIndex) return { kind: 'broken', floor: headIndex };
     return { kind: 'page', entries, through: until };
@@ -75,6 +77,13 @@ export interface TrimLimits {
   readonly bytesMax: number;
 }
 
+interface TrimRequest extends TrimLimits {
+  readonly range: KeyRange;
+  readonly nowMs: number;
+  /** See `Chain.oldestMs`. */
+  readonly oldestMs: number;
+}
+
 interface OldRecords {
   /** The last log index of each record, in ascending order. */
   readonly indexes: readonly LogIndex[];
@@ -84,17 +93,23 @@ interface OldRecords {
   readonly nextMs: number | undefined;
 }
 
-/** Lists the oldest records of a chain, for one step of trimming. A damaged record counts as old. */
-export const listOldRecords: EngineTask<TrimLimits & { readonly range: KeyRange }, OldRecords> = {
+/**
+ * Lists the oldest records of a chain, for one step of trimming. A damaged record counts as old. Records
+ * that a wrong clock has stamped in the future age from the time at which they became the chain's oldest.
+ */
+export const listOldRecords: EngineTask<TrimRequest, OldRecords> = {
   module: import.meta.url,
   name: 'listOldRecords',
-  run: (store, { range, untilMs, bytesMax }) => {
+  run: (store, { range, untilMs, bytesMax, nowMs, oldestMs }) => {
     const indexes: LogIndex[] = [];
     const activations: Activation[] = [];
     let bytes = 0;
+    let substituteMs = oldestMs;
     for (const { key, value } of store.read(range)) {
       const record = decodeRecord(value);
-      const timeMs = record?.timeMs ?? untilMs;
+      let timeMs = record?.timeMs ?? untilMs;
+      if (timeMs > nowMs) timeMs = substituteMs;
+      else substituteMs = nowMs;
       const isFull =
         bytes >= Math.min(bytesMax, scannedBytesMax) ||
         indexes.length + activations.length >= trimmedKeysMax;

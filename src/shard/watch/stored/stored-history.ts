@@ -7,7 +7,8 @@
  *
  * Invariant (H2): a chain never continues across entries that it has not seen. For example, if the
  * history has recorded up to entry 90 and the replica loads a snapshot of entry 120, the chains are
- * deleted, and new ones begin with the floor 120.
+ * deleted, and new ones begin with the floor 120. A forced recovery deletes them too, because it may
+ * have lost entries that followed the recorded ones (D416).
  */
 import type { LogIndex } from '../../../../raft/index.js';
 import type { Engine, EngineBatch, EngineTask, KeyRange } from '../../../../storage/index.js';
@@ -39,14 +40,16 @@ const recordBytesTarget = 256 * KiB;
 /** What a replica's stored history needs from its node. */
 export interface HistoryHost {
   readonly engine: Engine;
+  /** The generation of the replica's log. */
+  readonly generation: number;
   /** The prefixes of the retention rules. */
   readonly prefixes: readonly Uint8Array[];
   /** A log entry with more bytes of events is not stored, because a read would have to hold it whole. */
   readonly entryBytesMax: number;
   readonly readTurns: ReadTurns;
   readonly counts: { writtenBytes: number; reads: number };
-  /** Returns whether the cluster level and the free disk space allow new chains. */
-  mayBeginChains(): boolean;
+  /** Returns whether the cluster level and the free disk space allow a new chain for one of `prefixes`. */
+  mayBeginChain(prefix: Uint8Array): boolean;
   wallMs(): number;
   onDamage(): void;
   onClosed(): void;
@@ -79,41 +82,52 @@ export class StoredHistory {
 
   /** True if the replica records its events, or will from its next batch on. */
   get isEnabled(): boolean {
-    return this.chains.length > 0 || (this.host.prefixes.length > 0 && this.host.mayBeginChains());
+    return (
+      this.chains.length > 0 || this.host.prefixes.some((prefix) => this.host.mayBeginChain(prefix))
+    );
   }
 
+  get bytes(): number {
+    return this.chains.reduce((sum, { bytes }) => sum + bytes, 0);
+  }
+
+  /** `prefix` must be one of the host's `prefixes`, because it is compared by identity. */
   findChain(prefix: Uint8Array): Chain | undefined {
-    return this.chains.find((chain) => Buffer.compare(chain.prefix, prefix) === 0);
+    return this.chains.find((chain) => chain.prefix === prefix);
   }
 
   /** Called after a restart or a snapshot install. Deletes the chains that cannot continue (H2). */
   async load(appliedIndex: LogIndex): Promise<void> {
-    const { engine, prefixes } = this.host;
+    const { engine, prefixes, generation } = this.host;
     const isBeingDropped = this.runningClears > 0;
     this.chains = [];
     this.appliedIndex = appliedIndex;
     const [value] = await engine.getMany([this.stateKey]);
-    if (value === undefined || isBeingDropped) return;
+    if (value === undefined) return;
     const state = decodeState(value);
     if (state === undefined) this.host.onDamage();
-    const continued = state?.appliedIndex === appliedIndex ? state.chains : [];
-    const kept = continued.filter((chain) =>
-      prefixes.some((prefix) => Buffer.compare(prefix, chain.prefix) === 0),
-    );
+    const canContinue = state?.appliedIndex === appliedIndex && state.generation === generation;
+    const continued = canContinue && !isBeingDropped ? state.chains : [];
+    const kept: Chain[] = [];
+    for (const chain of continued) {
+      const prefix = prefixes.find((each) => Buffer.compare(each, chain.prefix) === 0);
+      if (prefix === undefined) await engine.clear(getHistoryRange(this.replica, chain));
+      else kept.push({ ...chain, prefix });
+    }
     if (kept.length === 0) return engine.clear(getHistoryRange(this.replica));
-    for (const chain of continued)
-      if (!kept.includes(chain)) await engine.clear(getHistoryRange(this.replica, chain));
     this.chains = kept;
     if (kept.length < continued.length) await this.writeWithState(engine.batch());
   }
 
-  /** Deletes all chains. New ones begin with the first batch for which the host allows it. */
-  async drop(): Promise<void> {
-    if (this.chains.length === 0) return;
-    this.chains = [];
+  /** Deletes a chain. A new one begins with the first batch for which the host allows it. */
+  async drop(chain: Chain): Promise<void> {
+    const { engine } = this.host;
+    if (!this.isCurrent(chain)) return;
+    this.chains = this.chains.filter((each) => each !== chain);
     this.runningClears++;
-    await this.host.engine.clear(getHistoryRange(this.replica));
+    await engine.clear(getHistoryRange(this.replica, this.chains.length > 0 ? chain : undefined));
     this.runningClears--;
+    if (!this.isClosed && this.chains.length > 0) await this.writeWithState(engine.batch());
   }
 
   /** Ends trimming and reading. A stopping replica may still apply a batch, so recording goes on. */
@@ -134,11 +148,12 @@ export class StoredHistory {
   }
 
   private beginChains(): void {
-    if (this.runningClears > 0 || !this.host.mayBeginChains()) return;
+    if (this.runningClears > 0) return;
     const floor = this.appliedIndex;
     const empty = { floor, trimmedIndex: floor, headIndex: floor, bytes: 0, oldestMs: 0 };
-    this.chains = this.host.prefixes.map(
-      (prefix) => this.findChain(prefix) ?? { prefix, ...empty },
+    this.chains = this.host.prefixes.flatMap(
+      (prefix) =>
+        this.findChain(prefix) ?? (this.host.mayBeginChain(prefix) ? { prefix, ...empty } : []),
     );
   }
 
@@ -179,7 +194,14 @@ export class StoredHistory {
   }
 
   private putState(batch: EngineBatch): void {
-    batch.put(this.stateKey, encodeState({ appliedIndex: this.appliedIndex, chains: this.chains }));
+    batch.put(
+      this.stateKey,
+      encodeState({
+        generation: this.host.generation,
+        appliedIndex: this.appliedIndex,
+        chains: this.chains,
+      }),
+    );
   }
 
   private writeWithState(batch: EngineBatch): Promise<void> {
@@ -191,13 +213,15 @@ export class StoredHistory {
 
   /**
    * Deletes some of a chain's oldest records, and raises its floor in the same batch (H1). It uses
-   * point deletes, because a range delete would empty the record cache.
+   * point deletes, because a range delete would empty the record cache. Returns the bytes freed.
    */
-  async trim(chain: Chain, limits: TrimLimits): Promise<void> {
-    const { headIndex, bytes: bytesBefore } = chain;
+  async trim(chain: Chain, limits: TrimLimits): Promise<number> {
+    if (!this.isCurrent(chain)) return 0;
+    const { headIndex, oldestMs, bytes: bytesBefore } = chain;
     const range = this.getRecordRange(chain, chain.trimmedIndex);
-    const old = await this.runTask(listOldRecords, { ...limits, range }, chain);
-    if (!this.isCurrent(chain)) return;
+    const request = { ...limits, range, oldestMs, nowMs: this.host.wallMs() };
+    const old = await this.runTask(listOldRecords, request, chain);
+    if (!this.isCurrent(chain)) return 0;
     const chainKey = encodeChainKey(this.replica, chain);
     const batch = this.host.engine.batch();
     for (const index of old.indexes) batch.delete(encodeRecordKey(chainKey, index));
@@ -205,10 +229,12 @@ export class StoredHistory {
     // Emptying the whole range also corrects the size of a chain that has lost records to damage.
     const isEmptied = old.nextMs === undefined;
     chain.trimmedIndex = isEmptied ? headIndex : (old.indexes.at(-1) ?? chain.trimmedIndex);
-    chain.bytes -= isEmptied ? bytesBefore : Math.min(old.bytes, bytesBefore);
+    const freedBytes = isEmptied ? bytesBefore : Math.min(old.bytes, bytesBefore);
+    chain.bytes -= freedBytes;
     chain.floor = Math.max(chain.floor, chain.trimmedIndex);
     chain.oldestMs = old.nextMs ?? this.host.wallMs();
     await this.writeWithState(batch);
+    return freedBytes;
   }
 
   // ---- Reading
@@ -239,8 +265,8 @@ export class StoredHistory {
         until,
         watches,
       };
-      const result = await this.host.readTurns.run(() =>
-        this.runTask(readHistoryPage, request, chain),
+      const result = await this.host.readTurns.run((scanBytes) =>
+        this.runTask(readHistoryPage, { ...request, scanBytes }, chain),
       );
       if (result === undefined) return { entries: [], through: after, retainedPrefix };
       this.host.counts.reads++;

@@ -1,0 +1,69 @@
+/**
+ * Limits the pages of stored history that one watcher holds or has requested, however many shards it
+ * follows (D415). A track needs a permit from its request until its page is delivered or dropped.
+ */
+import { pageBytesMax } from '../shard/watch/stored/history-tasks.js';
+import type { TrackPage } from './page-shares.js';
+
+const permitsMax = 4;
+
+/** The members of a `Track` that concern its permit. */
+interface PageHolder {
+  page: TrackPage | undefined;
+  readonly isWithinEntry: boolean;
+}
+
+export class DiskPages {
+  /** The tracks that have a permit, each with the size of its page, which is 0 until the page arrives. */
+  private readonly permits = new Map<PageHolder, number>();
+
+  get bytes(): number {
+    return [...this.permits.values()].reduce((sum, bytes) => sum + bytes, 0);
+  }
+
+  hasPermit(track: PageHolder): boolean {
+    return this.permits.has(track);
+  }
+
+  /** A track that has sent a part of an entry always gets a permit, because all other tracks wait for it. */
+  acquirePermit(track: PageHolder): boolean {
+    if (this.permits.size >= permitsMax && !track.isWithinEntry) return false;
+    this.permits.set(track, 0);
+    return true;
+  }
+
+  releasePermit(track: PageHolder): void {
+    this.permits.delete(track);
+  }
+
+  /** Counts a page that has arrived. A small one counts as full, because its events may alias a shared reply. */
+  countPage(track: PageHolder, { entries }: TrackPage): void {
+    const bytes = entries.reduce((sum, entry) => sum + entry.bytes, 0);
+    this.permits.set(track, Math.max(bytes, pageBytesMax));
+  }
+
+  /**
+   * Called for a track that waits for other tracks. If no permit is left for those, the track gives up its
+   * own, and keeps only the entry at which it waits. Returns whether it did so.
+   */
+  yieldPermit(track: PageHolder): boolean {
+    const entry = track.page?.entries[track.page.delivered];
+    if (entry === undefined || this.permits.size < permitsMax || !this.permits.delete(track))
+      return false;
+    track.page = {
+      entries: [entry],
+      delivered: 0,
+      through: entry.index,
+      confirmedRound: undefined,
+    };
+    return true;
+  }
+
+  /** Frees the pages that have arrived. Their tracks will read them again. */
+  dropPages(): void {
+    for (const track of this.permits.keys()) {
+      if (track.page !== undefined) this.permits.delete(track);
+      track.page = undefined;
+    }
+  }
+}
