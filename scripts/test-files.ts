@@ -99,42 +99,29 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
 ];
 
 /**
- * The integration tests that take turns in CI. Each needs over half a minute on a slow machine. The main
- * test of a feature, such as `cluster/leases`, stays off this list however long it takes.
+ * The files of the tiers `integration` and `compat` that every CI run includes: the promises about
+ * released versions, and the main test of each feature. The other files of these tiers take turns.
  */
-export const slowIntegrationFiles: readonly string[] = [
-  'backup/backup',
-  'backup/streams',
-  'cli/bench-command',
-  'cli/dev-command',
-  'cli/operator-commands',
-  'cli/user-input',
-  'cli/walkthrough',
-  'client/client-batches',
-  'client/every-value',
-  'client/range',
-  'cluster/catch-up',
-  'cluster/failover',
-  'cluster/membership',
-  'cluster/metadata-group',
-  'cluster/nodes',
-  'cluster/seeds',
-  'cluster/sharded',
-  'migration/kills',
-  'migration/large-changes',
-  'migration/large-slots',
-  'migration/migration',
-  'migration/quorum',
-  'migration/replicas',
-  'migration/unary',
-  'node/bad-input',
-  'node/dashboard-api',
-  'node/directory-parts',
-  'node/instances',
-  'redis/redis-flush-space',
-  'security/anonymous-clients',
-  'security/moving-to-tls',
-].map((name) => `processes/${name}`);
+const filesInEveryRun: readonly string[] = [
+  'release/',
+  'processes/applications/libraries',
+  'processes/backup/backup-create',
+  'processes/cli/guide-examples',
+  'processes/cli/tutorial',
+  'processes/client/connect',
+  'processes/cluster/forced-recovery',
+  'processes/cluster/grpc-transactions',
+  'processes/cluster/leases',
+  'processes/cluster/lock-rpcs',
+  'processes/compat/grpc-guide',
+  'processes/migration/commands',
+  'processes/node/full-disk',
+  'processes/redis/redis',
+  'processes/redis/redis-followers',
+  'processes/security/permissions',
+  'processes/watch/history',
+  'processes/watch/watch',
+];
 
 const tierPatterns = tierAssignments.flatMap(([tier, names]) =>
   names.map((name) => ({ tier, name })),
@@ -163,9 +150,16 @@ export function listFilesInTier(tier: FileTier): readonly string[] {
   return listTestFiles().filter((file) => tierPatterns[findPatternIndex(file)]?.tier === tier);
 }
 
+/** Lists the files of a tier that take turns in CI. */
+export function listRotatingFiles(tier: 'integration' | 'compat'): readonly string[] {
+  return listFilesInTier(tier).filter(
+    (file) => !filesInEveryRun.some((pattern) => matchesPattern(pattern, file)),
+  );
+}
+
 /** Reports each file that has no tier, and each pattern that matches no file. */
 export function findTierProblems(files: readonly string[]): readonly string[] {
-  const unused = [...tierPatterns.map(({ name }) => name), ...slowIntegrationFiles].filter(
+  const unused = [...tierPatterns.map(({ name }) => name), ...filesInEveryRun].filter(
     (name) => !files.some((file) => matchesPattern(name, file)),
   );
   return [

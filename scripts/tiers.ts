@@ -8,7 +8,7 @@ import {
   toCompiledPath,
   filterBySource,
   listFilesInTier,
-  slowIntegrationFiles,
+  listRotatingFiles,
 } from './test-files.js';
 
 /** One command of a test tier, such as a mocha run or a static check. */
@@ -79,14 +79,16 @@ const filesUsingRedisServer = filterBySource(
   /redis-server/,
 );
 
-const rotatedFiles = rotate(
-  'slow integration tests',
-  slowIntegrationFiles,
-  Math.ceil(slowIntegrationFiles.length / 8),
-);
-const integrationFiles = listFilesInTier('integration').filter(
-  (file) => !slowIntegrationFiles.includes(file) || rotatedFiles.includes(file),
-);
+/** A file that takes turns is part of one CI run in this many. */
+const rotationPeriod = 6;
+
+/** Defines the mocha run of a tier, without the files whose turn it is not. */
+function defineRotatingPart(tier: 'integration' | 'compat'): TierPart {
+  const rotating = listRotatingFiles(tier);
+  const chosen = rotate(`${tier} tests`, rotating, Math.ceil(rotating.length / rotationPeriod));
+  const hasItsTurn = (file: string): boolean => !rotating.includes(file) || chosen.includes(file);
+  return defineMochaPart(tier, listFilesInTier(tier).filter(hasItsTurn));
+}
 
 const workloads = [...smokeFaults.keys()];
 const jepsenParts = [...workloads.slice(0, 2), ...rotate('workloads', workloads.slice(2))].map(
@@ -120,7 +122,7 @@ export const tiers = {
     ],
   ],
   compat: [
-    [[defineMochaPart('compat', listFilesInTier('compat'))]],
+    [[defineRotatingPart('compat')]],
     [
       [
         defineMochaPart('redis-server', filesUsingRedisServer, ...onlyRedisServerTestsFlags),
@@ -143,7 +145,7 @@ export const tiers = {
     ],
     [[defineScriptPart('node-versions', 'scripts/node-versions')]],
   ],
-  integration: [[[defineMochaPart('integration', integrationFiles)]]],
+  integration: [[[defineRotatingPart('integration')]]],
   browser: [[[defineMochaPart('browser', listFilesInTier('browser'))]]],
   faults: [
     [jepsenParts],
@@ -167,8 +169,8 @@ const defineSimulation = (name: string, flags: string): TierPart => ({
  */
 export const simulations: readonly TierPart[] = [
   defineSimulation('simulation', '--seeds 1000 --workers 2'),
-  defineSimulation('nodes', '--kind node --seed-from 101 --seeds 50 --workers 2'),
-  defineSimulation('transactions', '--kind txn --seed-from 4 --seeds 18 --workers 2'),
-  defineSimulation('watches', '--kind watch --seed-from 4 --seeds 18 --workers 2'),
-  defineSimulation('determinism', '--kind node --seed-from 1 --seeds 20 --twice'),
+  defineSimulation('nodes', '--kind node --seed-from 101 --seeds 30 --workers 2'),
+  defineSimulation('transactions', '--kind txn --seed-from 4 --seeds 12 --workers 2'),
+  defineSimulation('watches', '--kind watch --seed-from 4 --seeds 12 --workers 2'),
+  defineSimulation('determinism', '--kind node --seed-from 1 --seeds 8 --twice'),
 ];

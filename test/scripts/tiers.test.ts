@@ -7,7 +7,7 @@ import {
   toCompiledPath,
   findTierProblems,
   listTestFiles,
-  slowIntegrationFiles,
+  listRotatingFiles,
 } from '../../scripts/test-files.js';
 import { tiers } from '../../scripts/tiers.js';
 
@@ -18,8 +18,9 @@ describe('the test tiers', () => {
     const words = Object.values(tiers)
       .flat(3)
       .flatMap(({ command }) => command);
+    const rotating = [...listRotatingFiles('integration'), ...listRotatingFiles('compat')];
     const isRotated = (file: string): boolean =>
-      process.env['ROTATE'] === '1' && slowIntegrationFiles.includes(file);
+      process.env['ROTATE'] === '1' && rotating.includes(file);
     // `npm run test:arm64` runs the tests that need an emulator.
     const native = files.filter((file) => !file.startsWith('arm64/'));
     expect(words).to.include.members(native.filter((file) => !isRotated(file)).map(toCompiledPath));
