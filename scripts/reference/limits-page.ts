@@ -70,7 +70,7 @@ import {
 } from '../../src/shard/values/stored-elements.js';
 import { databaseCount } from '../../src/slots/databases.js';
 import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
-import { lockWaitersMax } from '../../src/locks/queue-mirrors.js';
+import { admissionShares, lockWaitersMax, queueShare } from '../../src/locks/queue-mirrors.js';
 import { keyWatchersMax } from '../../src/watch/watch-service.js';
 import { formatCode, renderPage, renderTable } from './markdown.js';
 import { jobBudget, oneEntryLimits } from '../../src/config/job-budget.js';
@@ -214,7 +214,16 @@ const transactions: readonly Row[] = [
 ];
 
 const coordination: readonly Row[] = [
-  ['calls that wait for a lock or a leader, per node', count(lockWaitersMax), overloaded],
+  [
+    'calls that wait for a lock or a leader, per node',
+    count(lockWaitersMax * admissionShares.newWaiter),
+    overloaded,
+  ],
+  [
+    'calls that wait for the same lock, per node',
+    count(lockWaitersMax * admissionShares.newWaiter * queueShare),
+    overloaded,
+  ],
   ['watches per node', count(keyWatchersMax), overloaded],
   [
     'watch history in memory, per node',

@@ -35,6 +35,8 @@ export interface RetriedCallOptions {
    * request is repeated, and that does not count as a failure of the node.
    */
   readonly longPollMs?: number;
+  /** Rejects at once with KV_OVERLOADED instead of retrying, for a caller that has a fallback. */
+  readonly failsIfOverloaded?: boolean;
   /**
    * Spreads requests round-robin over the replicas of the slot's shard, or over all nodes if there
    * is no slot.
@@ -99,6 +101,7 @@ export class RetryingRpcCaller {
         return reply;
       } catch (reason) {
         const error = asKvError(reason);
+        if (options.failsIfOverloaded === true && error.code === 'KV_OVERLOADED') throw error;
         const hasWaitEnded = error.code === 'KV_DEADLINE' && error.fields.unreachable !== true;
         if (options.longPollMs !== undefined && hasWaitEnded && Date.now() < deadline) continue;
         const waitMs = attempts.recordFailure(endpoint, error, deadline);

@@ -8,6 +8,7 @@
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { LeaseId } from '../shard/apply/command.js';
+import type { JoinScheduler } from './join-scheduler.js';
 import type { ContenderKeys } from './lock-names.js';
 import { ticketGoneError, type LockStore, type Ticket } from './lock-store.js';
 import type { QueueMirror } from './queue-mirror.js';
@@ -26,6 +27,7 @@ export interface AcquisitionRequest extends ContenderKeys {
 export interface AcquisitionHost {
   readonly store: LockStore;
   readonly mirror: QueueMirror;
+  readonly joins: JoinScheduler;
   readonly waiter: Waiter;
   readonly clock: Clock;
 }
@@ -57,9 +59,7 @@ export class Acquisition {
   async waitForLock(): Promise<HeldLock> {
     const { store, mirror, waiter, clock } = this.host;
     const mayBeQueued = mirror.findRevision(this.request.ticketKey) !== undefined;
-    const place =
-      (mayBeQueued ? await this.findPlace() : undefined) ??
-      (await mirror.joinInTurn(waiter, () => this.joinQueue()));
+    const place = (mayBeQueued ? await this.findPlace() : undefined) ?? (await this.joinQueue());
     const { ticket, lease } = place;
     while (mirror.first?.revision !== ticket.revision) {
       // Only a read can tell whether the ticket is gone, or the mirror has not received it yet.
@@ -118,10 +118,13 @@ export class Acquisition {
     return { ticket: { key: ticketKey, revision: stored.revision }, lease };
   }
 
-  private async joinQueue(): Promise<Place> {
+  private joinQueue(): Promise<Place> {
     const { ticketKey, value, callersLease } = this.request;
-    const lease = callersLease ?? (await this.grantOrFindLease());
-    return { ticket: await this.host.store.putTicket(ticketKey, value, lease), lease };
+    const { store, joins, waiter } = this.host;
+    return joins.runInTurn(waiter, this.request, async () => {
+      const lease = callersLease ?? (await this.grantOrFindLease());
+      return { ticket: await store.putTicket(ticketKey, value, lease), lease };
+    });
   }
 
   private async grantOrFindLease(): Promise<LeaseId> {

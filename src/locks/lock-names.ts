@@ -13,6 +13,9 @@ import {
 } from '../slots/key-interval.js';
 import type { PinRule } from '../slots/pins.js';
 
+const nameLengthSubject =
+  "length in bytes of the lock's name, with its namespace and the rest of its key";
+
 interface LockName {
   readonly namespace?: string;
   readonly name: string;
@@ -31,7 +34,7 @@ export function parseQueuePrefix(
   limits: ApiLimits,
 ): Uint8Array {
   const prefix = Buffer.from(`${namespace}lock/{${name}}/`);
-  checkKey(prefix, limits);
+  checkKey(prefix, limits, nameLengthSubject);
   if (!/^[^{}]+$/.test(name)) throw invalid('name must be a non-empty string without { and }');
   if (findPrefixSlot(prefix) === undefined)
     throw invalid(
@@ -50,7 +53,7 @@ export function parseContenderKeys(
     throw invalid('id must be a UUID, or 24 or 32 hex digits: use a new one for each acquisition');
   const id = request.id.replaceAll('-', '').toLowerCase();
   const leaseKey = Buffer.from(`${request.namespace ?? ''}lock/{${request.name}}.lease/${id}`);
-  checkKey(leaseKey, limits);
+  checkKey(leaseKey, limits, nameLengthSubject);
   return { prefix, ticketKey: Buffer.concat([prefix, Buffer.from(id)]), leaseKey };
 }
 

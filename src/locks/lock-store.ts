@@ -1,6 +1,7 @@
 /**
  * Reads and writes the leases and tickets of locks, from any node. Each step is an ordinary request that
- * `Dispatch` routes. All steps are idempotent, so one whose outcome is unknown is simply repeated.
+ * `Dispatch` routes. A step whose outcome is unknown is repeated. That is safe without a session, because
+ * a second renewal only extends the lease, and every other write requires a revision or an absent key.
  */
 import { KiB } from '../bytes.js';
 import { KvError } from '../errors.js';
@@ -95,8 +96,8 @@ export class LockStore {
   }
 
   /**
-   * Deletes a ticket if an earlier one still exists, and returns whether that was so. The condition
-   * proves that no other attempt can have acquired the lock with this ticket (K2).
+   * Deletes a ticket if an earlier one still exists, and returns false if the earlier one is gone.
+   * The condition proves that no other attempt can have acquired the lock with this ticket (K2).
    */
   async withdrawTicket({ key, revision }: Ticket, earlier: Ticket): Promise<boolean> {
     const outcome = await this.write(earlier.key, {

@@ -16,8 +16,6 @@ import type { Waiter } from './waiter.js';
 
 /** The memory of a mirrored ticket, apart from the two copies of its key. */
 const ticketOverheadBytes = 256;
-/** Further contenders wait for their turn to write, so that a crowd does not hold up the shard's other requests. */
-export const concurrentJoinsMax = 64;
 /** Waiters that follow the holder are listed under this name, which no ticket can have. */
 const holderTopic = '';
 
@@ -36,9 +34,6 @@ export class QueueMirror {
   private readonly waiters = new Map<string, Set<Waiter>>();
   /** The read of the holder that has not begun yet. A call that arrives now can still share it. */
   private nextHolderRead: Promise<KeyValue | undefined> | undefined;
-  private runningJoins = 0;
-  /** The functions that start the waiting joins, oldest first. */
-  private readonly waitingJoins = new Map<Waiter, () => void>();
   private readonly store: Pick<LockStore, 'readTicket'>;
   private readonly clock: Clock;
 
@@ -71,7 +66,6 @@ export class QueueMirror {
     this.waiters.set(topic, waiters.add(waiter));
     return () => {
       waiters.delete(waiter);
-      this.waitingJoins.delete(waiter);
       if (waiters.size === 0) this.waiters.delete(topic);
     };
   }
@@ -80,21 +74,8 @@ export class QueueMirror {
     return [...this.waiters.values()].flatMap((waiters) => [...waiters]);
   }
 
-  /** Runs the writes with which a waiter joins the queue, when it is its turn. A removed waiter gets no turn. */
-  async joinInTurn<T>(waiter: Waiter, join: () => Promise<T>): Promise<T> {
-    if (this.runningJoins < concurrentJoinsMax) this.runningJoins++;
-    else await new Promise<void>((resolve) => this.waitingJoins.set(waiter, resolve));
-    try {
-      return await join();
-    } finally {
-      const [next] = this.waitingJoins;
-      if (next === undefined) this.runningJoins--;
-      else {
-        const [nextWaiter, startJoin] = next;
-        this.waitingJoins.delete(nextWaiter);
-        startJoin();
-      }
-    }
+  listTicketWaiters(ticketKey: Uint8Array): readonly Waiter[] {
+    return [...(this.waiters.get(toMapKey(ticketKey)) ?? [])];
   }
 
   applyEvent({ kind, kv }: KeyEvent): void {

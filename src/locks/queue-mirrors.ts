@@ -11,13 +11,26 @@ import { CallReservation, type CallMemory } from '../router/call-memory.js';
 import { toMapKey } from '../shard/values/packed.js';
 import type { WatchService } from '../watch/watch-service.js';
 import type { Watch, WatchReply } from '../watch/watch-types.js';
-import { LockStore, lockUnavailableError, type LockStoreOptions } from './lock-store.js';
+import type { ContenderKeys } from './lock-names.js';
+import {
+  LockStore,
+  lockUnavailableError,
+  ticketGoneError,
+  type LockStoreOptions,
+} from './lock-store.js';
 import { QueueMirror } from './queue-mirror.js';
 import type { Waiter } from './waiter.js';
 
 /** The most calls of Lock, TryLock and GetLeader that a node serves at once. */
 export const lockWaitersMax = 10_000;
 const [waiterMemoryShare, mirrorMemoryShare] = [1 / 4, 1 / 8];
+/**
+ * The share of the limits up to which each kind of call is admitted. New waiters leave room for the repeated
+ * calls of queued contenders, and both leave room for calls that do not wait (D383).
+ */
+export const admissionShares = { newWaiter: 3 / 4, queuedWaiter: 7 / 8, immediate: 1 } as const;
+/** The calls for one lock may use this share of what the node admits. */
+export const queueShare = 1 / 2;
 /** The memory of a waiting call, apart from its request. */
 const waiterOverheadBytes = 4 * KiB;
 /** A mirror outlives its last call, so that a lock that is used again soon needs no new listing. */
@@ -34,11 +47,20 @@ export interface WaiterRequest {
   /** The waiter's own ticket. It is absent for a waiter that follows the holder. */
   readonly ticketKey?: Uint8Array;
   readonly requestBytes: number;
+  /** False for TryLock, and for GetLeader without a known fence. */
+  readonly waits: boolean;
+}
+
+/** The number and the memory of the open calls, for one queue or for the node. */
+interface CallUsage {
+  count: number;
+  bytes: number;
 }
 
 interface OpenMirror {
   readonly mirror: QueueMirror;
   readonly watch: Watch;
+  readonly usage: CallUsage;
   readonly reservation: CallReservation;
 }
 
@@ -48,8 +70,7 @@ export class QueueMirrors {
   private readonly open = new Map<string, OpenMirror>();
   /** The mirrors without waiters, oldest first, with the timers that will close them. */
   private readonly idle = new Map<OpenMirror, Cancel>();
-  private waiterCount = 0;
-  private waiterBytes = 0;
+  private readonly usage: CallUsage = { count: 0, bytes: 0 };
   private mirrorBytes = 0;
   private readonly waiterBytesMax: number;
   private readonly mirrorBytesMax: number;
@@ -63,8 +84,8 @@ export class QueueMirrors {
 
   listQueues(): readonly QueueSample[] {
     return [
-      { queue: 'lock_waiters', length: this.waiterCount, limit: lockWaitersMax },
-      { queue: 'lock_waiter_bytes', length: this.waiterBytes, limit: this.waiterBytesMax },
+      { queue: 'lock_waiters', length: this.usage.count, limit: lockWaitersMax },
+      { queue: 'lock_waiter_bytes', length: this.usage.bytes, limit: this.waiterBytesMax },
       { queue: 'lock_queue_bytes', length: this.mirrorBytes, limit: this.mirrorBytesMax },
     ];
   }
@@ -72,32 +93,60 @@ export class QueueMirrors {
   /** Runs `work` with the synced mirror of a queue. Rejects with KvError as soon as the waiter fails. */
   async withMirror<T>(
     waiter: Waiter,
-    { prefix, ticketKey, requestBytes }: WaiterRequest,
+    request: WaiterRequest,
     work: (mirror: QueueMirror) => Promise<T>,
   ): Promise<T> {
-    if (this.waiterCount >= lockWaitersMax)
-      throw overloadedError(
-        `this node already has ${lockWaitersMax} calls that wait for locks: use another node`,
-      );
-    if (this.waiterBytes >= this.waiterBytesMax)
-      throw overloadedError(describeShortage('the calls that wait for locks', this.waiterBytesMax));
+    const { prefix, ticketKey, requestBytes } = request;
+    this.admitCall(request);
     const opened = this.open.get(toMapKey(prefix)) ?? this.openMirror(prefix);
     const { mirror } = opened;
     const removeWaiter = mirror.addWaiter(waiter, ticketKey);
     this.cancelIdleTimer(opened);
-    this.waiterCount++;
-    this.waiterBytes += requestBytes + waiterOverheadBytes;
+    const countCall = (change: 1 | -1): void => {
+      for (const usage of [this.usage, opened.usage]) {
+        usage.count += change;
+        usage.bytes += change * (requestBytes + waiterOverheadBytes);
+      }
+    };
+    countCall(1);
     try {
       while (!mirror.isSynced) await waiter.sleep();
       const result = await Promise.race([work(mirror), waiter.failure]);
       if (result instanceof KvError) throw result;
       return result;
     } finally {
-      this.waiterCount--;
-      this.waiterBytes -= requestBytes + waiterOverheadBytes;
+      countCall(-1);
       removeWaiter();
       if (!mirror.hasWaiters && this.isOpen(opened)) this.startIdleTimer(opened);
     }
+  }
+
+  /** Ends the calls of Lock and TryLock that a contender has open on this node. */
+  endContenderCalls({ prefix, ticketKey }: ContenderKeys): void {
+    const waiters = this.open.get(toMapKey(prefix))?.mirror.listTicketWaiters(ticketKey) ?? [];
+    for (const waiter of waiters) waiter.fail(ticketGoneError());
+  }
+
+  /** Throws KV_OVERLOADED if the node or the queue has no room for a call of this kind. */
+  private admitCall({ prefix, ticketKey, waits }: WaiterRequest): void {
+    const opened = this.open.get(toMapKey(prefix));
+    const isQueued =
+      ticketKey !== undefined && opened?.mirror.findRevision(ticketKey) !== undefined;
+    const waiterKind = isQueued ? 'queuedWaiter' : 'newWaiter';
+    const share = admissionShares[waits ? waiterKind : 'immediate'];
+    this.requireRoom('the calls that wait for locks', this.usage, share);
+    if (opened !== undefined)
+      this.requireRoom('the calls that wait for this lock', opened.usage, share * queueShare);
+  }
+
+  private requireRoom(users: string, { count, bytes }: CallUsage, share: number): void {
+    const countMax = lockWaitersMax * share;
+    const bytesMax = Math.floor(this.waiterBytesMax * share);
+    if (count >= countMax)
+      throw overloadedError(
+        `${users} have reached their limit of ${countMax} on this node: use another node`,
+      );
+    if (bytes >= bytesMax) throw overloadedError(describeShortage(users, bytesMax));
   }
 
   private openMirror(prefix: Uint8Array): OpenMirror {
@@ -105,6 +154,8 @@ export class QueueMirrors {
     const watch = watches.open(
       { key: prefix, prefix: true, current: true, keysOnly: true },
       {
+        // A mirror needs only the present queue, which is cheaper to list than its history is to replay.
+        prefersReset: true,
         send: (reply) => {
           this.applyReply(opened, reply);
           return true;
@@ -116,7 +167,12 @@ export class QueueMirrors {
       },
     );
     const mirror = new QueueMirror(prefix, this.store, clock);
-    const opened: OpenMirror = { mirror, watch, reservation: new CallReservation(memory) };
+    const opened: OpenMirror = {
+      mirror,
+      watch,
+      usage: { count: 0, bytes: 0 },
+      reservation: new CallReservation(memory),
+    };
     this.open.set(toMapKey(prefix), opened);
     return opened;
   }

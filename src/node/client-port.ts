@@ -54,7 +54,7 @@ export class ClientPort {
   private readonly redis: RedisPorts;
   private readonly pipelines: StoppablePipelines;
   private readonly readiness: Readiness;
-  private wasReady = false;
+  private wasServing = false;
   private stopHealthUpdates: Cancel = () => undefined;
 
   constructor(options: ClientPortOptions) {
@@ -118,18 +118,19 @@ export class ClientPort {
     });
   }
 
-  /** Publishes the node's readiness. If the node has just lost it, waiting clients are sent elsewhere. */
+  /** Publishes the node's health. If the node has just stopped serving, waiting clients are sent elsewhere. */
   private updateHealth(): void {
     const { components, services } = this.options;
-    const reason = this.readiness.notReadyReason();
+    const isReady = this.readiness.notReadyReason() === undefined;
+    const reason = this.readiness.notServingReason();
     const replicas = components.shards.all().map(({ group }) => group);
-    this.grpc?.health.update(reason === undefined, replicas);
-    if (this.wasReady && reason !== undefined) {
+    this.grpc?.health.update(isReady, replicas, reason === undefined);
+    if (this.wasServing && reason !== undefined) {
       const message = `this node cannot serve, so try another: ${reason}`;
       this.grpc?.abandonCalls(message);
       services.watches.abandonWatches(message);
     }
-    this.wasReady = reason === undefined;
+    this.wasServing = reason === undefined;
   }
 
   /**

@@ -76,10 +76,11 @@ export class NodeStatus {
   }
 
   /** Returns what the replicas of a starting node still wait for, or undefined if all can serve. */
-  describeStartup(): string | undefined {
+  describeStartup({ skipsLeaderless = false } = {}): string | undefined {
     const { view, shards, infrastructure } = this.components;
     if (view.version === 0) return this.bootstrapReason ?? noClusterMessage;
     for (const { id, group } of shards.all()) {
+      if (skipsLeaderless && group.leaderNode === undefined) continue;
       if (group.isRestoring) return `its replica of shard ${id} is being rebuilt`;
       if (group.leaderNode === undefined) return `shard ${id} has no leader`;
     }

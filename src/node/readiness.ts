@@ -29,10 +29,10 @@ export interface ReadinessSources {
 
 const readRetryDelayMs = 50;
 /**
- * How long after the start a metadata group without a leader keeps the node from being ready.
- * Shards serve without that group, so its outage must not keep restarted nodes from clients.
+ * How long after its start a node waits for a group without a leader. The other groups serve without it,
+ * so its outage must not keep restarted nodes from clients. Only `/readyz` waits longer, and only for shards.
  */
-const metadataLeaderWaitMs = 10_000;
+const leaderWaitMs = 10_000;
 /**
  * The handshake errors by which a peer rejects this node. The other errors mean that an unexpected
  * process listens at the peer's address.
@@ -45,6 +45,7 @@ export class Readiness {
   private readonly catchingUp = new Set<Replica>();
   private startedMs = 0;
   private hasBeenReady = false;
+  private hasServed = false;
   private isStopping = false;
 
   /** `status` reports the problems of the node's membership and shards. */
@@ -66,17 +67,41 @@ export class Readiness {
     this.isStopping = true;
   }
 
-  /** Returns the reason why the node should get no requests now, or undefined if it is ready. */
+  /** Returns the reason why `/readyz` fails, or undefined if the node is ready. */
   notReadyReason(): string | undefined {
-    if (this.isStopping) return 'the node is shutting down';
-    // The peers also reject a removed node, but only the message about its removal names the remedy.
     const reason =
-      this.status.describeRemoval() ??
-      this.describeRejection() ??
+      this.describeExclusion() ??
       (this.hasBeenReady ? this.describeIsolation() : this.status.describeStartup()) ??
       this.describeCatchUp();
     this.hasBeenReady ||= reason === undefined;
     return reason;
+  }
+
+  /**
+   * Returns the reason why gRPC clients should avoid the node, or undefined if they can use it. A node that
+   * starts beside a shard without a quorum is not ready, but it serves the other shards (D386).
+   */
+  notServingReason(): string | undefined {
+    let reason = this.notReadyReason();
+    if (reason !== undefined && this.hasLeaderWaitEnded()) {
+      const options = { skipsLeaderless: true };
+      reason = this.describeExclusion() ?? this.describeIsolation();
+      if (!this.hasServed)
+        reason ??= this.status.describeStartup(options) ?? this.describeCatchUp(options);
+    }
+    this.hasServed ||= reason === undefined;
+    return reason;
+  }
+
+  private hasLeaderWaitEnded(): boolean {
+    return this.sources.clock.monotonicMs() - this.startedMs >= leaderWaitMs;
+  }
+
+  /** Describes a node that is stopping, was removed, or is rejected by its peers. */
+  private describeExclusion(): string | undefined {
+    if (this.isStopping) return 'the node is shutting down';
+    // The peers also reject a removed node, but only the message about its removal names the remedy.
+    return this.status.describeRemoval() ?? this.describeRejection();
   }
 
   /** A minority of the nodes may hold the majority of a shard, and then still serves that shard. */
@@ -101,12 +126,11 @@ export class Readiness {
     });
   }
 
-  private describeCatchUp(): string | undefined {
-    const waitsForMetadata =
-      this.sources.clock.monotonicMs() - this.startedMs < metadataLeaderWaitMs;
+  private describeCatchUp({ skipsLeaderless = false } = {}): string | undefined {
     for (const { id, leaderNode } of this.catchingUp) {
+      if (skipsLeaderless && leaderNode === undefined) continue;
       if (id !== metadataGroup) return `its replica of shard ${id} is catching up`;
-      if (leaderNode !== undefined || waitsForMetadata)
+      if (leaderNode !== undefined || !this.hasLeaderWaitEnded())
         return 'its replica of the metadata group is catching up';
     }
     return undefined;

@@ -81,10 +81,14 @@ export function isValidKey({ length }: Uint8Array, limits: ApiLimits): boolean {
 }
 
 /** Throws KvError for an empty or oversized key. */
-export function checkKey(key: Uint8Array, limits: ApiLimits): void {
+export function checkKey(
+  key: Uint8Array,
+  limits: ApiLimits,
+  subject = 'key length in bytes',
+): void {
   if (key.length === 0) throw invalid('key is empty: a key has at least 1 byte');
   if (key.length > limits.keyBytesMax) {
-    throw overLimitError('key length in bytes', key.length, limits.keyBytesMax, '--key-bytes-max');
+    throw overLimitError(subject, key.length, limits.keyBytesMax, '--key-bytes-max');
   }
 }
 
@@ -99,7 +103,7 @@ export function checkValue(value: Uint8Array, limits: ApiLimits): void {
   }
 }
 
-function checkNonNegativeInteger(name: string, value: number): void {
+export function checkNonNegativeInteger(name: string, value: number): void {
   // A uint64 beyond 2^53 arrives as an inexact number.
   if (!Number.isSafeInteger(value) || value < 0) {
     throw invalid(`${name} must be an integer from 0 to ${sequenceMax}, got ${value}`);

@@ -57,7 +57,7 @@ export const rpc = {
   watch: defineRpc('KV/Watch', { permission: 'keys' }),
   readEvents: defineRpc('KV/ReadEvents', { permission: 'node' }),
   grant: defineRpc('KV/Grant', { permission: 'keys', mayWrite: true }),
-  renew: defineRpc('KV/Renew', { permission: 'keys', mayWrite: true }),
+  renew: defineRpc('KV/Renew', { permission: 'keys', mayWrite: true, isIdempotent: true }),
   revoke: defineRpc('KV/Revoke', { permission: 'keys', mayWrite: true }),
   showLease: defineRpc('KV/ShowLease', { permission: 'keys' }),
   lock: defineRpc('KV/Lock', { permission: 'keys', mayWrite: true, isIdempotent: true }),

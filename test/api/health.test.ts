@@ -112,6 +112,11 @@ describe('gRPC health', () => {
     expect(await stage.check('shard/4')).to.equal('SERVING');
     expect(await stage.check('')).to.equal('NOT_SERVING');
     expect(await stage.check('quorate.v1.KV')).to.equal('NOT_SERVING');
+    stage.health.update(false, [restoring, { ...whole, id: 4 }], true);
+    expect([await stage.check(''), await stage.check('quorate.v1.KV')]).to.deep.equal([
+      'NOT_SERVING',
+      'SERVING',
+    ]);
     stage.health.update(true, [whole, { ...whole, id: 4 }]);
     expect(await stage.check('shard/3')).to.equal('SERVING');
     expect(await stage.check('quorate.v1.KV')).to.equal('SERVING');

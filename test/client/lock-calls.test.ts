@@ -15,10 +15,37 @@ describe('the lock calls of the client', () => {
       const codes = ['KV_DEADLINE', 'KV_DEADLINE', 'KV_UNAVAILABLE', 'KV_LEASE_GONE'];
       for (const node of nodes)
         node.onUnary = () => ({ code: codes.shift() ?? '', outcome, message: 'scripted' });
-      const error = await errorOf(getLockCalls(client).lock(key, request, signal));
+      const error = await errorOf(getLockCalls(client).lock(key, request, { signal }));
       expect(error.code).to.equal('KV_LEASE_GONE');
       expect(nodes.map(({ unary }) => unary.length)).to.have.members([3, 1]);
     }));
+
+  it('fall back at once when a node has no room, and ask again the next time', () =>
+    withNodes({ nodes: 1 }, async ({ client, nodes }) => {
+      for (const node of nodes)
+        node.onUnary = () => ({ code: 'KV_OVERLOADED', outcome, message: 'scripted' });
+      for (const method of ['lock', 'tryLock', 'getLeader'] as const)
+        expect(await getLockCalls(client)[method](key, request, {})).to.equal('unsupported');
+      expect(nodes.map(({ unary }) => unary.length)).to.deep.equal([3]);
+    }));
+
+  it('bound each attempt of Lock by timeoutMs', async () => {
+    let attemptMs: number | undefined;
+    const calls = new LockCalls({
+      calls: {
+        call: (_method, _request, { longPollMs }) => {
+          attemptMs = longPollMs;
+          return Promise.reject(
+            new KvError('scripted', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' }),
+          );
+        },
+      },
+      routes: { mapVersion: 1 },
+      createContext: ({ timeoutMs = 10_000 }) => ({ deadline: Date.now() + timeoutMs, signal }),
+    });
+    await calls.lock(key, request, { timeoutMs: 500 });
+    expect(attemptMs).to.be.within(1, 500);
+  });
 
   it('ask a cluster that lacks the RPCs again only after its topology has changed', async () => {
     const routes = { mapVersion: 0 };

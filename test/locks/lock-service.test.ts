@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { LockRequest } from '../../proto/messages.js';
 import { Caller } from '../../src/auth/access.js';
 import { KiB, MiB } from '../../src/bytes.js';
-import { concurrentJoinsMax } from '../../src/locks/queue-mirror.js';
+import { concurrentJoinsMax, stalledJoinMs } from '../../src/locks/join-scheduler.js';
 import { idleMirrorMs, lockWaitersMax } from '../../src/locks/queue-mirrors.js';
 import { toSlotOrPin } from '../../src/slots/slot.js';
 import { unavailableError } from '../../src/watch/event-source.js';
@@ -94,6 +94,75 @@ describe('the lock service', () => {
     for (const call of calls.slice(100, 150)) call.cancel();
     await a.catchUp();
     expect(world.list(prefix)).to.have.length(150);
+  });
+
+  for (const write of ['grant', 'put'] as const)
+    it(`D382: leaves no ticket if Unlock overtakes the ${write} of its Lock`, async () => {
+      const requests = Array.from({ length: 200 }, (_, n) => createRequest(n));
+      a.delayed.add(write);
+      const calls = requests.map((request) => a.send(rpc.lock, request));
+      await world.clock.settle();
+      for (const request of requests) a.send(rpc.unlock, request);
+      await world.clock.settle();
+      await a.catchUp();
+      expect(world.list(prefix)).to.deep.equal([]);
+      for (const { status } of calls) expect(status).to.equal('KV_LEASE_GONE');
+    });
+
+  it('D383: keeps room for other locks, for repeated calls and for calls that do not wait', async () => {
+    const node = new LockNode(world, { memoryBytes: MiB });
+    const fillQueue = async (lock: string): Promise<number> => {
+      const calls = Array.from({ length: 70 }, (_, n) =>
+        node.send(rpc.lock, { ...createRequest(n), name: lock }),
+      );
+      await world.clock.settle();
+      return calls.filter(({ status }) => status === 'waiting').length;
+    };
+    for (const lock of [name, 'other'])
+      await b.call(rpc.lock, { ...createRequest(99), name: lock });
+    expect([await fillQueue(name), await fillQueue('other')]).to.deep.equal([24, 24]);
+    const calls = [
+      await node.call(rpc.lock, { ...first, name: 'free' }),
+      await node.call(rpc.lock, second),
+      await node.call(rpc.tryLock, { ...first, name: 'free' }),
+      await node.call(rpc.getLeader, { name }),
+    ];
+    expect(listStatuses(...calls)).to.equal('KV_OVERLOADED,waiting,OK,OK');
+  });
+
+  it('D384: bounds the bytes of all joins, and lets other queues pass those that stall', async () => {
+    const value = Buffer.alloc(MiB);
+    a.delayed.add('put');
+    for (const lock of [name, 'other'])
+      for (const request of [first, second, third])
+        await a.call(rpc.lock, { ...request, name: lock, value });
+    a.delayed.clear();
+    const bystander = await a.call(rpc.tryLock, { ...first, name: 'free' });
+    expect(world.requests).to.deep.equal(['grant', 'grant', 'read']);
+    await advance(stalledJoinMs);
+    expect(bystander.status).to.equal('OK');
+    expect(world.list(prefix)).to.deep.equal([]);
+    await a.catchUp();
+    expect(world.list(prefix)).to.have.length(3);
+  });
+
+  it('D385: renews nothing for a wrong fence', async () => {
+    await a.call(rpc.lock, first);
+    world.requests.length = 0;
+    expect((await a.call(rpc.keepLock, { ...first, fence: 99 })).status).to.equal('KV_LEASE_GONE');
+    expect(world.requests).not.to.include('renew');
+  });
+
+  it('asks its watch for a new listing instead of old history', async () => {
+    await a.call(rpc.lock, first);
+    expect([...a.watches.keys()].map((sink) => sink.prefersReset)).to.deep.equal([true]);
+  });
+
+  it('names the field of the request in an error', async () => {
+    const longName = await a.call(rpc.lock, { ...first, name: 'x'.repeat(4080) });
+    expect(longName.error?.message).to.contain("lock's name");
+    const badRevision = await a.call(rpc.lock, { ...first, leaseRevision: 2 ** 60 });
+    expect(badRevision.error?.message).to.contain('lease_revision');
   });
 
   it('renews a waiter until shortly before its deadline, and a repeated call at once', async () => {
@@ -319,7 +388,7 @@ describe('the lock service', () => {
   it('D380: refuses waiters beyond its limit, and still serves the holder', async () => {
     const fence = (await a.call(rpc.lock, first)).reply?.fence ?? 0;
     for (let n = 0; n < lockWaitersMax; n++)
-      a.send(rpc.getLeader, { name: 'vacant', knownFence: 0 });
+      a.send(rpc.getLeader, { name: `vacant ${n % 4}`, knownFence: 0 });
     expect((await a.call(rpc.lock, second)).error).to.include({
       code: 'KV_OVERLOADED',
       outcome: 'notApplied',

@@ -47,6 +47,29 @@ function start(
 }
 
 describe('the readiness of a node', () => {
+  it('D386: serves after 10 s beside a shard without a leader, but is not ready', () => {
+    const [healthy, leaderless] = [new FakeReplica(groupId(1)), new FakeReplica(groupId(2))];
+    leaderless.leaderNode = undefined;
+    const { readiness, clock } = start([leaderless, healthy], ['connected', 'down']);
+    expect(readiness.notServingReason()).to.contain('shard 2');
+    clock.jump(10_000);
+    expect(readiness.notServingReason()).to.contain('shard 1');
+    healthy.answer(caughtUp);
+    for (const leader of [undefined, nodeId(2)]) {
+      leaderless.leaderNode = leader;
+      expect(readiness.notServingReason()).to.equal(undefined);
+      expect(readiness.notReadyReason()).to.contain('shard 2');
+    }
+  });
+
+  it('does not serve if it starts in isolation', () => {
+    const replica = new FakeReplica(groupId(1));
+    replica.leaderNode = undefined;
+    const { readiness, clock } = start([replica], ['down', 'down']);
+    clock.jump(10_000);
+    expect(readiness.notServingReason()).to.contain('isolated');
+  });
+
   it('waits until each replica has applied what was committed before the start', () => {
     const [one, two] = [new FakeReplica(groupId(1)), new FakeReplica(groupId(2))];
     const { readiness, clock } = start([one, two]);

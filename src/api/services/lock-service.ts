@@ -18,6 +18,7 @@ import { noBytes } from '../../bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid, KvError } from '../../errors.js';
 import { Acquisition } from '../../locks/acquisition.js';
+import { JoinScheduler } from '../../locks/join-scheduler.js';
 import {
   checkQueueIsWhole,
   parseContenderKeys,
@@ -27,7 +28,7 @@ import {
 import { LockStore, ticketGoneError } from '../../locks/lock-store.js';
 import { QueueMirrors, type QueueMirrorsOptions } from '../../locks/queue-mirrors.js';
 import { Waiter } from '../../locks/waiter.js';
-import { checkLeaseTtl, checkValue, parseLeaseId } from '../../router/convert.js';
+import { checkLeaseTtl, checkNonNegativeInteger, checkValue } from '../../router/convert.js';
 import { decodeToken } from '../../router/session-token.js';
 import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/unary.js';
 import type { PinRule } from '../../slots/pins.js';
@@ -55,11 +56,13 @@ interface LockCall {
 export class LockService {
   readonly mirrors: QueueMirrors;
   readonly unaryMethods: UnaryMethods;
+  private readonly joins: JoinScheduler;
   private readonly options: LockServiceOptions;
 
   constructor(options: LockServiceOptions) {
     this.options = options;
     this.mirrors = new QueueMirrors(options);
+    this.joins = new JoinScheduler(options.clock);
     this.unaryMethods = new Map([
       this.defineMethod(rpc.lock, (request, call) =>
         this.acquireLock(request, call, 'waitForLock'),
@@ -80,13 +83,14 @@ export class LockService {
     const { value = noBytes, leaseRevision: revision = 0 } = request;
     const keys = parseContenderKeys(request, limits);
     const ttlMs = (revision === 0 && request.ttlMs) || ttlMsDefault;
-    const callersLease =
-      revision === 0 ? undefined : parseLeaseId({ key: keys.leaseKey, revision }, limits);
+    const callersLease = revision === 0 ? undefined : { key: keys.leaseKey, revision };
+    checkNonNegativeInteger('lease_revision', revision);
     checkLeaseTtl(ttlMs);
     checkValue(value, limits);
     const waiter = this.createWaiter(call, keys.prefix, () => authorizeContender(call, keys));
-    const held = await this.mirrors.withMirror(waiter, { ...keys, requestBytes }, (mirror) => {
-      const host = { store, mirror, waiter, clock };
+    const waiterRequest = { ...keys, requestBytes, waits: mode === 'waitForLock' };
+    const held = await this.mirrors.withMirror(waiter, waiterRequest, (mirror) => {
+      const host = { store, mirror, waiter, clock, joins: this.joins };
       return new Acquisition({ ...keys, value, ttlMs, callersLease }, host)[mode]();
     });
     return { fence: held.ticket.revision, guard: held.ticket, ttlMs: held.ttlMs };
@@ -101,8 +105,11 @@ export class LockService {
     authorizeContender(call, keys);
     const lease = await store.findLease(keys.leaseKey);
     if (lease === undefined) throw ticketGoneError();
+    // The first check keeps a wrong fence from renewing (D385). The second finds a ticket deleted meanwhile.
+    const ticket = { key: keys.ticketKey, revision: request.fence };
+    await store.requireTicket(ticket);
     const ttlMs = await store.renewLease(lease);
-    await store.requireTicket({ key: keys.ticketKey, revision: request.fence });
+    await store.requireTicket(ticket);
     return { ttlMs };
   }
 
@@ -112,6 +119,8 @@ export class LockService {
   ): Promise<UnlockReply> {
     const keys = parseContenderKeys(request, this.options.limits);
     authorizeContender(call, keys);
+    // An ended call starts no further write, and a put in flight needs the lease that is revoked here (D382).
+    this.mirrors.endContenderCalls(keys);
     const lease = await store.findLease(keys.leaseKey);
     if (lease !== undefined) await store.revokeLease(lease);
     return {};
@@ -126,7 +135,8 @@ export class LockService {
     const waiter = this.createWaiter(call, prefix, () => {
       (call.reauthorize?.() ?? call.access)?.requireKey('read', prefix);
     });
-    return this.mirrors.withMirror(waiter, { prefix, requestBytes }, async (mirror) => {
+    const waits = typeof knownFence === 'number';
+    return this.mirrors.withMirror(waiter, { prefix, requestBytes, waits }, async (mirror) => {
       for (; ; await waiter.sleep()) {
         if ((mirror.first?.revision ?? 0) === knownFence) continue;
         const { revision: fence = 0, value = noBytes } = (await mirror.readHolder()) ?? {};

@@ -1,6 +1,6 @@
 /**
- * Sends the lock RPCs of one client. Below cluster level 6 its methods return 'unsupported', and their
- * callers then work on the keys of the queue themselves.
+ * Sends the lock RPCs of one client. Below cluster level 6, or if the node has no room for the call, its
+ * methods return 'unsupported'. Their callers then work on the keys of the queue themselves.
  */
 import assert from 'node:assert';
 import type {
@@ -16,8 +16,8 @@ import type { RetryingRpcCaller } from '../retried-calls.js';
 import type { Routes } from '../routing/routes.js';
 import { asKvError } from '../unary-call.js';
 
-/** A waiter repeats its Lock call after this time, so that it notices a node that hangs. */
-const longPollMs = 10_000;
+/** A waiter repeats its Lock call after this time, or after a shorter `timeoutMs`, so that it notices a node that hangs. */
+const longPollMsMax = 10_000;
 /** The longest delay of a Node.js timer, which is almost 25 days. */
 export const waitMsMax = 2 ** 31 - 1;
 
@@ -50,9 +50,18 @@ export class LockCalls {
   lock(
     key: Uint8Array,
     request: LockRequest,
-    signal: AbortSignal,
+    options: OperationOptions,
   ): Promise<LockReply | 'unsupported'> {
-    const context = { deadline: Date.now() + waitMsMax, signal, key, longPollMs };
+    const { deadline, signal } = this.options.createContext(options);
+    const nowMs = Date.now();
+    const longPollMs = Math.max(1, Math.min(deadline - nowMs, longPollMsMax));
+    const context = {
+      deadline: nowMs + waitMsMax,
+      signal,
+      key,
+      longPollMs,
+      failsIfOverloaded: true,
+    };
     return this.sendIfSupported(() => this.options.calls.call(rpc.lock, request, context));
   }
 
@@ -64,7 +73,7 @@ export class LockCalls {
   ): Promise<LockReply | 'unsupported'> {
     const { calls, createContext } = this.options;
     return this.sendIfSupported(() =>
-      calls.call(rpc.tryLock, request, { ...createContext(options), key }),
+      calls.call(rpc.tryLock, request, { ...createContext(options), key, failsIfOverloaded: true }),
     );
   }
 
@@ -74,7 +83,7 @@ export class LockCalls {
     options: OperationOptions,
   ): Promise<GetLeaderReply | 'unsupported'> {
     const { calls, createContext } = this.options;
-    const context = { ...createContext(options), key, isRead: true };
+    const context = { ...createContext(options), key, isRead: true, failsIfOverloaded: true };
     return this.sendIfSupported(() => calls.call(rpc.getLeader, request, context));
   }
 
@@ -84,7 +93,9 @@ export class LockCalls {
     try {
       return await send();
     } catch (error) {
-      if (asKvError(error).code !== 'KV_UNIMPLEMENTED') throw error;
+      const { code } = asKvError(error);
+      if (code === 'KV_OVERLOADED') return 'unsupported';
+      if (code !== 'KV_UNIMPLEMENTED') throw error;
       this.unsupportedAtVersion = mapVersion;
       return 'unsupported';
     }

@@ -1,7 +1,8 @@
 /**
  * Fair locks with fencing tokens. Each contender has a key `lock/{NAME}/ID` under a lease, and the key with the lowest
  * revision holds the lock. The client grants, renews and revokes that lease like any other. The RPCs Lock and TryLock
- * write the key and wait for its turn. Below cluster level 6 the client does that too, by watching the key before its own.
+ * write the key and wait for its turn. Below cluster level 6, or if the node has no room for the call, the client
+ * writes the key itself, and watches the key before its own.
  *
  * The lease is stored as `lock/{NAME}.lease/ID`, outside the queue's prefix. Revisions count per slot, so the
  * cluster rejects a pin that would divide a queue (D159).
@@ -259,7 +260,7 @@ class Contender<V> {
     const calls = getLockCalls(client);
     try {
       const reply = await (waits
-        ? calls.lock(this.prefix, request, lease.signal)
+        ? calls.lock(this.prefix, request, options)
         : calls.tryLock(this.prefix, request, options));
       return reply === 'unsupported' ? reply : reply.fence;
     } catch (error) {
@@ -268,7 +269,7 @@ class Contender<V> {
     }
   }
 
-  /** Works like `queueAtNode` in a cluster that lacks the lock RPCs. */
+  /** Works like `queueAtNode` without the lock RPCs. A key that an earlier Lock call has written keeps its place. */
   private async queueWithKeys(
     { id, lease, key }: Omit<Ticket, 'revision'>,
     waits: boolean,
@@ -276,7 +277,7 @@ class Contender<V> {
   ): Promise<number | undefined> {
     const { client } = this.scope;
     const { revision } = await client.put(
-      { key, value: this.request.value, lease: lease.id },
+      { key, value: this.request.value, lease: lease.id, ifAbsent: true },
       options,
     );
     for (;;) {

@@ -63,7 +63,7 @@ for (const kind of endpointKinds)
         clock: new ManualClock(),
         accessControl: new TestControl({ rights: rightsOf({ ann: {} }) }),
         limits: { requestBytesMax: 100 },
-        unaryMethods: new Map([rpc.put, rpc.get].map(({ path }) => [path, handle])),
+        unaryMethods: new Map([rpc.put, rpc.get, rpc.renew].map(({ path }) => [path, handle])),
       });
       [session, other] = [connectTo(port.port), connectTo(port.port)];
     });
@@ -115,13 +115,14 @@ for (const kind of endpointKinds)
 
     it('D403: ends the waiting calls of a connection that watches health, and no others', async () => {
       await watchHealth(session);
-      const [put, get] = [send(rpc.put.path), send(rpc.get.path)];
+      const [put, get, renew] = [send(rpc.put.path), send(rpc.get.path), send(rpc.renew.path)];
       const bystander = new RawCall(other, rpc.put.path, empty, login);
-      await waitUntil('all calls wait', () => waiting.length === 3);
+      await waitUntil('all calls wait', () => waiting.length === 4);
       port.abandonCalls('it is isolated');
       for (const done of waiting) done(undefined, Buffer.alloc(0));
       expect(await readFailure(put)).to.equal('KV_UNKNOWN_OUTCOME unknown');
       expect(await readFailure(get)).to.equal('KV_UNAVAILABLE notApplied');
+      expect(await readFailure(renew)).to.equal('KV_UNAVAILABLE unknown');
       await bystander.closed;
       expect(bystander.status).to.equal('0');
     });

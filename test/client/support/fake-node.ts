@@ -258,6 +258,8 @@ export class FakeNode {
       'Command',
       'Renew',
       'Lock',
+      'TryLock',
+      'GetLeader',
     ]) {
       kv[name] = (call: ServerUnaryCall<object, object>, done: sendUnaryData<object>) => {
         this.unaryTimeoutsMs.push(Number(call.getDeadline()) - Date.now());

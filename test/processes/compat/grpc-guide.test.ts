@@ -3,6 +3,7 @@
  * A fault lasts until every program has made progress. With `FULL_SIZES=1` it lasts 90 s, and each
  * counter makes 10,000 increments.
  */
+import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -91,6 +92,13 @@ describe('the programs for generated gRPC stubs', function () {
     expect(excerpts).to.have.length.above(3);
     for (const [, code = ''] of excerpts)
       expect(unindent(sources.join(''))).to.include(unindent(code));
+  });
+
+  it('follow keys and values that are not UTF-8 in Python', () => {
+    const [python] = commands.python('config-reload');
+    const script = join(projectRoot, 'test/processes/compat/grpc-guide/binary-watch.py');
+    const output = execFileSync(python, [script], { cwd: directory, encoding: 'utf8' });
+    expect(output).to.equal('\\xff \\xfe\n');
   });
 
   describe('under faults', () => {

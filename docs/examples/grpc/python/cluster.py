@@ -52,9 +52,9 @@ def follow(kv, prefix):
                     continue
                 request.resume_token = reply.resume_token
                 for event in pending:
-                    name = event.kv.key.decode().removeprefix(prefix)
+                    name = event.kv.key.decode(errors="backslashreplace").removeprefix(prefix)
                     if event.kind == pb.KeyEvent.PUT:
-                        values[name] = event.kv.value.decode()
+                        values[name] = event.kv.value.decode(errors="backslashreplace")
                     elif event.kind in (pb.KeyEvent.DELETE, pb.KeyEvent.EXPIRED):
                         values.pop(name, None)
                     elif event.kind == pb.KeyEvent.RESET:

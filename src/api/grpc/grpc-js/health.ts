@@ -31,9 +31,6 @@ interface HealthReply {
 }
 type WatchCall = ServerWritableStream<HealthRequest, HealthReply>;
 
-/** The health service names that refer to the node as a whole. */
-const nodeServices = ['', 'quorate.v1.KV'];
-
 /** The properties of a shard replica that determine its health. */
 export interface ReplicaState {
   readonly id: number;
@@ -72,10 +69,11 @@ export class Health {
 
   /**
    * Updates all statuses and notifies watchers of changes. Called periodically; `serving` is the
-   * status of the node as a whole.
+   * status of the node as a whole, and `servesKeys` is that of its KV service.
    */
-  update(serving: boolean, replicas: readonly ReplicaState[]): void {
-    for (const name of nodeServices) this.setStatus(name, toServingStatus(serving));
+  update(serving: boolean, replicas: readonly ReplicaState[], servesKeys = serving): void {
+    this.setStatus('', toServingStatus(serving));
+    this.setStatus('quorate.v1.KV', toServingStatus(servesKeys));
     for (const { id, isRestoring, leaderNode } of replicas)
       this.setShard(id, !isRestoring && leaderNode !== undefined);
     if (this.isServingByShard.size <= replicas.length) return;

@@ -1,0 +1,103 @@
+/**
+ * Limits the joins that a node runs at once. A join is the pair of writes that adds a contender to a queue.
+ * Lock calls bypass the admission queue, so a crowd of them could otherwise delay the renewals of other
+ * clients until their leases expire (D384). Queues take turns, and each may use half of the node's limit.
+ */
+import { MiB } from '../bytes.js';
+import type { Clock } from '../observe/clock.js';
+import { toMapKey } from '../shard/values/packed.js';
+import type { Waiter } from './waiter.js';
+
+const nodeBytesMax = 2 * MiB;
+const queueBytesMax = nodeBytesMax / 2;
+/** The most joins that run for one queue. Each join is charged a minimum size, which enforces this count. */
+export const concurrentJoinsMax = 64;
+const joinBytesMin = queueBytesMax / concurrentJoinsMax;
+/** After this time, a join counts only toward its queue's limit, so that a dead shard does not block other queues. */
+export const stalledJoinMs = 1000;
+
+interface WaitingJoin {
+  readonly bytes: number;
+  readonly start: () => Promise<void>;
+}
+
+interface QueueJoins {
+  readonly name: string;
+  readonly waiting: Set<WaitingJoin>;
+  runningBytes: number;
+}
+
+export class JoinScheduler {
+  private readonly clock: Clock;
+  private readonly queues = new Map<string, QueueJoins>();
+  /** The queues that may be able to start a join, in the order of their turns. */
+  private readonly turns = new Set<QueueJoins>();
+  private runningBytes = 0;
+
+  constructor(clock: Clock) {
+    this.clock = clock;
+  }
+
+  /** Runs `join` when it is its turn. Rejects with the waiter's error if the waiter fails before that. */
+  runInTurn<T>(
+    waiter: Waiter,
+    { prefix, value }: { readonly prefix: Uint8Array; readonly value: Uint8Array },
+    join: () => Promise<T>,
+  ): Promise<T> {
+    const name = toMapKey(prefix);
+    const queue: QueueJoins = this.queues.get(name) ?? {
+      name,
+      waiting: new Set(),
+      runningBytes: 0,
+    };
+    this.queues.set(name, queue);
+    const bytes = Math.min(Math.max(value.length, joinBytesMin), queueBytesMax);
+    return new Promise((resolve, reject) => {
+      const waiting: WaitingJoin = { bytes, start: () => join().then(resolve, reject) };
+      queue.waiting.add(waiting);
+      void waiter.failure.then((error) => {
+        if (!queue.waiting.delete(waiting)) return;
+        reject(error);
+        this.onQueueChanged(queue);
+      });
+      this.onQueueChanged(queue);
+    });
+  }
+
+  private onQueueChanged(queue: QueueJoins): void {
+    if (queue.waiting.size > 0) this.turns.add(queue);
+    else {
+      this.turns.delete(queue);
+      if (queue.runningBytes === 0) this.queues.delete(queue.name);
+    }
+    this.startJoins();
+  }
+
+  private startJoins(): void {
+    for (const queue of this.turns) {
+      if (this.runningBytes >= nodeBytesMax) return;
+      this.turns.delete(queue);
+      const [next] = queue.waiting;
+      if (next === undefined || queue.runningBytes + next.bytes > queueBytesMax) continue;
+      queue.waiting.delete(next);
+      this.turns.add(queue);
+      void this.runJoin(queue, next);
+    }
+  }
+
+  private async runJoin(queue: QueueJoins, { bytes, start }: WaitingJoin): Promise<void> {
+    let nodeBytes = bytes;
+    queue.runningBytes += bytes;
+    this.runningBytes += nodeBytes;
+    const cancelTimer = this.clock.after(stalledJoinMs, () => {
+      this.runningBytes -= nodeBytes;
+      nodeBytes = 0;
+      this.startJoins();
+    });
+    await start();
+    cancelTimer();
+    queue.runningBytes -= bytes;
+    this.runningBytes -= nodeBytes;
+    this.onQueueChanged(queue);
+  }
+}
