@@ -37,7 +37,7 @@ const burstLength = increments / 25;
 const roundMsMin = 1000;
 
 describe('the programs for generated gRPC stubs', function () {
-  this.timeout(isFullSize ? 600_000 : 300_000);
+  this.timeout(isFullSize ? 1_200_000 : 300_000);
   let directory: string;
   let commands: Commands;
   let network: NamedNetwork;
@@ -163,8 +163,7 @@ describe('the programs for generated gRPC stubs', function () {
     });
 
     it(`have counted exactly to ${increments}, and have seen every configuration once`, async () => {
-      counters.request(increments - counters.requested);
-      await counters.expectExact();
+      await counters.countTo(increments);
       watchers.expectEveryVersion();
     });
 
@@ -195,11 +194,7 @@ describe('the programs for generated gRPC stubs', function () {
     after(stopStage);
 
     it('D221: count exactly in the remaining shard', async () => {
-      const counters = new Counters(stage, prefix);
-      while (counters.requested < (isFullSize ? increments : 1)) {
-        counters.request(burstLength);
-        await counters.expectExact();
-      }
+      await new Counters(stage, prefix).countTo(isFullSize ? increments : burstLength);
     });
 
     it('D404: count exactly through 1,500 channels, each of which watches the health of the nodes', async () => {

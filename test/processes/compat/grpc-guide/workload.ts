@@ -13,11 +13,13 @@ export interface Stage {
 
 /** The JVM exits with 130 after Ctrl-C, even if its shutdown hooks succeed. */
 const cleanExitCodes = [0, 130];
+/** One wait covers at most this many increments, so that its deadline does not depend on the total. */
+const incrementsPerWaitMax = 200;
 
 /** One counter program per language, each with its own key. */
 export class Counters {
   /** The number of increments that each program has been asked for. */
-  requested = 0;
+  private requested = 0;
   private readonly stage: Stage;
   private readonly prefix: string;
   private readonly counters: readonly Program[];
@@ -42,6 +44,14 @@ export class Counters {
     await this.stage.programs.waitFor('progress of the counters', () =>
       this.counters.every(({ lines }, n) => lines.length >= (before[n] ?? 0) + 3),
     );
+  }
+
+  /** Requests the increments that are missing from `total`, and checks them all. */
+  async countTo(total: number): Promise<void> {
+    do {
+      this.request(Math.min(total - this.requested, incrementsPerWaitMax));
+      await this.expectExact();
+    } while (this.requested < total);
   }
 
   /** Checks that every increment was answered with the next number, and was applied once. */
