@@ -200,7 +200,7 @@ groups:
           summary: '{{ $labels.instance }} serves {{ $value }} watches'
           description: A node rejects watches beyond 10,000. Watch prefixes instead of single keys, or add nodes.
 
-      # A restore or a FLUSHALL resets watches once, which is no reason for an alert.
+      # A restart or a FLUSHALL resets watches once, which is no reason for an alert.
       - alert: QuorateWatchesKeepResetting
         expr: rate(quorate_watch_resets_total[2m]) > 0
         for: 5m

@@ -233,7 +233,7 @@ const coordination: readonly Row[] = [
   ],
   [
     'watch history on disk, per node',
-    '2 h, within 4 GiB and 5 % of the disk',
+    'none by default; an age and a size for each prefix',
     'The watch gets `reset`, or `KV_COMPACTED` if it is strict',
     '--watch-retain',
   ],

@@ -33,7 +33,7 @@ import {
 } from './option-parsers.js';
 import { addZoneLabel, isLabel } from './labels.js';
 import { validateSeedOptions } from './seed-options.js';
-import { defaultWatchRetain, watchRetainOption } from './watch-retain.js';
+import { watchRetainOption } from './watch-retain.js';
 
 export type { ClusterMember } from './option-parsers.js';
 
@@ -244,7 +244,7 @@ const configSchema = z
     watchRetain: watchRetainOption
       .optional()
       .describe(
-        `changes to keep on disk so that watches can resume, as up to 16 rules PREFIX=AGE,MIB separated by semicolons, or off; deleted values stay readable for that age (default: ${defaultWatchRetain}, within 5 % of the disk)`,
+        'changes to keep on disk so that watches can resume, as up to 16 rules PREFIX=AGE,MIB separated by semicolons, or off; deleted values stay readable for that age (default: off)',
       ),
     bulkMibPerSecond: integerOption(1, 1024 * 1024)
       .default(100)

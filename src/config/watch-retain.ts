@@ -2,12 +2,7 @@
 import { z } from 'zod';
 import { MiB } from '../bytes.js';
 import { sumDurationComponents } from './duration.js';
-import { detectResources, resolveInstanceCount } from './resources.js';
 
-/** The value that applies without the option. With `off`, only the prefixes that an operator names are kept. */
-export const defaultWatchRetain: string = '=2h,4096';
-/** The default rule takes at most this fraction of the disk, for all instances of a host together. */
-const defaultDiskFraction = 0.05;
 export const retentionRulesMax = 16;
 const prefixBytesMax = 255;
 const ageMsMin = 1000;
@@ -30,33 +25,11 @@ export const watchRetainOption = z.unknown().transform((value, context) => {
   return z.NEVER;
 });
 
-type InstanceOptions = Parameters<typeof resolveInstanceCount>[0];
-
-interface RetentionConfig extends InstanceOptions {
-  readonly watchRetain?: string | undefined;
-  readonly watchHistoryMib: number;
-  readonly engine: string;
-}
-
-/** Returns the rules in force on a node whose disk has `diskBytes`. */
-export function resolveRetentionRules(
-  config: RetentionConfig,
-  diskBytes: number,
-): readonly RetentionRule[] {
-  const { watchRetain, watchHistoryMib, engine } = config;
-  if (watchHistoryMib === 0) return [];
-  if (watchRetain !== undefined) return parseRetentionRules(watchRetain);
-  // The memory engine would keep gigabytes of history in the heap.
-  if (engine === 'memory') return [];
-  const diskShare = defaultDiskFraction / resolveInstanceCount(config, detectResources());
-  return parseRetentionRules(defaultWatchRetain).map((rule) => ({
-    ...rule,
-    bytesMax: Math.min(rule.bytesMax, Math.floor(diskBytes * diskShare)),
-  }));
-}
-
-/** Parses a value that `watchRetainOption` has accepted. */
-export function parseRetentionRules(text: string): readonly RetentionRule[] {
+/**
+ * Parses a value that `watchRetainOption` has accepted. There is no default rule, because
+ * one for all keys costs over a tenth of the rate of puts (docs/benchmarks.md).
+ */
+export function parseRetentionRules(text = 'off'): readonly RetentionRule[] {
   return splitRules(text).flatMap((rule) => parseRule(rule) ?? []);
 }
 

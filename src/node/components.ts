@@ -28,7 +28,7 @@ import {
 } from './infrastructure.js';
 import { decodeClusterLevel, hasFeature, supportedClusterLevel } from '../config/level.js';
 import { divideMemory } from '../config/memory-budget.js';
-import { resolveRetentionRules } from '../config/watch-retain.js';
+import { parseRetentionRules } from '../config/watch-retain.js';
 import { getGroupGeneration, metadataGroup, type Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import { DiskSpace } from '../observe/disk-space.js';
@@ -176,7 +176,7 @@ function createRetention(
   { disk, view }: Pick<NodeComponents, 'disk' | 'view'>,
 ): HistoryRetention {
   return new HistoryRetention({
-    rules: resolveRetentionRules(config, disk.sizeBytes),
+    rules: parseRetentionRules(config.watchRetain),
     readBytesMax: divideMemory(config).historyReadBytes,
     isSupported: () => hasFeature(decodeClusterLevel(view.topology.level), 'storedHistory'),
     engine,

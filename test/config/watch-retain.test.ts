@@ -1,13 +1,13 @@
 import { expect } from 'chai';
 import { MiB } from '../../src/bytes.js';
 import { ConfigInvalid, loadConfig } from '../../src/config/config.js';
-import { resolveRetentionRules } from '../../src/config/watch-retain.js';
+import { parseRetentionRules } from '../../src/config/watch-retain.js';
 
 /** Returns each rule as its prefix, its age in seconds and its size in MiB. */
-function resolveRules(given: object, diskMib = 1_000_000): readonly unknown[] {
+function resolveRules(given: object): readonly unknown[] {
   const flags = { clusterId: 'c', dataDirectory: 'd', join: 'q0', ...given };
   const config = loadConfig({ flags, environment: {}, file: undefined });
-  return resolveRetentionRules(config, diskMib * MiB).map(({ prefix, ageMs, bytesMax }) => [
+  return parseRetentionRules(config.watchRetain).map(({ prefix, ageMs, bytesMax }) => [
     Buffer.from(prefix).toString('latin1'),
     ageMs / 1000,
     bytesMax / MiB,
@@ -15,26 +15,19 @@ function resolveRules(given: object, diskMib = 1_000_000): readonly unknown[] {
 }
 
 describe('--watch-retain', () => {
-  it('by default keeps all keys for 2 h, within 4 GiB and 5 % of the disk for all instances', () => {
-    expect(resolveRules({})).to.deep.equal([['', 7200, 4096]]);
-    expect(resolveRules({}, 2000)).to.deep.equal([['', 7200, 100]]);
-    expect(resolveRules({ instances: 4 }, 2000)).to.deep.equal([['', 7200, 25]]);
-  });
-
   it('takes rules as one text or as a list, with any bytes in their prefixes', () => {
     const rules = ['a=b,c/=1h30m,256', '%ff%3B%=7d,0.5'];
     for (const watchRetain of [rules, rules.join('; ')])
-      expect(resolveRules({ watchRetain }, 100)).to.deep.equal([
+      expect(resolveRules({ watchRetain })).to.deep.equal([
         ['a=b,c/', 5400, 256],
         ['\xff;%', 604_800, 0.5],
       ]);
   });
 
-  it('has no rules if it is off, without watches, and by default with the memory engine', () => {
+  it('has no rules by default, and if it is off', () => {
     for (const watchRetain of ['off', ['off']])
       expect(resolveRules({ watchRetain })).to.deep.equal([]);
-    expect(resolveRules({ watchHistoryMib: 0 })).to.deep.equal([]);
-    expect(resolveRules({ engine: 'memory' })).to.deep.equal([]);
+    expect(resolveRules({})).to.deep.equal([]);
   });
 
   it('rejects rules on a node whose watches are disabled', () => {

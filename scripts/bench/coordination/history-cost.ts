@@ -2,7 +2,7 @@
  * `--only history` measures what the watch history on disk costs puts of random new keys, beside etcd.
  * With `--vs COMMIT`, the build of that commit takes part too.
  *
- * A short run cannot fill the default history, so two clusters show its two costs. One has a small
+ * A short run cannot fill a history of gigabytes, so two clusters show its two costs. One has a small
  * limit and trims all the time, and the other keeps every record, which RocksDB has to compact. A full
  * history has both costs.
  */

@@ -83,10 +83,7 @@ export function measureWatchCost(options: RoundOptions): Promise<void> {
   const { seconds, turns, scale } = options;
   const count = scaleCount(watcherCount, options);
   const table = new RatioTable(options);
-  // `--only history` measures the history on disk, so this cluster has only the one in memory.
-  const start = (directory: string): Promise<ComparedStore> =>
-    startQuorate(directory, { flags: { 'watch-retain': 'off' } });
-  return withSystem(start, async (store) => {
+  return withSystem(startQuorate, async (store) => {
     console.log(await describeMemory(store, count));
     const measureAlone = (): Promise<number> => measurePuts(store, seconds);
     await withSystem(

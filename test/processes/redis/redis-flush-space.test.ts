@@ -7,8 +7,7 @@ import { bytes, withCluster } from '../support/fixture.js';
 
 describe('the disk space of an idle node after FLUSHALL', function () {
   this.timeout(120_000);
-  // The watch history would keep the flushed values until they reach its age.
-  const flags = { 'watch-retain': 'off', 'engine-memory-mib': '128', 'redis-flush': 'true' };
+  const flags = { 'engine-memory-mib': '128', 'redis-flush': 'true' };
 
   // The base level of RocksDB holds 43 MiB here. The client library leaves a session in each slot,
   // so the flush needs one range delete for each value.

@@ -11,9 +11,9 @@ import { bytes } from '../support/fixture.js';
 import { ownerOf } from '../support/migrating.js';
 import { GrpcWatch, type WatchOptions } from './grpc-watch.js';
 
-/** The ring buffer holds at most 32 MiB. The full size needs its own rule, because it may exceed 5 % of the disk. */
-const [otherMib, serverOptions] =
-  process.env['FULL_SIZES'] === '1' ? [2048, { 'watch-retain': '=2h,4096' }] : [64, {}];
+/** The other writes exceed the ring buffer, which holds at most 32 MiB. */
+const otherMib = process.env['FULL_SIZES'] === '1' ? 2048 : 64;
+const serverOptions = { 'watch-retain': '=2h,4096' };
 
 describe('the watch history of real nodes', function () {
   this.timeout(120_000 + 200 * otherMib);

@@ -81,8 +81,6 @@ describe('KV.Watch with a plain gRPC client', function () {
       'election-ticks': 12,
       'heartbeat-ticks': 3,
       'watch-history-mib': 4,
-      // The tests of gaps need a history that ends with the ring buffer.
-      'watch-retain': 'off',
     };
     cluster = await startCluster({ nodes: 4, shards: 2, replicas: 3, serverOptions });
     client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
