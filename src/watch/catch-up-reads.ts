@@ -205,7 +205,8 @@ function planRead(queue: ReadQueue, first: Track): SharedRead {
   for (const track of queue.tracks) if (track.index >= after) rounds.set(track, track.round);
   const watches = new Map<WatchedKeys, number>();
   if (queue.source === 'memory') return { queue, after, rounds, watches };
-  // A page is most likely to serve the nearest tracks. A search mostly ends in a gap, which may concern any track.
+  // An ordinary read is shared with the nearest tracks, which its page most likely covers. A search of all
+  // replicas usually ends in a gap, which may concern any track.
   const others =
     queue.effort === 'quick' ? [...rounds.keys()].sort((a, b) => a.index - b.index) : queue.tracks;
   let keyBytes = 0;

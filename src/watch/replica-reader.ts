@@ -116,7 +116,7 @@ export class ReplicaReader {
     );
   }
 
-  /** Reads thoroughly, and waits for absent replicas before it reports a gap, as long as `mayWait` allows it. */
+  /** Asks every replica, and waits for absent ones before it reports a gap, as long as `mayWait` allows it. */
   async readOrWait(query: EventQuery, mayWait: () => boolean): Promise<ReadResult> {
     const { clock } = this.options;
     const untilMs = clock.monotonicMs() + absenceMsMax;

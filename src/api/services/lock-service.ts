@@ -142,7 +142,7 @@ export class LockService {
         const { revision: fence = 0, value = noBytes } = (await mirror.readHolder()) ?? {};
         // A mirror without a holder may merely lag, so only a scan shows that there is none (D381).
         if (fence === knownFence || (fence === 0 && !(await store.isQueueEmpty(prefix)))) continue;
-        // One change of the leader sends its value to all observers at once.
+        // The reply counts toward the memory budget, because a new leader's value goes to all observers at once.
         call.reservation?.grow(value.length);
         if (call.reservation?.isRefused === true) throw call.reservation.createError();
         return { fence, value };

@@ -66,7 +66,7 @@ export interface SweepCandidates extends TaskProgress {
   readonly entries: readonly string[];
 }
 
-/** Lists the entries of all other slot instances. Some may have gained keys since, so the caller checks again. */
+/** Lists the entries that `instances` does not match. Their slots may gain keys meanwhile, so the caller checks again. */
 export const listSweepCandidates: EngineTask<SweepRequest, SweepCandidates> = {
   module: import.meta.url,
   name: 'listSweepCandidates',

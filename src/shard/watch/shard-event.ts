@@ -111,7 +111,7 @@ const kinds = [
   'piece',
 ] as const;
 
-/** In the encoding, a change has one of the first kinds, and this many bytes before the length of its key. */
+/** Event kinds below the first number are changes of keys. The second is the offset of such an event's key length. */
 const [changeKindCount, changeHeaderBytes] = [3, 22];
 
 export function isKeyChange(event: ShardEvent): event is KeyChange {

@@ -22,7 +22,7 @@ export const pageBytesMax = 256 * KiB;
 const trimmedKeysMax = 1000;
 
 interface PageRequest {
-  /** The keys of the records from the one after `after` to the one that ends at `headIndex`. */
+  /** The engine keys of the records whose log indexes are above `after`, up to `headIndex`. */
   readonly range: KeyRange;
   readonly after: LogIndex;
   readonly headIndex: LogIndex;
