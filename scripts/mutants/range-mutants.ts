@@ -37,7 +37,7 @@ export const rangeMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/commands/packed-import.ts',
     find: 'kind === KeyKind.value && indexPrefix !== undefined',
     replace: 'false',
-    checks: [historyTests],
+    checks: [indexTests, historyTests],
   },
   {
     name: 'flush-clears-whole-index',

@@ -1,14 +1,20 @@
-/** Tests the watch history on disk with three real nodes, default options and a plain gRPC client. */
+/** Tests the watch history on disk with three real nodes and a plain gRPC client. */
 import { Client, credentials } from '@grpc/grpc-js';
 import { expect } from 'chai';
 import { randomBytes } from 'node:crypto';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { pollUntil } from '../../../jepsen/shell.js';
 import { KiB, MiB } from '../../../src/bytes.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';
+import { errorOf } from '../../client/support/fake-cluster.js';
 import { bytes } from '../support/fixture.js';
 import { ownerOf } from '../support/migrating.js';
+import { argv, QuorateCommand } from '../support/quorate-command.js';
+import { readRestored } from '../support/restored-cluster.js';
 import { GrpcWatch, type WatchOptions } from './grpc-watch.js';
 
 /** The other writes exceed the ring buffer, which holds at most 32 MiB. */
@@ -95,5 +101,31 @@ describe('the watch history of real nodes', function () {
     expect(Number(retained?.[1]) / MiB)
       .to.be.above(0)
       .and.below(1.1 * otherMib);
+  });
+
+  it('rejects a token from before a restore, while a new watch lists the restored keys', async () => {
+    const directory = mkdtempSync(join(tmpdir(), 'quorate-history-'));
+    cleanups.push(() => rmSync(directory, { recursive: true, force: true }));
+    const [folder, key] = [join(directory, 'backups'), bytes('saved/key')];
+    const request = { prefix: 'saved/' };
+    const old = client.watch(request);
+    await old.ready;
+    const { resumeToken = expect.fail('the watch has no token') } = old;
+    old.close();
+    await client.put({ key, value: key });
+    await new QuorateCommand(cluster.endpoints).expect(
+      argv`backup create ${folder}`,
+      0,
+      /is complete/,
+    );
+    await readRestored(folder, join(directory, 'restored'), async (restored) => {
+      const { code } = await errorOf(restored.watch({ ...request, resumeToken }).ready);
+      expect(code).to.equal('KV_TOKEN_MISMATCH');
+      const { value: first } = await restored
+        .watch({ ...request, current: true })
+        [Symbol.asyncIterator]()
+        .next();
+      expect(first).to.have.deep.nested.property('kv.key', key);
+    });
   });
 });
