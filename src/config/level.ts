@@ -118,6 +118,7 @@ export const features = {
     level: 6,
     summary: 'Replicas build a key index, which makes ranges and prefix scans fast',
   },
+  fieldExpiry: { level: 6, summary: 'The fields of a Redis hash can expire' },
   stallNotices: { level: 6, summary: 'Followers wait longer for a leader that reports stalls' },
   largeCommits: {
     level: 6,

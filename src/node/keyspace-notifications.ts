@@ -45,6 +45,10 @@ export class KeyspaceNotifications {
   private updateObserver(local: LocalShard): void {
     this.observed.get(local)?.();
     if (!this.notifier.isEnabled) return;
+    local.shard.onFieldEvent = (event, key, position) => {
+      if (position !== undefined) this.notifier.publishUpTo(position);
+      this.notifier.publish(event, key);
+    };
     const stop = local.shard.history.observe((entries) => {
       this.notifier.onApplied(entries, local.group);
     });

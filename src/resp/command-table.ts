@@ -5,6 +5,7 @@ import { clusterCommands } from './commands/cluster.js';
 import { databaseCommands } from './commands/databases.js';
 import { connectionCommands } from './commands/connection.js';
 import { geoCommands } from './commands/geo/geo.js';
+import { hashExpiryCommands } from './commands/hash-expiry/hash-expiry.js';
 import { hashCommands } from './commands/hash.js';
 import { hyperLogLogCommands } from './commands/hyperloglog/hyperloglog.js';
 import { createIntrospectionCommand } from './commands/server/introspection.js';
@@ -30,6 +31,7 @@ export const commands: ReadonlyMap<string, Command> = new Map(
     ...genericCommands,
     ...geoCommands,
     ...hashCommands,
+    ...hashExpiryCommands,
     ...hyperLogLogCommands,
     ...listCommands,
     ...pubSubCommands,

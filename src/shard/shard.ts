@@ -17,7 +17,7 @@ import { slotCount, slotOf, type Slot } from '../slots/slot.js';
 import { countSlots, iterateSlots, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { encodeCommitsCommand, encodeTimeCommand } from './apply/codecs/command-codec.js';
 import type { CommandResult, CommitResult, Write } from './apply/command.js';
-import { ExpirySweep } from './expiry/expiry-sweep.js';
+import { ExpirySweep, type ExpirySweepOptions } from './expiry/expiry-sweep.js';
 import { LeaseTimers } from './expiry/leases/lease-timers.js';
 import { UnloggedRenewals } from './expiry/leases/unlogged-renewals.js';
 import { beginKeyCheck, type KeyCheck } from './reads/key-check.js';
@@ -52,6 +52,7 @@ import { ShardWrites } from './writes/shard-writes.js';
 import { SlotTurns } from './locks/slot-turns.js';
 import type { ShardCall } from './base/shard-call.js';
 import type { WriteCallback } from './writes/write-request.js';
+import type { SweepEventListener } from './expiry/field-sweep.js';
 
 export type { ReadLevel } from './reads/read-gate.js';
 export type { ReadCallback, ReadResult } from './reads/shard-reads.js';
@@ -95,6 +96,8 @@ export class Shard {
   readonly transactions: ShardTransactions;
   readonly reservations: Reservations;
   readonly fences: Fences;
+  /** Receives the keyspace notifications for the hash fields that the expiry sweep expires. */
+  onFieldEvent: SweepEventListener | undefined;
   private readonly turns: SlotTurns;
   private readonly group: Group<CommandResult>;
   private readonly machine: ShardMachine;
@@ -169,8 +172,7 @@ export class Shard {
       initialSlots,
       lockWaits: gate.lockWaits,
     });
-    const proposeBootstrap = this.commands.proposeBootstrap.bind(this.commands);
-    this.expirySweep = new ExpirySweep({ ...common, proposeBootstrap });
+    this.expirySweep = new ExpirySweep({ ...common, ...this.createSweepHooks() });
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
     this.executor = new OptimisticExecutor({
       ...common,
@@ -190,6 +192,17 @@ export class Shard {
     const rounds = { link, getSlotsMax, limits: options.roundLimits ?? defaultRoundLimits };
     this.transactions = new ShardTransactions({ ...common, ...rounds, gate, isDiskFull, slotLoad });
     this.listenToMachine();
+  }
+
+  private createSweepHooks(): Pick<
+    ExpirySweepOptions,
+    'proposeBootstrap' | 'submitJob' | 'onFieldEvent'
+  > {
+    return {
+      proposeBootstrap: this.commands.proposeBootstrap.bind(this.commands),
+      submitJob: (job) => this.execute(job, { mayHaveApplied: false }),
+      onFieldEvent: (...event) => this.onFieldEvent?.(...event),
+    };
   }
 
   private listenToMachine(): void {

@@ -24,9 +24,9 @@ const define = createCommandBuilder('hash');
 
 /**
  * Returns the hash at a key, or an empty hash if the key is missing. The key is not created, so
- * callers may only read or delete fields.
+ * callers must not add fields.
  */
-function findHashOrEmpty(keyspace: TransactionKeyspace, key = noBytes): HashValue {
+export function findHashOrEmpty(keyspace: TransactionKeyspace, key = noBytes): HashValue {
   return keyspace.find(key, 'hash') ?? newCollection('hash', keyspace.work);
 }
 
@@ -79,7 +79,7 @@ async function hincrby(
   const old = (await hash.get(field)) ?? Buffer.from('0');
   const sum = parseLongArg(old, 'ERR hash value is not an integer') + added;
   if (!fitsInLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
-  await hash.set(field, Buffer.from(String(sum)));
+  await hash.set(field, Buffer.from(String(sum)), 'keep');
   keyspace.notify('hincrby', key);
   return integer(sum);
 }
@@ -97,7 +97,7 @@ async function hincrbyfloat(
   const sum = old.plus(added);
   if (sum === undefined) throw new CommandError('ERR increment would produce NaN or Infinity');
   const value = Buffer.from(String(sum));
-  await hash.set(field, value);
+  await hash.set(field, value, 'keep');
   keyspace.notify('hincrbyfloat', key);
   return bulk(value);
 }
@@ -126,7 +126,7 @@ async function hrandfield(
   const withValues = toUpperCase(options[0]) === 'WITHVALUES';
   if (options.length > (withValues ? 1 : 0)) throw new CommandError(syntaxError);
   const hash = findHashOrEmpty(keyspace, key);
-  const { size, byteLength } = hash;
+  const { size, visibleBytes: byteLength } = hash;
   const source = {
     size,
     byteLength,

@@ -3,6 +3,7 @@
  * use any keys, a job that turns out to leave its slot starts again in a round (rule D177). For example,
  * a script that names a key of another slot is stopped without any effect, and becomes a transaction.
  * A job that is too heavy for one log entry starts again in a round too, on any port (rule D285).
+ * A read that finds due hash fields starts again as a write, which logs their expiry (rule D440).
  */
 import type { Clock } from '../../observe/clock.js';
 import type { Dispatch, Done } from '../../router/dispatch.js';
@@ -28,6 +29,7 @@ import { HeavyJobError } from '../../shard/executor/job-size.js';
 import { RunQueue } from '../../observe/run-queue.js';
 import { abandonedError } from '../../shard/base/shard-errors.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
+import { FieldsDueError } from '../../shard/values/field-expiry/expire-fields.js';
 
 type Replies = readonly Reply[];
 
@@ -56,6 +58,22 @@ export class JobRouter {
   }
 
   execute(request: RoutedJob, done: Done<Replies>): void {
+    this.route(request, (error, replies) => {
+      if (error instanceof FieldsDueError) this.restartAsWrite(request, done);
+      else done(error, replies);
+    });
+  }
+
+  /** The read is safe to repeat if the write's outcome is unknown. The call's deadline ends the retries. */
+  private restartAsWrite(read: RoutedJob, done: Done<Replies>): void {
+    this.route({ ...read, isRead: false }, (error, replies) => {
+      read.call.mayHaveApplied = false;
+      if (error?.code === 'KV_UNKNOWN_OUTCOME' && !read.call.ended) this.execute(read, done);
+      else done(error, replies);
+    });
+  }
+
+  private route(request: RoutedJob, done: Done<Replies>): void {
     const { reach, job } = request;
     if (chooseJobPath(reach, job.keys, this) === 'round') this.coordinate(request, done);
     else

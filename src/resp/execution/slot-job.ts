@@ -16,6 +16,10 @@ import { invalid } from '../../errors.js';
 import { checkKey, isValidKey, overLimitError } from '../../router/convert.js';
 import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
 import type { BlockingOptions } from '../../shard/executor/blocked-jobs.js';
+import {
+  checkFieldExpiryLevel,
+  expireDueFields,
+} from '../../shard/values/field-expiry/expire-fields.js';
 import { SlotNeededError } from '../../shard/values/key-source.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { rewriteSparseCollections } from '../../shard/values/sparse-collections.js';
@@ -294,6 +298,7 @@ export function buildJobRequest(
         const replies = await runJob(blocking?.findResumedSteps?.() ?? steps, run, slotJob, limits);
         wasBlind = run.isBlind;
         checkChangedKeys(keys, keyspace, limits);
+        checkFieldExpiryLevel(keyspace, origin?.host.clusterLevel?.() ?? Infinity);
         const buildReport =
           endReport && replies.length === steps.length ? await endReport() : undefined;
         appendReport = buildReport && (() => replies.push(buildReport()));
@@ -483,6 +488,12 @@ async function executeJobCommands(
       requireWithinBudget('milliseconds', Math.floor(stopwatch.monotonicMs() - startMs));
     if (run.keyspace.work.charge()) await run.keyspace.work.pause();
     run.isBlind &&= isBlindWrite(step);
+    // A script expires fields at each call. WATCH must return a committed revision, except in EXEC.
+    if (
+      run.keyspace.mayHaveDueFields &&
+      (!step.command.forbiddenInScripts || index < expected.length)
+    )
+      await expireDueFields(run.keyspace, extractKeys(step.command, step.argv));
     const counting = countKeyLookups(step.command, step.argv, run.keyspace);
     if (counting !== undefined) await counting;
     const reply = await executeHandler(step, run);

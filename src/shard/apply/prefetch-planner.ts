@@ -26,6 +26,7 @@ import { getTombstoneId } from './state/working-state.js';
 const keyKindByDueKind = {
   key: KeyKind.value,
   lease: KeyKind.value,
+  fields: KeyKind.value,
   session: KeyKind.session,
   garbage: KeyKind.garbage,
   element: KeyKind.element,

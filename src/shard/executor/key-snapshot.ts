@@ -9,7 +9,7 @@ import { KvError } from '../../errors.js';
 import { instanceRange, type EngineSnapshot } from '../../../storage/index.js';
 import { asBuffer, MiB } from '../../bytes.js';
 import { noKey, slotOf, type Slot } from '../../slots/slot.js';
-import { isExpired } from '../apply/state/stored-values.js';
+import { hasExpiryBy, isExpired } from '../apply/state/stored-values.js';
 import type { Mutation, OptimisticCommit } from '../apply/commands/optimistic-commit.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { decodeValue, type StoredValue } from '../apply/codecs/value-codec.js';
@@ -18,7 +18,7 @@ import type { FoundKey } from '../values/key-source.js';
 import { SnapshotLoader, type SnapshotLoaderOptions } from './snapshot-loader.js';
 import { WriteSetBuilder, type SizeCheck } from './write-set.js';
 import { createSlotHistory } from './slot-history.js';
-import type { ShardTime, TimeScale } from '../base/time-scale.js';
+import type { ShardTime } from '../base/time-scale.js';
 import { decodeCollection, openCollection } from '../values/collections.js';
 import { TransactionKeyspace, type KeyEntry, type SlotHistory } from '../values/keyspace.js';
 import { toMapKey } from '../values/packed.js';
@@ -91,10 +91,10 @@ export class KeySnapshot {
     return { key, stored: undefined, expired: stored };
   }
 
-  /** Returns whether a value that was read, and is not hidden, expires at or before `timeMs`. */
+  /** Returns whether a value that was read and is not hidden, or one of its fields, expires at or before `timeMs`. */
   hasValueDueBy(timeMs: number): boolean {
     const isDue = ({ stored }: SnapshotEntry): boolean =>
-      stored !== undefined && isExpired(stored, timeMs);
+      stored !== undefined && hasExpiryBy(stored, timeMs);
     return this.declared.some(isDue) || this.loaded.some(isDue);
   }
 
@@ -153,10 +153,10 @@ export class KeySnapshot {
     const { source } = this;
     const { history, yieldToLoop, checkLookups } = this.support;
     const reader = source && new ElementReader(source);
-    const { wallMs, scale } = this.now;
+    const { wallMs } = this.now;
     const decode = ({ key, stored, expired }: SnapshotEntry): FoundKey => [
       key,
-      stored && toKeyEntry(stored, reader, scale),
+      stored && toKeyEntry(stored, reader, this.now),
       expired?.revision,
     ];
     this.loaded = [];
@@ -225,10 +225,10 @@ function readWithinLimit(
 export function toKeyEntry(
   stored: StoredValue,
   reader: ElementOpener | undefined,
-  scale: TimeScale,
+  time: ShardTime,
 ): KeyEntry {
   const { type, isExpanded, bytes, revision } = stored;
-  const expiresAtMs = scale.toWallExpiry(stored.expiresAtMs);
+  const expiresAtMs = time.scale.toWallExpiry(stored.expiresAtMs);
   if (type === undefined) {
     const value = asBuffer(bytes);
     return { value, expiresAtMs, revision };
@@ -236,7 +236,7 @@ export function toKeyEntry(
   if (type === 'lease') return { value: Buffer.alloc(0), expiresAtMs, revision, isLease: true };
   if (isExpanded !== true) return { value: decodeCollection(type, bytes), expiresAtMs, revision };
   if (reader === undefined) throw new Error('a collection without a view of its elements');
-  return { value: openCollection(type, bytes, reader), expiresAtMs, revision };
+  return { value: openCollection(type, bytes, reader, time), expiresAtMs, revision };
 }
 
 function valuesTooLargeError(): KvError {

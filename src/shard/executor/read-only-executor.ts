@@ -80,6 +80,7 @@ export class ReadOnlyExecutor {
         await (wasLocked ? lane.wait() : yieldIfManyKeys(lane, keys));
         if (values.expiredAtMs <= logTimeMs) {
           const keyspace = values.createKeyspace(random);
+          keyspace.isReadOnly = true;
           if (keys.length > keysPerTick) {
             await keyspace.load(keys);
             keyspace.beginJob();

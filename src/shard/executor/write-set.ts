@@ -127,13 +127,13 @@ export class WriteSetBuilder {
           value: value.encode(),
           expiresAtMs,
         });
-      } else return this.addExpanded(writeSet, key, value, expiresAtMs);
+      } else return this.addExpanded({ writeSet, scale }, key, value, expiresAtMs);
     }
     return undefined;
   }
 
   private async addExpanded(
-    writeSet: Mutation[],
+    { writeSet, scale }: SlotWrites,
     key: Uint8Array,
     collection: Exclude<Value, Buffer>,
     expiresAtMs: number,
@@ -146,17 +146,21 @@ export class WriteSetBuilder {
       if (refusal !== undefined) throw refusal;
     }
     if (type === 'zset') await collection.loadScoreBounds();
+    if (type === 'hash') await collection.prepareCommit(scale);
     const collectionId = collection.stored?.collectionId ?? createCollectionId(keyspace);
     const value = encodeMetadata(collectionId, collection, level);
     this.add(writeSet, { kind: 'store', key, type, value, expiresAtMs, isExpanded: true });
     if (keyspace.work.charge()) await keyspace.work.pause();
-    await keyspace.work.forEach(collection.elementChanges(), ({ id, content }) => {
-      const key = Buffer.concat([collectionId, id]);
-      this.add(
-        writeSet,
-        content === undefined ? { kind: 'take', key } : { kind: 'put', key, type, content },
-      );
-    });
+    await keyspace.work.forEach(
+      collection.elementChanges(),
+      ({ id, content, type = collection.type }) => {
+        const key = Buffer.concat([collectionId, id]);
+        this.add(
+          writeSet,
+          content === undefined ? { kind: 'take', key } : { kind: 'put', key, type, content },
+        );
+      },
+    );
   }
 
   private add(writeSet: Mutation[], mutation: Mutation, keptBytes?: number): void {
@@ -182,7 +186,8 @@ function buildRemoval(key: Uint8Array, isTransient: boolean): readonly Mutation[
   return [{ kind: 'store', key, type: undefined, value: noBytes, expiresAtMs: 0 }, removal];
 }
 
-function fitsOneRecord({ stored, size, byteLength }: CollectionValue): boolean {
+function fitsOneRecord({ stored, size, byteLength, expiringCount = 0 }: CollectionValue): boolean {
+  if (expiringCount > 0) return false;
   return stored === undefined && size <= packedLengthMax && byteLength <= packedBytesMax;
 }
 

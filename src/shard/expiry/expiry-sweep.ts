@@ -10,16 +10,17 @@
 import type { Group, ProposeOutcome } from '../../group/group.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import { keyspaceCounts } from '../../observe/keyspace-counts.js';
-import type { Log } from '../../observe/log.js';
 import { timeSlice, type Pause } from '../../observe/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import { encodeExpire, type DueRecord } from '../apply/codecs/command-codec.js';
 import type { CommandResult } from '../apply/command.js';
-import { readEarliestExpiries } from '../apply/state/expiry-index.js';
+import { buildKeyExpiry, readEarliestExpiries } from '../apply/state/expiry-index.js';
 import { GarbageCollector } from './garbage-collector.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { isInPinTransfer, isServing } from '../migration/slot-state.js';
 import type { SlotTurns } from '../locks/slot-turns.js';
+import { decodeValue } from '../apply/codecs/value-codec.js';
+import { FieldSweep, type FieldSweepOptions } from './field-sweep.js';
 
 /** These rejections are normal during a leader change or a shutdown, so they are not logged. */
 const routineRejections: ReadonlySet<string> = new Set([
@@ -56,12 +57,11 @@ const entriesPerReadMax = 2000;
 const laterSessionsMax = 16;
 const timeSliceMsMax = 50;
 
-export interface ExpirySweepOptions {
+export interface ExpirySweepOptions extends FieldSweepOptions {
   readonly group: Pick<Group<CommandResult>, 'isLeader' | 'propose'>;
   readonly machine: ShardMachine;
   readonly turns: SlotTurns;
   readonly clock: Clock;
-  readonly log: Log;
   /** Returns the leader's current log time. */
   readonly nowMs: () => number;
   /** Proposes the shard's initial slots. Each sweep calls this until the shard is initialized. */
@@ -125,6 +125,7 @@ export class ExpirySweep {
   /** The reason why the last proposal was rejected, kept to avoid logging it repeatedly. */
   private lastRejection = '';
   private readonly garbageCollector: GarbageCollector;
+  private readonly fieldSweep: FieldSweep;
   /** The slots whose expired records wait until a round has ended. */
   private readonly waitingSlots = new Set<Slot>();
   private closed = false;
@@ -132,6 +133,9 @@ export class ExpirySweep {
   constructor(options: ExpirySweepOptions) {
     this.options = options;
     this.garbageCollector = new GarbageCollector(options.machine);
+    this.fieldSweep = new FieldSweep(options, () => {
+      this.scheduleSweepWithin(0);
+    });
     options.machine.dueTimes.onEarlierTime = (sweepAtMs) => {
       if (this.leading)
         this.scheduleSweepWithin(Math.max(sweepIntervalMs, sweepAtMs - options.nowMs()));
@@ -179,7 +183,7 @@ export class ExpirySweep {
     const logTimeMs = nowMs();
     const slots = machine.dueTimes
       .listSlotsDueBy(logTimeMs)
-      .filter((slot) => !this.waitingSlots.has(slot));
+      .filter((slot) => !this.waitingSlots.has(slot) && !this.fieldSweep.isBusy(slot));
     if (!group.isLeader || slots.length === 0) {
       this.oldestDueMs = Number.POSITIVE_INFINITY;
       this.scheduleNext();
@@ -321,7 +325,10 @@ export class ExpirySweep {
         return;
       }
       if (each.dueMs > logTimeMs) machine.dueTimes.add(slot, each);
-      else if (each.kind !== 'garbage') batch.add(each);
+      else if (each.kind === 'fields') {
+        if (!(await this.sweepFields(each, batch, logTimeMs))) return;
+        await pause();
+      } else if (each.kind !== 'garbage') batch.add(each);
       else {
         // A deleted collection may need many batches.
         machine.dueTimes.lowerTo(slot, each.dueMs);
@@ -333,6 +340,28 @@ export class ExpirySweep {
         await pause();
       }
     }
+  }
+
+  /** Starts the expiry of a hash's due fields. Returns false if its slot can take no further hash. */
+  private async sweepFields(
+    due: DueRecord,
+    batch: ExpiryBatch,
+    logTimeMs: number,
+  ): Promise<boolean> {
+    const { machine } = this.options;
+    const slot = due.slot as Slot;
+    // The job may fail, so the next sweep must read this entry again.
+    machine.dueTimes.lowerTo(slot, due.dueMs);
+    const valueKey = machine.valueKey(slot, due.key, machine.live.slotState(slot));
+    const [stored] = await machine.engine.getMany([valueKey]);
+    const keyExpiry = stored && buildKeyExpiry(due.key, decodeValue(stored));
+    if (keyExpiry === undefined || keyExpiry.dueMs > logTimeMs) {
+      batch.lengthLeft--;
+      return this.fieldSweep.start(slot, due.key);
+    }
+    // No job sees an expired key, and its own entry may be too far back in the index for this sweep.
+    batch.add({ slot, ...keyExpiry });
+    return true;
   }
 
   private logRejection(outcome: ProposeOutcome<CommandResult>): void {

@@ -35,3 +35,17 @@ export function decodeType(code: number): CollectionType | undefined {
   if (type === undefined) throw new RangeError(`value of type ${code}: use a newer program`);
   return type;
 }
+
+/** An element has the type of its collection, unless it is a hash field with an expiry. */
+export type ElementType = StoredType | 'expiringField';
+const expiringFieldCode = 10;
+
+export function encodeElementType(type: ElementType): number {
+  return type === 'expiringField' ? expiringFieldCode : encodeType(type);
+}
+
+export function decodeElementType(code: number): ElementType {
+  const type = code === expiringFieldCode ? 'expiringField' : decodeStoredType(code);
+  if (type === undefined) throw new RangeError('an element of a string');
+  return type;
+}

@@ -4,7 +4,7 @@
  * job's changes in memory and reads other elements on demand.
  */
 import { KvError } from '../../errors.js';
-import type { CollectionType } from './collection-type.js';
+import type { CollectionType, ElementType } from './collection-type.js';
 import type { ElementId, StoredElements } from './stored-elements.js';
 import type { WorkMeter } from './work-meter.js';
 
@@ -22,6 +22,12 @@ export interface CollectionValue {
   readonly first: number;
   /** The number of elements that a hash, set or sorted set has lost under its collection id. */
   readonly removedCount?: number;
+  /** The number of a hash's fields that have an expiry. */
+  readonly expiringCount?: number;
+  /** The number of a hash's expired fields that are still stored. `size` omits them. */
+  readonly expiredCount?: number;
+  /** Encodes what a hash with expiring fields adds to the metadata. */
+  encodeExpirySummary?(): Uint8Array;
   /** Returns the bounds of the score index. Only sorted sets implement this. */
   findScoreBounds?(): ScoreBounds | undefined;
   /** Encodes what a stream adds to the metadata. Only streams implement this. */
@@ -47,6 +53,8 @@ export function writeSetTooLargeError(
 
 export interface ElementChange {
   readonly id: ElementId;
+  /** Set if the element's type differs from that of its collection. */
+  readonly type?: ElementType;
   /** The new content, or undefined if the element was removed. */
   readonly content: Buffer | undefined;
 }

@@ -3,7 +3,8 @@
  * collections (one record per element).
  *
  *   metadata     = collection id, element count u64, element bytes u64,
- *                  first sequence number (lists) or removed elements u64, [score bounds or stream head]
+ *                  first sequence number (lists) or removed elements u64,
+ *                  [score bounds, stream head, or expiry summary (field-expiry/field-codec.ts)]
  *   score bounds = length of the first id u8, first id, last id (see stored-scores.ts)
  *
  * Score bounds are written from cluster level 5 on. An older sorted set gains them on its next
@@ -12,8 +13,9 @@
 import { asBuffer } from '../../bytes.js';
 import { hasFeature } from '../../config/level.js';
 import type { ScoreBounds } from './collection-value.js';
-import { collectionIdBytes } from './element-codec.js';
-import { HashValue } from './hash-value.js';
+import { collectionIdBytes, metadataBytes } from './element-codec.js';
+import { readExpirySummary } from './field-expiry/field-codec.js';
+import { HashValue, type FieldTime } from './hash-value.js';
 import { ListValue } from './list-value.js';
 import { SetValue } from './set-value.js';
 import { SortedSetValue } from './sorted-set-value.js';
@@ -21,8 +23,6 @@ import type { ElementOpener } from './stored-elements.js';
 import { StreamValue } from './stream/stream-value.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
 import { nonYieldingMeter } from './work-meter.js';
-
-const metadataBytes = collectionIdBytes + 24;
 
 const classByType = {
   hash: HashValue,
@@ -52,13 +52,17 @@ export function openCollection(
   type: CollectionType,
   bytes: Uint8Array,
   reader: ElementOpener,
+  time: FieldTime,
 ): Collection {
   const metadata = asBuffer(bytes);
   const [size, byteLength, firstOrRemoved = 0] = [0, 8, 16].map((at) =>
     Number(metadata.readBigUInt64BE(collectionIdBytes + at)),
   );
-  const elements = reader.openElements(metadata.subarray(0, collectionIdBytes));
-  return classByType[type].open({
+  const summary = readExpirySummary({ type, isExpanded: true, bytes });
+  // A hash with expiries reads whole records, because their type tells which fields have one.
+  const decodeContent = summary && asBuffer;
+  const elements = reader.openElements(metadata.subarray(0, collectionIdBytes), decodeContent);
+  const decoded = {
     elements,
     size: size ?? 0,
     byteLength: byteLength ?? 0,
@@ -69,7 +73,10 @@ export function openCollection(
         ? decodeScoreBounds(metadata.subarray(metadataBytes))
         : undefined,
     streamHead: type === 'stream' ? readStreamHead(metadata) : undefined,
-  });
+  };
+  return summary === undefined
+    ? classByType[type].open(decoded)
+    : HashValue.openWithExpiries(decoded, summary, time);
 }
 
 /** Returns the part of a stream's metadata that stream-codec.ts decodes. */
@@ -88,7 +95,7 @@ export async function copyCollection(value: Collection): Promise<Collection> {
   switch (value.type) {
     case 'hash': {
       const hash = newCollection('hash', value.work);
-      for (const [name, content] of await value.entries()) await hash.set(name, content);
+      for (const field of await value.entries()) await hash.set(...field);
       return hash;
     }
     case 'set': {
@@ -133,10 +140,12 @@ export function encodeMetadata(
 ): Buffer {
   const metadata = Buffer.alloc(metadataBytes);
   metadata.set(collectionId);
-  const { size, byteLength, first, removedCount } = collection;
-  for (const [n, number] of [size, byteLength, removedCount ?? first].entries())
+  const { size, byteLength, first, removedCount, expiredCount = 0 } = collection;
+  for (const [n, number] of [size + expiredCount, byteLength, removedCount ?? first].entries())
     metadata.writeBigUInt64BE(BigInt(number), collectionIdBytes + 8 * n);
   if (collection.encodeStreamHead) return Buffer.concat([metadata, collection.encodeStreamHead()]);
+  if (collection.encodeExpirySummary)
+    return Buffer.concat([metadata, collection.encodeExpirySummary()]);
   const edges = hasFeature(level, 'scoreBounds') ? collection.findScoreBounds?.() : undefined;
   return edges
     ? Buffer.concat([metadata, Buffer.of(edges.first.length), edges.first, edges.last])

@@ -7,21 +7,24 @@
  *   element     = version u8, type u8 (collection-type.ts), change number u64, content
  *   element key = collection id, then for a list: sequence number (7 bytes);
  *                 for other types: hash of the name u32, name. For streams, see stream/stream-codec.ts
- *   content     = hash or list: the value; sorted set: score f64; set: empty
+ *   content     = hash or list: the value; sorted set: score f64; set: empty;
+ *                 hash field with an expiry: see field-expiry/field-codec.ts
  *   score index = key: collection id, sortable score (8 bytes), member; the value is empty.
  *                 Each replica derives this index from the elements.
  *   garbage     = version u8, change number u64, due u64; key: id of a deleted collection
  */
 import { asBuffer } from '../../bytes.js';
-import { encodeType, decodeStoredType, type StoredType } from './collection-type.js';
+import { encodeElementType, decodeElementType, type ElementType } from './collection-type.js';
 
 export const collectionIdBytes = 12;
+/** The size of the metadata that all expanded collections have (see collections.ts). */
+export const metadataBytes = collectionIdBytes + 24;
 const formatVersion = 1;
 const headerBytes = 10;
 const hashBytes = 4;
 
 export interface StoredElement {
-  readonly type: StoredType;
+  readonly type: ElementType;
   /** The number of the slot change that wrote this element (rule D20). */
   readonly change: number;
   readonly content: Uint8Array;
@@ -37,7 +40,7 @@ export interface GarbageMarker {
 export function encodeElement({ type, change, content }: StoredElement): Uint8Array {
   const bytes = Buffer.allocUnsafe(headerBytes + content.byteLength);
   bytes[0] = formatVersion;
-  bytes[1] = encodeType(type);
+  bytes[1] = encodeElementType(type);
   bytes.writeBigUInt64BE(BigInt(change), 2);
   bytes.set(content, headerBytes);
   return bytes;
@@ -46,8 +49,7 @@ export function encodeElement({ type, change, content }: StoredElement): Uint8Ar
 /** Decodes an element whose content aliases `stored`. Throws RangeError if corrupt or too new. */
 export function decodeElement(stored: Uint8Array): StoredElement {
   const bytes = checkRecordHeader(stored, headerBytes, 'element');
-  const type = decodeStoredType(bytes[1] ?? 0);
-  if (type === undefined) throw new RangeError('an element of a string');
+  const type = decodeElementType(bytes[1] ?? 0);
   return { type, change: Number(bytes.readBigUInt64BE(2)), content: bytes.subarray(headerBytes) };
 }
 
@@ -82,15 +84,15 @@ function checkRecordHeader(stored: Uint8Array, bytesMin: number, recordName: str
   return bytes;
 }
 
-/** Returns the score index key of a sorted set element, or undefined for other types. */
+/** Returns the score index key of a sorted set member or an expiring field, or undefined for other types. */
 export function encodeScoreKey(
   key: Uint8Array,
   { type, content }: Pick<StoredElement, 'type' | 'content'>,
 ): Uint8Array | undefined {
-  if (type !== 'zset') return undefined;
+  if (type !== 'zset' && type !== 'expiringField') return undefined;
   return Buffer.concat([
     key.subarray(0, collectionIdBytes),
-    encodeSortableScore(Buffer.from(content).readDoubleBE()),
+    encodeSortableScore(asBuffer(content).readDoubleBE()),
     key.subarray(collectionIdBytes + hashBytes),
   ]);
 }

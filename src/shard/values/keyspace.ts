@@ -9,6 +9,7 @@ import { databaseCount, getDatabasePrefix, toStoredKey } from '../../slots/datab
 import { noKey } from '../../slots/slot.js';
 import type { Awaitable } from './awaitable.js';
 import { newCollection } from './collections.js';
+import { HashValue } from './hash-value.js';
 import {
   OutsideSlotError,
   SlotNeededError,
@@ -149,6 +150,10 @@ export class TransactionKeyspace {
   database = 0;
   /** Whether a job has listed keys. No read set can validate that, so the slot must be locked. */
   hasScanned = false;
+  /** Whether the current job runs without a commit, and so must not change anything. */
+  isReadOnly = false;
+  /** Whether a hash had due fields when it was loaded (see field-expiry/expire-fields.ts). */
+  mayHaveDueFields = false;
   /**
    * Set only if the keys may lie in several slots (see round-keyspace.ts). It must then be called
    * before each command with the command's first key, and sets `nowMs` for that command.
@@ -189,6 +194,7 @@ export class TransactionKeyspace {
   protected addKey([key, entry, expiredRevision = 0]: FoundKey): void {
     const changesBefore = entry === undefined ? 0 : getChangeCount(entry.value);
     if (entry !== undefined && !Buffer.isBuffer(entry.value)) entry.value.work = this.work;
+    this.mayHaveDueFields ||= entry?.value instanceof HashValue && entry.value.hasDueFields;
     this.hasLeases ||= entry?.isLease === true;
     this.keyStates.set(toMapKey(key), {
       key,
@@ -324,6 +330,13 @@ export class TransactionKeyspace {
       if (value !== undefined && getChangeCount(value) > changes && test(value)) values.push(value);
     }
     return values;
+  }
+
+  /** Returns whether a key that the current job has accessed holds a value that passes the test. */
+  hasTouchedValue(test: (value: Value) => boolean): boolean {
+    return this.touchedByJob.some(
+      ({ state: { entry } }) => entry !== undefined && test(entry.value),
+    );
   }
 
   /** Returns the value of a stored key, without counting that as an access of the current job. */

@@ -27,6 +27,10 @@ import { bytesPerUnit, nonYieldingMeter, cheapStepUnits } from './work-meter.js'
 export interface NamedElement {
   readonly name: Buffer;
   readonly content: Buffer;
+  /** The expiry of a hash field in Unix ms. If it is absent or 0, the field has none. */
+  readonly expiresAtMs?: number;
+  /** True for a hash field that has expired, but is still stored. Only `find` returns such a field. */
+  readonly isExpired?: boolean;
 }
 
 export interface ElementScan {
@@ -61,6 +65,8 @@ export abstract class NamedElements {
   work = nonYieldingMeter;
   size = 0;
   byteLength = 0;
+  /** The number of stored hash fields that have expired. `byteLength` counts them, but `size` does not. */
+  expiredCount = 0;
   /** The element records in the engine, or undefined if all elements are in memory. */
   stored: StoredElements | undefined;
   /** The number of elements that were ever removed from `stored`. */
@@ -82,6 +88,19 @@ export abstract class NamedElements {
   /** Returns the size of an element in the packed encoding. */
   protected abstract measureElement(element: NamedElement): number;
 
+  protected decodeStored(name: Buffer, content: Buffer): NamedElement {
+    return { name, content };
+  }
+
+  protected encodeChange(id: ElementId, { content }: NamedElement): ElementChange {
+    return { id, content };
+  }
+
+  protected findVisible(name: Buffer): NamedElement | undefined {
+    const element = this.find(name);
+    return element?.isExpired === true ? undefined : element;
+  }
+
   protected find(name: Buffer): NamedElement | undefined {
     const key = toMapKey(name);
     const cached = this.inMemoryElements.get(key);
@@ -90,7 +109,7 @@ export abstract class NamedElements {
     if (this.lastRead?.key !== key)
       this.lastRead = { key, content: this.stored.get(nameToElementId(name)) };
     const { content } = this.lastRead;
-    return content && { name, content };
+    return content && this.decodeStored(name, content);
   }
 
   /** Returns whether the in-memory state overrides the stored record for this name. */
@@ -132,7 +151,7 @@ export abstract class NamedElements {
   /** Removes an element and returns whether it existed. */
   async delete(name: Buffer): Promise<boolean> {
     await this.prepareFind(name);
-    const old = this.find(name);
+    const old = this.findVisible(name);
     if (old !== undefined) this.remove(old);
     return old !== undefined;
   }
@@ -166,7 +185,7 @@ export abstract class NamedElements {
     return [...this.inMemoryElements.values()].filter((element) => element !== undefined);
   }
 
-  private listInMemory(): Awaitable<NamedElement[]> {
+  protected listInMemory(): Awaitable<NamedElement[]> {
     const elements: NamedElement[] = [];
     const listing = this.work.forEach(
       this.inMemoryElements.values(),
@@ -182,11 +201,30 @@ export abstract class NamedElements {
 
   private async readAll(stored: StoredElements): Promise<readonly NamedElement[]> {
     const elements = await this.listInMemory();
+    if (this.expiredCount > 0) return this.addVisible(stored, elements);
     const storedBytes = elements.length === 0 ? this.byteLength : 0;
     stored.requireRoom(storedBytes + (this.size - elements.length) * entryOverheadBytes);
     for await (const page of iteratePages(stored, {}, pageLength))
       for (const element of this.filterUnchanged(page)) elements.push(element);
     return elements;
+  }
+
+  /** Appends the stored elements. Expired fields do not count against the job's read limit. */
+  private async addVisible(
+    stored: StoredElements,
+    elements: NamedElement[],
+  ): Promise<readonly NamedElement[]> {
+    for await (const page of iteratePages(skim(stored), {}, pageLength)) {
+      for (const element of this.filterUnchanged(page)) elements.push(this.retain(stored, element));
+      if (elements.length === this.size) break;
+    }
+    return elements;
+  }
+
+  /** Charges an element of a skimmed page, and copies it so that it does not keep the page in memory. */
+  private retain(stored: StoredElements, element: NamedElement): NamedElement {
+    stored.chargeRetained(this.measureElement(element), 1);
+    return { ...element, name: Buffer.from(element.name), content: Buffer.from(element.content) };
   }
 
   /** Returns a lower bound on the engine reads that a lookup of `count` different elements needs. */
@@ -196,6 +234,7 @@ export abstract class NamedElements {
 
   /** Whether the collection is small, and has lost enough elements to be worth a `rewrite`. */
   get isSparse(): boolean {
+    if (this.expiredCount > 0) return false;
     const { size, byteLength, removedCount } = this;
     const isSmall = size > 0 && size <= rewrittenLengthMax && byteLength <= rewrittenBytesMax;
     return isSmall && removedCount >= Math.max(removalsMin, removalsPerElementMin * size);
@@ -234,10 +273,7 @@ export abstract class NamedElements {
       return this.inMemoryElements.get(own.at(Math.floor(position)) ?? '');
     const rest = (position - own.size) / (this.size - own.size);
     const picked = await this.pickStored(this.stored, rest * hashSpaceSize);
-    if (picked === undefined) return undefined;
-    this.stored.chargeRetained(this.measureElement(picked), 1);
-    // The element is copied, so that it does not keep its whole page in memory.
-    return { name: Buffer.from(picked.name), content: Buffer.from(picked.content) };
+    return picked && this.retain(this.stored, picked);
   }
 
   private async indexNames(): Promise<IndexedSet> {
@@ -290,14 +326,16 @@ export abstract class NamedElements {
   }
 
   *elementChanges(): Generator<ElementChange> {
-    for (const [key, element] of this.inMemoryElements)
-      yield { id: nameToElementId(Buffer.from(key, 'latin1')), content: element?.content };
+    for (const [key, element] of this.inMemoryElements) {
+      const id = nameToElementId(Buffer.from(key, 'latin1'));
+      yield element === undefined ? { id, content: undefined } : this.encodeChange(id, element);
+    }
   }
 
   private filterUnchanged(page: readonly StoredElement[]): readonly NamedElement[] {
     return page
-      .map(({ id, content }) => ({ name: elementIdToName(id), content }))
-      .filter(({ name }) => !this.hasChanged(name));
+      .map(({ id, content }) => this.decodeStored(elementIdToName(id), content))
+      .filter(({ name, isExpired }) => isExpired !== true && !this.hasChanged(name));
   }
 }
 
@@ -365,6 +403,6 @@ export function elementIdToName(id: ElementId): Buffer {
   return id.subarray(hashBytes);
 }
 
-function successorId(id: ElementId): ElementId {
+export function successorId(id: ElementId): ElementId {
   return Buffer.concat([id, Buffer.of(0)]);
 }

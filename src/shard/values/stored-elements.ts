@@ -103,9 +103,12 @@ export class ElementBudget extends WorkMeter {
   }
 }
 
+/** Extracts from an element record what reads return as its content. */
+export type ContentDecoder = (record: Uint8Array) => Uint8Array;
+
 /** Opens the expanded collections of one slot. */
 export interface ElementOpener {
-  openElements(collectionId: Buffer): StoredElements;
+  openElements(collectionId: Buffer, decodeContent?: ContentDecoder): StoredElements;
 }
 
 /** Reads elements from a snapshot of this node's engine. */
@@ -117,8 +120,8 @@ export class ElementReader extends ElementBudget implements ElementOpener {
     this.source = source;
   }
 
-  openElements(collectionId: Buffer): StoredElements {
-    return new EngineElements(this, collectionId);
+  openElements(collectionId: Buffer, decodeContent = decodeElementContent): StoredElements {
+    return new EngineElements(this, collectionId, decodeContent);
   }
 
   /** Yields to the event loop if that is due, and prefetches the page on a slow disk. */
@@ -190,10 +193,12 @@ export interface StoredElements {
 class EngineElements implements StoredElements {
   readonly collectionId: Buffer;
   private readonly reader: ElementReader;
+  private readonly decodeContent: ContentDecoder;
   /** The page that `prepareScorePage` has read, because `readScorePage` cannot yield. */
   private prepared: { range: ElementRange; elements: readonly StoredElement[] } | undefined;
 
-  constructor(reader: ElementReader, collectionId: Buffer) {
+  constructor(reader: ElementReader, collectionId: Buffer, decodeContent: ContentDecoder) {
+    this.decodeContent = decodeContent;
     this.reader = reader;
     this.collectionId = collectionId;
   }
@@ -212,7 +217,7 @@ class EngineElements implements StoredElements {
   get(id: ElementId): Buffer | undefined {
     const stored = this.reader.source.view.get(this.toElementKey(id));
     this.reader.chargeRead(1, stored?.byteLength ?? 0);
-    return stored && asBuffer(decodeElementContent(stored));
+    return stored && asBuffer(this.decodeContent(stored));
   }
 
   async page(range: ElementRange): Promise<readonly StoredElement[]> {
@@ -294,7 +299,7 @@ class EngineElements implements StoredElements {
       // An omitted key is charged too, so that the limit does not depend on how the page was read.
       bytes += (key.byteLength || page.start.byteLength) + value.byteLength;
       const id = key.length === 0 ? noBytes : extractElementId(key, keyPrefix);
-      const content = kind === KeyKind.score ? noBytes : asBuffer(decodeElementContent(value));
+      const content = kind === KeyKind.score ? noBytes : asBuffer(this.decodeContent(value));
       return { id: asBuffer(id), content };
     });
     if (isRetained) this.reader.chargeRead(found.length, bytes);

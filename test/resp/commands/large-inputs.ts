@@ -22,6 +22,11 @@ export const largeInputs = split(`
   pfadd to {#}; pfcount {k#}; pfmerge to {k#}
   hset to {# v}; hmset hash {# w}; hmget hash {#}; hmget absent {#}; hdel hash {#}; hkeys hash
   hvals hash; hgetall hash; hrandfield hash SIZE WITHVALUES; hscan hash 0 COUNT SIZE MATCH *1*
+  hexpire hash 9 FIELDS SIZE {#}; hpexpire expiring 9 LT FIELDS SIZE {#}; hexpireat hash 1 FIELDS SIZE {#}
+  hpexpireat absent 1 FIELDS SIZE {#}; httl expiring FIELDS SIZE {#}; hpttl hash FIELDS SIZE {#}
+  hexpiretime expiring FIELDS SIZE {#}; hpexpiretime absent FIELDS SIZE {#}; hgetdel hash FIELDS SIZE {#}
+  hpersist expiring FIELDS SIZE {#}; hgetex hash EX 9 FIELDS SIZE {#}; hsetex to FNX EX 0 FIELDS SIZE {# v}
+  restore to 0 DUMP:expiring
   lpush to {#}; rpush to {#}; lpushx list {#}; rpushx list {#}; lpop list SIZE; rpop list HALF
   lrange list 0 -1; lpos list x; linsert list BEFORE HALF x; lrem list 0 HALF; ltrim list HALF -1
   lmpop 1 list LEFT COUNT SIZE; blmpop 0 SIZE {k#} LEFT; blpop {k#} 0; brpop {k#} 0
@@ -53,6 +58,7 @@ const streamRecipe = 'xadd KEY # f v';
 const recipes: Readonly<Record<string, string>> = {
   list: 'rpush KEY {#}',
   hash: 'hset KEY {# v}',
+  expiring: 'hsetex KEY EX 9 FIELDS SIZE {# v}',
   set: 'sadd KEY {#}',
   zset: 'zadd KEY {0.# #}',
   geo: 'geoadd KEY {1.# 2.# #}',

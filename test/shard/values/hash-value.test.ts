@@ -12,7 +12,7 @@ const bytesOf = (text: string): Buffer => Buffer.from(text, 'latin1');
 const textOf = (bytes: Buffer): string => bytes.toString('latin1');
 
 const fieldsOf = async (hash: HashValue): Promise<unknown> =>
-  (await hash.entries()).map((field) => field.map(textOf));
+  (await hash.entries()).map(([name, value]) => [name, value].map(textOf));
 
 async function scanned(hash: HashValue): Promise<unknown> {
   const found: unknown[] = [];

@@ -7,13 +7,21 @@ import { newCollection } from '../../../shard/values/collections.js';
 import { PackedReader, PackedWriter } from '../../../shard/values/packed.js';
 import type { Collection, CollectionType } from '../../../shard/values/value.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
+import { fieldExpiryMsMax } from '../../../shard/values/hash-value.js';
+
+/** The type name in the payload of a hash with expiring fields. Each value is then followed by its expiry. */
+export const expiringHashType = 'expiring-hash';
 
 /** Rejects with KvError if the collection is too large to read. */
 export async function packCollection(value: Collection): Promise<Buffer> {
   const { work } = value;
   switch (value.type) {
     case 'hash':
-      return packItems(await value.entries(), (field) => field, work);
+      return packItems(
+        await value.entries(),
+        (field) => (value.expiringCount > 0 ? field : field.slice(0, 2)),
+        work,
+      );
     case 'set':
       return packItems(await value.members(), (member) => [member], work);
     case 'list':
@@ -49,17 +57,23 @@ async function packItems<T>(
 
 /** Rejects with RangeError if the bytes are malformed, and with KvError if no job could store them. */
 export async function unpackCollection(
-  type: CollectionType,
+  type: CollectionType | typeof expiringHashType,
   bytes: Buffer,
   work: WorkMeter,
 ): Promise<Collection> {
-  const value = newCollection(type, work);
+  const hasExpiries = type === expiringHashType;
+  const value = newCollection(hasExpiries ? 'hash' : type, work);
   if (value.type === 'stream') {
     await work.forEach(value.unpack(bytes), (size) => requireWithinBudget('records', size));
     return value;
   }
   for (const reader = new PackedReader(bytes); !reader.isDone;) {
-    if (value.type === 'hash') await value.set(reader.readElement(), reader.readElement());
+    if (value.type === 'hash')
+      await value.set(
+        reader.readElement(),
+        reader.readElement(),
+        hasExpiries ? readFieldExpiry(reader) : 0,
+      );
     else if (value.type === 'set') await value.add(reader.readElement());
     else if (value.type === 'list') await value.splice(value.size, 0, [reader.readElement()]);
     else {
@@ -70,4 +84,10 @@ export async function unpackCollection(
     requireWithinBudget('records', value.size);
   }
   return value;
+}
+
+function readFieldExpiry(reader: PackedReader): number {
+  const ms = reader.readScore();
+  if (Number.isInteger(ms) && ms >= 0 && ms <= fieldExpiryMsMax) return ms;
+  throw new RangeError(`a field expires at ${ms}`);
 }

@@ -14,7 +14,8 @@ import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/argume
 import { bulk, nil, ok, type Reply } from '../../protocol/reply.js';
 import { isValidStream } from '../stream/support.js';
 import { createCommandBuilder } from '../support/command-builder.js';
-import { packCollection, unpackCollection } from './dump-codec.js';
+import { expiringHashType, packCollection, unpackCollection } from './dump-codec.js';
+import { HashValue } from '../../../shard/values/hash-value.js';
 
 const define = createCommandBuilder('generic');
 
@@ -26,7 +27,9 @@ const redisPayloadError = `${corruptPayloadError}: Quorate cannot read what Redi
 async function encodePayload(value: Value, work: WorkMeter): Promise<Buffer> {
   const content = Buffer.isBuffer(value) ? value : await packCollection(value);
   await work.yieldIfDue(content.length / bytesPerUnit);
-  const body = Buffer.concat([Buffer.from(`${getValueType(value)} `), content]);
+  const hasExpiries = value instanceof HashValue && value.expiringCount > 0;
+  const type = hasExpiries ? expiringHashType : getValueType(value);
+  const body = Buffer.concat([Buffer.from(`${type} `), content]);
   const checksum = Buffer.alloc(checksumBytes);
   checksum.writeUInt32BE(crc32(body));
   return Buffer.concat([body, checksum]);
@@ -52,7 +55,8 @@ async function decodePayload(payload: Buffer, work: WorkMeter): Promise<Value> {
   if (!hasValidChecksum)
     throw new CommandError(isFromRedis(payload) ? redisPayloadError : corruptPayloadError);
   if (type === 'string') return Buffer.from(content);
-  if (type !== 'hash' && type !== 'list' && type !== 'set' && type !== 'zset' && type !== 'stream')
+  const isHash = type === 'hash' || type === expiringHashType;
+  if (!isHash && type !== 'list' && type !== 'set' && type !== 'zset' && type !== 'stream')
     throw new CommandError(corruptPayloadError);
   try {
     // A payload can be forged, so it must equal the dump of the collection that it describes.
@@ -80,6 +84,9 @@ async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): 
   if (!optionNames.has('REPLACE') && keyspace.get(key) !== undefined)
     throw new CommandError('BUSYKEY Target key name already exists.');
   const value = await decodePayload(payload, keyspace.work);
+  if (value instanceof HashValue && value.expiringCount > 0)
+    for (const [name, , expiresAtMs] of await value.entries())
+      if (expiresAtMs > 0 && expiresAtMs <= keyspace.nowMs) await value.delete(name);
   const existed = keyspace.delete(key);
   keyspace.set(key, value);
   if (ttlMs > 0)

@@ -5,21 +5,10 @@ import { CommandError, type SlotCommand, type SlotHandler } from '../../command.
 import { toUpperCase } from '../../protocol/arguments.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
-import { parseExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
+import { expireConditions, parseExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
 import { changeExpiry } from '../support/key-changes.js';
 
 const define = createCommandBuilder('generic');
-
-/**
- * For each option of EXPIRE, decides whether the new expiry time applies. `old` is 0 if the key has
- * no expiry.
- */
-const expireConditions: Readonly<Record<string, (expiresAtMs: number, old: number) => boolean>> = {
-  NX: (_, old) => old === 0,
-  XX: (_, old) => old !== 0,
-  GT: (expiresAtMs, old) => old !== 0 && expiresAtMs > old,
-  LT: (expiresAtMs, old) => old === 0 || expiresAtMs < old,
-};
 
 function parseConditions(args: readonly Buffer[]): readonly string[] {
   const conditionNames = args.map(toUpperCase);

@@ -48,8 +48,11 @@ async function findRedisEncoding(value: Value): Promise<string> {
     case 'hash': {
       const isSmall =
         value.size <= hashSizeMax &&
-        (await value.entries()).every((field) => field.every(fitsInListpack));
-      return isSmall ? 'listpack' : 'hashtable';
+        (await value.entries()).every(
+          (field) => fitsInListpack(field[0]) && fitsInListpack(field[1]),
+        );
+      if (!isSmall) return 'hashtable';
+      return value.expiringCount > 0 ? 'listpackex' : 'listpack';
     }
     case 'set': {
       const isSmall = value.size <= setSizeMax && (await value.members()).every(isInteger);

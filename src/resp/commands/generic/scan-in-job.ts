@@ -96,7 +96,7 @@ export const scanInJob: SlotHandler = async ([cursorArg = noBytes, ...options], 
   requireListing('scan', keyspace, job);
   const cursor = cursorArg.toString('latin1');
   if (!/^\d{1,20}$/.test(cursor)) throw new CommandError('ERR invalid cursor');
-  const { glob, count, type } = parseScanOptions(options, true);
+  const { glob, count, type } = parseScanOptions(options, 'keys');
   const range = { prefix: glob.prefix, lengthMax: Math.min(count, keysPerPage) };
   const page = await keyspace.scan({
     ...range,

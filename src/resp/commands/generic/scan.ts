@@ -39,7 +39,7 @@ async function scan(args: readonly Buffer[], context: CommandContext): Promise<R
   const [cursorArg = noBytes, ...options] = args;
   const text = Buffer.from(cursorArg).toString('latin1');
   const number = /^\d{1,16}$/.test(text) ? Number(text) : -1;
-  const { glob, count, type } = parseScanOptions(options, true);
+  const { glob, count, type } = parseScanOptions(options, 'keys');
   const { scanCursors } = context;
   const { prefix } = glob;
   const { database } = context.client;
@@ -167,7 +167,7 @@ function findScanPrefixes(
   database: number,
 ): readonly Uint8Array[] {
   try {
-    return [toStoredKey(database, parseScanOptions(options, true).glob.prefix)];
+    return [toStoredKey(database, parseScanOptions(options, 'keys').glob.prefix)];
   } catch (cause) {
     // With invalid options, SCAN fails with this same error and reveals no keys, so no prefix needs
     // a permission check.

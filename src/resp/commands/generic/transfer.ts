@@ -72,7 +72,8 @@ function loadElements(value: Collection): Promise<Collection> {
   // A stream's `size` includes trimmed entries that await garbage collection. They are not copied, so
   // its length counts instead.
   requireWithinBudget('records', value.type === 'stream' ? value.head.length : value.size);
-  if (value.type !== 'stream') requireWithinBudget('bytes', value.byteLength);
+  if (value.type !== 'stream')
+    requireWithinBudget('bytes', value.type === 'hash' ? value.visibleBytes : value.byteLength);
   return copyCollection(value);
 }
 

@@ -19,13 +19,13 @@ export function createElementScanHandler(
     const collection = keyspace.find(key, type);
     // For a missing key, Redis does not validate the options either.
     if (collection === undefined) return pageReply([], 0);
-    const { glob, count } = parseScanOptions(options, false);
+    const { glob, count, omitsValues } = parseScanOptions(options, type);
     const { elements, next } = await collection.scan(Math.max(0, Number(cursor)), count);
     const { work } = keyspace;
     const items: Reply[] = [];
     await work.forEach(await glob.filter(elements, ({ name }) => name, work), (element) => {
       items.push(bulk(element.name));
-      if (formatContent !== undefined) items.push(bulk(formatContent(element)));
+      if (formatContent !== undefined && !omitsValues) items.push(bulk(formatContent(element)));
     });
     return pageReply(items, next);
   };

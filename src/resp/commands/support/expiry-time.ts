@@ -8,7 +8,20 @@ import { CommandError } from '../../command.js';
  */
 export type ExpiryFormat = 'EX' | 'PX' | 'EXAT' | 'PXAT';
 
-interface ExpiryOptions {
+/**
+ * For each option of EXPIRE, decides whether the new expiry time applies. `old` is 0 if the key has
+ * no expiry.
+ */
+export const expireConditions: Readonly<
+  Record<string, (expiresAtMs: number, old: number) => boolean>
+> = {
+  NX: (_, old) => old === 0,
+  XX: (_, old) => old !== 0,
+  GT: (expiresAtMs, old) => old !== 0 && expiresAtMs > old,
+  LT: (expiresAtMs, old) => old === 0 || expiresAtMs < old,
+};
+
+export interface ExpiryOptions {
   readonly form: ExpiryFormat;
   readonly nowMs: number;
   /** The name of the command, which appears in the error message. */
@@ -35,6 +48,6 @@ export function parsePositiveExpiryTime(arg: Buffer | undefined, options: Expiry
   return parseExpiryTime(arg, options);
 }
 
-function invalidExpiryError(command: string): CommandError {
+export function invalidExpiryError(command: string): CommandError {
   return new CommandError(`ERR invalid expire time in '${command}' command`);
 }

@@ -1,4 +1,4 @@
-/** Parses the MATCH, COUNT and TYPE options of SCAN, HSCAN, SSCAN and ZSCAN. */
+/** Parses the MATCH, COUNT, TYPE and NOVALUES options of SCAN, HSCAN, SSCAN and ZSCAN. */
 import { CommandError } from '../../command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { Glob } from '../../protocol/glob.js';
@@ -15,6 +15,8 @@ export interface ScanOptions {
   readonly count: number;
   /** The TYPE filter in lower case, or undefined to match all types. */
   readonly type: string | undefined;
+  /** True for HSCAN with NOVALUES. */
+  readonly omitsValues: boolean;
 }
 
 export function compileGlob(pattern: Buffer): Glob {
@@ -31,18 +33,34 @@ export function checkPatternLength(pattern: Buffer): void {
     throw new CommandError(`ERR pattern is over the limit of ${patternBytesMax} bytes`);
 }
 
-export function parseScanOptions(args: readonly Buffer[], allowsType: boolean): ScanOptions {
+export function parseScanOptions(
+  args: readonly Buffer[],
+  scanned: 'keys' | 'hash' | 'set' | 'zset',
+): ScanOptions {
   let pattern: Buffer | undefined;
   let [count, type] = [defaultScanCount, undefined as string | undefined];
-  for (let index = 0; index < args.length; index += 2) {
-    const [name, value] = [toUpperCase(args[index]), args[index + 1]];
+  let omitsValues = false;
+  for (let index = 0; index < args.length; index++) {
+    const name = toUpperCase(args[index]);
+    if (name === 'NOVALUES') {
+      if (scanned !== 'hash')
+        throw new CommandError('ERR NOVALUES option can only be used in HSCAN');
+      omitsValues = true;
+      continue;
+    }
+    const value = args[++index];
     if (value === undefined) throw new CommandError(syntaxError);
     if (name === 'MATCH') pattern = value;
-    else if (name === 'TYPE' && allowsType) type = value.toString('latin1').toLowerCase();
+    else if (name === 'TYPE' && scanned === 'keys') type = value.toString('latin1').toLowerCase();
     else if (name === 'COUNT') {
       count = parseIntegerArg(value);
       if (count < 1) throw new CommandError(syntaxError);
     } else throw new CommandError(syntaxError);
   }
-  return { glob: pattern === undefined ? matchAllGlob : compileGlob(pattern), count, type };
+  return {
+    glob: pattern === undefined ? matchAllGlob : compileGlob(pattern),
+    count,
+    type,
+    omitsValues,
+  };
 }

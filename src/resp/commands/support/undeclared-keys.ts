@@ -4,10 +4,11 @@ import { crossSlotError } from '../../../shard/base/shard-errors.js';
 import { OutsideSlotError } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { CommandError, type JobContext } from '../../command.js';
+import { expireDueFields } from '../../../shard/values/field-expiry/expire-fields.js';
 
 /**
- * Calls `keyspace.load`. In a single-slot job, a key of another slot restarts the job in a round if
- * the client may use any keys, and is a CommandError otherwise.
+ * Calls `keyspace.load`, and expires the keys' due hash fields. In a single-slot job, a key of another
+ * slot restarts the job in a round if the client may use any keys, and is a CommandError otherwise.
  */
 export function loadKeys(
   keys: readonly Uint8Array[],
@@ -15,8 +16,10 @@ export function loadKeys(
   job: JobContext | undefined,
 ): Promise<void> | undefined {
   const rethrow = job?.plainPort?.allowsAnyKeys === true ? rethrowForRound : rethrowForClient;
+  const expire = (): Promise<void> | undefined =>
+    keyspace.mayHaveDueFields ? expireDueFields(keyspace, keys) : undefined;
   try {
-    return keyspace.load(keys)?.catch(rethrow);
+    return keyspace.load(keys)?.then(expire, rethrow) ?? expire();
   } catch (cause) {
     return rethrow(cause);
   }

@@ -99,7 +99,14 @@ const logTimeOffset = 2;
 const countOffset = logTimeOffset + 8;
 
 /** Stored codes of the kinds of records that expire. A lease is indexed, but never due. */
-export const dueKinds = { key: 1, session: 2, garbage: 3, lease: 4, element: 5 } as const;
+export const dueKinds = {
+  key: 1,
+  session: 2,
+  garbage: 3,
+  lease: 4,
+  element: 5,
+  fields: 6,
+} as const;
 
 /** A record that is due for removal. `apply` checks again that the record has really expired. */
 export interface DueRecord {

@@ -4,8 +4,17 @@ import type { RecordKind } from '../../migration/change-index.js';
 import type { MigrationRecord } from '../../migration/migration-step.js';
 import type { DueRecord } from './command-codec.js';
 import { decodeElement, decodeGarbageMarker, encodeScoreKey } from '../../values/element-codec.js';
-import { buildGarbageExpiry, buildKeyExpiry, buildSessionExpiry } from '../state/expiry-index.js';
-import { decodeSessionRecord, decodeValue, readRevision } from './value-codec.js';
+import {
+  buildGarbageExpiry,
+  listValueExpiries,
+  buildSessionExpiry,
+} from '../state/expiry-index.js';
+import {
+  decodeSessionRecord,
+  decodeValue,
+  isStringWithoutExpiry,
+  readRevision,
+} from './value-codec.js';
 
 /** Returns the number of the change that wrote a record. Throws if the record cannot be decoded. */
 export function readChangeNumber(kind: RecordKind, stored: Uint8Array): number {
@@ -27,6 +36,8 @@ export function checkRecord({ kind, key, change, stored }: MigrationRecord): voi
   const found = readChangeNumber(kind, stored);
   if (found !== change) throw new RangeError(`a record is of change ${found}, not ${change}`);
   if (kind === KeyKind.element) encodeScoreKey(key, decodeElement(stored));
+  if (kind === KeyKind.value && !isStringWithoutExpiry(stored))
+    readExpiryEntries(kind, key, stored);
 }
 
 /**
@@ -38,20 +49,20 @@ export function needsLevel4(kind: RecordKind, stored: Uint8Array): boolean {
   return kind !== KeyKind.session;
 }
 
-/** Returns the record's entry for the expiry index, or undefined if it has none. */
-export function readExpiryEntry(
+/** Returns the record's entries for the expiry index. */
+export function readExpiryEntries(
   kind: RecordKind,
   key: Uint8Array,
   stored: Uint8Array,
-): Omit<DueRecord, 'slot'> | undefined {
+): readonly Omit<DueRecord, 'slot'>[] {
   switch (kind) {
     case KeyKind.value:
-      return buildKeyExpiry(key, decodeValue(stored));
+      return listValueExpiries(key, decodeValue(stored));
     case KeyKind.session:
-      return buildSessionExpiry(key, decodeSessionRecord(stored).lastNotAfterMs);
+      return [buildSessionExpiry(key, decodeSessionRecord(stored).lastNotAfterMs)];
     case KeyKind.element:
-      return undefined;
+      return [];
     case KeyKind.garbage:
-      return buildGarbageExpiry(key, decodeGarbageMarker(stored));
+      return [buildGarbageExpiry(key, decodeGarbageMarker(stored))];
   }
 }

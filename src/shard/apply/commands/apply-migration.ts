@@ -24,7 +24,7 @@ import {
   type MutableSlotState,
   type SlotMigration,
 } from '../../migration/slot-state.js';
-import { readChangeNumber, readExpiryEntry, needsLevel4 } from '../codecs/record-change.js';
+import { readChangeNumber, readExpiryEntries, needsLevel4 } from '../codecs/record-change.js';
 import type { WorkingState } from '../state/working-state.js';
 
 /** The slot that a step applies to, with the step's migration id and peer shard. */
@@ -244,8 +244,7 @@ function importRecord(
   if (old !== undefined) unscheduleExpiry({ state, slot }, kind, key, old);
   state.put(slot, kind, key, stored);
   if (needsLevel4(kind, stored)) state.hasLevel4Records = true;
-  const due = readExpiryEntry(kind, key, stored);
-  if (due !== undefined) state.scheduleExpiry(slot, due);
+  for (const due of readExpiryEntries(kind, key, stored)) state.scheduleExpiry(slot, due);
 }
 
 function unscheduleExpiry(
@@ -254,8 +253,7 @@ function unscheduleExpiry(
   key: Uint8Array,
   stored: Uint8Array,
 ): void {
-  const due = readExpiryEntry(kind, key, stored);
-  if (due !== undefined) state.unscheduleExpiry(slot, due);
+  for (const due of readExpiryEntries(kind, key, stored)) state.unscheduleExpiry(slot, due);
 }
 
 /**

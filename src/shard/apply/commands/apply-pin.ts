@@ -14,7 +14,7 @@ import { KeyKind } from '../../../../storage/index.js';
 import { pinsOverlap } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
 import type { PinTransfer, TransferredRecord, PinStep } from '../../migration/pin-step.js';
-import { readExpiryEntry } from '../codecs/record-change.js';
+import { readExpiryEntries } from '../codecs/record-change.js';
 import { mergeSessions } from '../sessions/sessions.js';
 import {
   absentSlotState,
@@ -158,11 +158,11 @@ function moveRecord(
   const stored = state.get(from, kind, key);
   // The record has expired since the leader listed it.
   if (stored === undefined) return;
-  const due = readExpiryEntry(kind, key, stored);
-  if (due !== undefined) state.unscheduleExpiry(from, due);
+  const expiries = readExpiryEntries(kind, key, stored);
+  for (const due of expiries) state.unscheduleExpiry(from, due);
   state.remove(from, kind, key);
   state.put(to, kind, key, stored);
-  if (due !== undefined) state.scheduleExpiry(to, due);
+  for (const due of expiries) state.scheduleExpiry(to, due);
 }
 
 function copySessionToPin(

@@ -18,7 +18,14 @@
  *                receipt (6) session id, sequence u64, result
  */
 import { ByteWriter, type ByteReader } from '../../../bytes.js';
-import { decodeStoredType, encodeType, type StoredType } from '../../values/collection-type.js';
+import {
+  decodeElementType,
+  decodeStoredType,
+  encodeElementType,
+  encodeType,
+  type ElementType,
+  type StoredType,
+} from '../../values/collection-type.js';
 import type { LeaseId } from '../command.js';
 import { decodeLeaseId, encodeLeaseId } from '../codecs/value-codec.js';
 
@@ -44,7 +51,7 @@ export type ElementMutation =
   | {
       readonly kind: 'put';
       readonly key: Uint8Array;
-      readonly type: StoredType;
+      readonly type: ElementType;
       readonly content: Uint8Array;
     }
   | { readonly kind: 'take'; readonly key: Uint8Array };
@@ -121,7 +128,7 @@ export function encodeMutation(writer: ByteWriter, mutation: Mutation): void {
       writer.u64(checkExpiry(mutation.expiresAtMs));
       break;
     case 'put':
-      writer.u8(encodeType(mutation.type));
+      writer.u8(encodeElementType(mutation.type));
       writer.lengthPrefixed(mutation.content);
       break;
     case 'remove':
@@ -168,8 +175,7 @@ export function decodeMutation(reader: ByteReader): Mutation | Receipt {
     case mutationCodes.remove:
       return { kind: 'remove', key };
     case mutationCodes.put: {
-      const type = decodeStoredType(reader.u8());
-      if (type === undefined) throw new RangeError('an element of a string');
+      const type = decodeElementType(reader.u8());
       return { kind: 'put', key, type, content: reader.lengthPrefixed() };
     }
     case mutationCodes.take:

@@ -25,7 +25,7 @@ import { acceptPackedPart } from './apply-migration.js';
 import { addChecksum, computeRecordChecksum } from '../codecs/content-checksum.js';
 import { tallyExpiry, type TallyChange } from '../state/expiring-keys.js';
 import { encodeExpiryKey } from '../state/expiry-index.js';
-import { checkRecord, needsLevel4, readExpiryEntry } from '../codecs/record-change.js';
+import { checkRecord, needsLevel4, readExpiryEntries } from '../codecs/record-change.js';
 import { isStringWithoutExpiry } from '../codecs/value-codec.js';
 import type { WorkingState } from '../state/working-state.js';
 import { decodeElement, encodeScoreKey } from '../../values/element-codec.js';
@@ -132,11 +132,11 @@ function storePart(store: TaskStore, request: ImportRequest, part: AcceptedPart)
     totals.hasLevel4Records ||= needsLevel4(kind, stored);
     const score = kind === KeyKind.element ? encodeScoreKey(key, decodeElement(stored)) : undefined;
     if (score !== undefined) store.put(slotKey(prefix, part, KeyKind.score, score), noBytes);
-    const due = readExpiryEntry(kind, key, stored);
-    if (due === undefined) continue;
-    store.put(encodeExpiryKey(prefix, part, { slot, ...due }), noBytes);
-    if (due.kind === 'key') tallyExpiry(totals.tallyChanges, slot, due, 1);
-    totals.earliestDueMs = Math.min(totals.earliestDueMs, due.dueMs);
+    for (const due of readExpiryEntries(kind, key, stored)) {
+      store.put(encodeExpiryKey(prefix, part, { slot, ...due }), noBytes);
+      if (due.kind === 'key') tallyExpiry(totals.tallyChanges, slot, due, 1);
+      totals.earliestDueMs = Math.min(totals.earliestDueMs, due.dueMs);
+    }
   }
   return totals;
 }

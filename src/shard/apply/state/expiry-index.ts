@@ -19,6 +19,7 @@ import { decodeDueKind, dueKinds, type DueRecord } from '../codecs/command-codec
 import type { GarbageMarker } from '../../values/element-codec.js';
 import type { StoredValue } from '../codecs/value-codec.js';
 import { asBuffer, readU64 } from '../../../bytes.js';
+import { findNextExpiry, readExpirySummary } from '../../values/field-expiry/field-codec.js';
 
 const headerBytes = 17;
 /** The index is read in small pages, because a slot usually has few entries that are due. */
@@ -53,7 +54,30 @@ export function decodeExpiryKey(key: Uint8Array): DueRecord {
   };
 }
 
-/** Builds a value's entry for the expiry index. Returns undefined if the value never expires. */
+/** Lists a value's entries for the expiry index: one for the key's expiry, and one for a hash's fields. */
+export function listValueExpiries(
+  key: Uint8Array,
+  value: StoredValue,
+): readonly Omit<DueRecord, 'slot'>[] {
+  const keyExpiry = buildKeyExpiry(key, value);
+  const entries = keyExpiry === undefined ? [] : [keyExpiry];
+  const fieldsExpiry = buildFieldsExpiry(key, value);
+  if (fieldsExpiry !== undefined) entries.push(fieldsExpiry);
+  return entries;
+}
+
+/** Builds the entry of a hash with expiring fields. It stays due while expired fields are stored (D442). */
+export function buildFieldsExpiry(
+  key: Uint8Array,
+  value: StoredValue,
+): Omit<DueRecord, 'slot'> | undefined {
+  const summary = readExpirySummary(value);
+  if (summary === undefined) return undefined;
+  const dueMs = summary.expiredCount > 0 ? summary.watermarkMs : findNextExpiry(summary);
+  return { dueMs, kind: 'fields', revision: 0, key };
+}
+
+/** Builds the entry for a key's own expiry. Returns undefined if the key never expires. */
 export function buildKeyExpiry(
   key: Uint8Array,
   { type, expiresAtMs, revision }: StoredValue,

@@ -10,7 +10,7 @@ import type { Slot } from '../../../slots/slot.js';
 import { toMapKey } from '../../values/packed.js';
 import { collectionIdBytes, encodeGarbageMarker } from '../../values/element-codec.js';
 import type { ChangeCause } from '../../watch/shard-event.js';
-import { buildGarbageExpiry, buildKeyExpiry } from './expiry-index.js';
+import { buildFieldsExpiry, buildGarbageExpiry, listValueExpiries } from './expiry-index.js';
 import type { Mutation } from '../commands/optimistic-commit.js';
 import {
   getCollectionId,
@@ -22,6 +22,7 @@ import {
   type StoredValue,
 } from '../codecs/value-codec.js';
 import type { WorkingState } from './working-state.js';
+import { findNextExpiry, readExpirySummary } from '../../values/field-expiry/field-codec.js';
 
 /**
  * What writes a key. `transient` is a key that one commit stores and then removes, so watchers
@@ -84,8 +85,7 @@ export class StoredValues {
         : new Set([...liveCollections, toMapKey(collectionId)]),
     );
     this.state.put(slot, KeyKind.value, key, encodeValue(value));
-    const due = buildKeyExpiry(key, value);
-    if (due !== undefined) this.state.scheduleExpiry(slot, due);
+    for (const due of listValueExpiries(key, value)) this.state.scheduleExpiry(slot, due);
   }
 
   removeValue(
@@ -104,6 +104,8 @@ export class StoredValues {
     this.state.nextChange(slot);
     this.state.remove(slot, KeyKind.value, key);
     this.markElementsAsGarbage(slot, key, old);
+    const fieldsExpiry = buildFieldsExpiry(key, old);
+    if (fieldsExpiry !== undefined) this.state.unscheduleExpiry(slot, fieldsExpiry);
     // A record that is moving to or from a pin may be in either slot. Only the pin's change number
     // lies between the key's earlier and later revisions.
     const owner = this.state.findSlot(key);
@@ -135,8 +137,7 @@ export class StoredValues {
     const stored = this.state.get(slot, KeyKind.value, key);
     if (stored === undefined || isStringWithoutExpiry(stored)) return;
     const old = decodeValue(stored);
-    const due = buildKeyExpiry(key, old);
-    if (due !== undefined) this.state.unscheduleExpiry(slot, due);
+    for (const due of listValueExpiries(key, old)) this.state.unscheduleExpiry(slot, due);
     this.markElementsAsGarbage(slot, key, old, liveCollections);
   }
 
@@ -178,4 +179,9 @@ export function isTransient(writeSet: readonly Mutation[], n: number): boolean {
 
 export function isExpired(value: { readonly expiresAtMs: number }, logTimeMs: number): boolean {
   return value.expiresAtMs > 0 && value.expiresAtMs <= logTimeMs;
+}
+
+/** Returns whether the value, or a visible field of a hash, has an expiry at or before `timeMs`. */
+export function hasExpiryBy(value: StoredValue, timeMs: number): boolean {
+  return isExpired(value, timeMs) || findNextExpiry(readExpirySummary(value)) <= timeMs;
 }

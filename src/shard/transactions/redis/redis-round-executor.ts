@@ -9,7 +9,7 @@
 import { KeyKind } from '../../../../storage/index.js';
 import { noKey, type Slot } from '../../../slots/slot.js';
 import type { Part } from '../../apply/transactions/part.js';
-import { isExpired } from '../../apply/state/stored-values.js';
+import { hasExpiryBy } from '../../apply/state/stored-values.js';
 import { abandonedError, diskFullError } from '../../base/shard-errors.js';
 import {
   RoundInterrupted,
@@ -223,7 +223,7 @@ function requireCurrentTime(
 ): void {
   for (const { slot, stored } of entries) {
     if (slot.isTimeCurrent) continue;
-    if (keyspace.hasUsedTime || (stored !== undefined && isExpired(stored, time.wallMs)))
+    if (keyspace.hasUsedTime || (stored !== undefined && hasExpiryBy(stored, time.wallMs)))
       throw new RoundInterrupted('only the leader of a shard knows its time');
   }
 }

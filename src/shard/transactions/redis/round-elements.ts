@@ -11,6 +11,7 @@ import { toMapKey } from '../../values/packed.js';
 import {
   readBytesPerJobMax,
   type CleanupBudget,
+  type ContentDecoder,
   type ElementBudget,
   type ElementId,
   type ElementRange,
@@ -28,6 +29,7 @@ export interface RoundElementsOptions {
   readonly budget: ElementBudget;
   /** The average size of the collection's elements. */
   readonly elementBytes: number;
+  readonly decodeContent?: ContentDecoder | undefined;
 }
 
 export class RoundElements implements StoredElements {
@@ -35,6 +37,7 @@ export class RoundElements implements StoredElements {
   readonly slot: SlotSnapshot;
   protected readonly budget: ElementBudget;
   private readonly elementBytes: number;
+  private readonly decodeContent: ContentDecoder;
   /** The contents of the fetched elements, by id. An element that does not exist has none. */
   private readonly fetched = new Map<string, Buffer | undefined>();
   private expectedIds: Iterator<ElementId> | undefined;
@@ -43,7 +46,11 @@ export class RoundElements implements StoredElements {
   private readAheadFrom: ElementId | undefined = noBytes;
   private scorePage: { range: ElementRange; elements: readonly StoredElement[] } | undefined;
 
-  constructor(collectionId: Buffer, { slot, budget, elementBytes }: RoundElementsOptions) {
+  constructor(
+    collectionId: Buffer,
+    { slot, budget, elementBytes, decodeContent }: RoundElementsOptions,
+  ) {
+    this.decodeContent = decodeContent ?? decodeElementContent;
     this.collectionId = collectionId;
     this.slot = slot;
     this.budget = budget;
@@ -86,7 +93,7 @@ export class RoundElements implements StoredElements {
         key,
       });
       this.budget.chargeRead(1, record?.length ?? 0);
-      this.fetched.set(name, record && asBuffer(decodeElementContent(record)));
+      this.fetched.set(name, record && asBuffer(this.decodeContent(record)));
     };
     await Promise.all([...ids].map(fetchOne));
     if (ids.size === 1 && ++this.singleFetches > singleFetchesMax) await this.readAhead();
@@ -159,7 +166,7 @@ export class RoundElements implements StoredElements {
     this.budget.charge(pairs.length);
     return pairs.map(({ key, value }) => ({
       id: asBuffer(key).subarray(collectionIdBytes),
-      content: kind === KeyKind.score ? noBytes : asBuffer(decodeElementContent(value)),
+      content: kind === KeyKind.score ? noBytes : asBuffer(this.decodeContent(value)),
     }));
   }
 

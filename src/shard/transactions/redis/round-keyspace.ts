@@ -32,6 +32,7 @@ export class RoundKeyspace extends TransactionKeyspace {
     this.round.reader.beginJob(job);
     this.beginJob();
     this.round.job = job;
+    this.isReadOnly = job.isReadOnly;
     this.mayWrite ||= !job.isReadOnly;
     return this.work.forEach(job.keys, (key) => {
       if (!this.hasAll([key])) this.addKey(this.round.decode(key));

@@ -14,7 +14,7 @@ import { readAverageElementBytes } from '../../values/collections.js';
 import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../../values/key-source.js';
 import type { ReadBudget } from '../../values/keyspace.js';
 import { toMapKey } from '../../values/packed.js';
-import { ElementBudget } from '../../values/stored-elements.js';
+import { ElementBudget, type ContentDecoder } from '../../values/stored-elements.js';
 import { toKeyEntry, type SnapshotEntry } from '../../executor/key-snapshot.js';
 import type { JobCall } from '../../executor/job.js';
 import { LoadedKeys, readTooMuchError, scannedKeysMax } from '../../executor/snapshot-loader.js';
@@ -98,12 +98,15 @@ export class RoundSource implements KeySource, ReadBudget {
     const { key, slot, stored, expired } = this.getEntry(name, loaded);
     const { budget } = this;
     const decodeStored = (value: StoredValue): FoundKey[1] => {
-      const openElements = (collectionId: Buffer): RoundElements => {
+      const openElements = (
+        collectionId: Buffer,
+        decodeContent?: ContentDecoder,
+      ): RoundElements => {
         const elementBytes = readAverageElementBytes(value.bytes);
         const Elements = value.type === 'stream' ? RoundStreamRecords : RoundElements;
-        return new Elements(collectionId, { slot, budget, elementBytes });
+        return new Elements(collectionId, { slot, budget, elementBytes, decodeContent });
       };
-      return toKeyEntry(value, { openElements }, slot.time.scale);
+      return toKeyEntry(value, { openElements }, slot.time);
     };
     return [key, stored && decodeStored(stored), expired?.revision];
   }

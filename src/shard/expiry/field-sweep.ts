@@ -1,0 +1,115 @@
+/**
+ * Active expiry of hash fields. For each hash that the expiry sweep finds due, this submits a job that
+ * expires its due fields and purges one batch of their records (see hash-value.ts). The job queues
+ * behind the slot's other jobs, so it never conflicts with them.
+ *
+ * A hash stays due in the expiry index until its last expired field is purged (D442). For example,
+ * 500,000 expired fields take 1,000 jobs, between which clients use the hash.
+ */
+import { KiB } from '../../bytes.js';
+import { KvError, messageOf } from '../../errors.js';
+import type { Log } from '../../observe/log.js';
+import type { Slot } from '../../slots/slot.js';
+import type { CommitPosition, Job } from '../executor/job.js';
+import { expireDueFields, findHash } from '../values/field-expiry/expire-fields.js';
+import type { KeyspaceEvent } from '../values/keyspace-events.js';
+import { rewriteSparseCollections } from '../values/sparse-collections.js';
+
+/** Limits the jobs in flight, in the shard and in one slot. */
+const [jobsMax, jobsPerSlotMax] = [512, 64];
+/** The jobs of a slot share these limits, because a client's write may have to wait for all of them. */
+const [purgedFieldsMax, purgedBytesMax] = [500, 512 * KiB];
+
+export type SweepEventListener = (
+  event: KeyspaceEvent,
+  storedKey: Uint8Array,
+  position: CommitPosition | undefined,
+) => void;
+
+export interface FieldSweepOptions {
+  readonly log: Log;
+  readonly submitJob: <T>(job: Job<T>) => Promise<T>;
+  /** Receives the keyspace notifications of each job that has committed. */
+  readonly onFieldEvent: SweepEventListener;
+}
+
+interface SlotJobs {
+  started: number;
+  finished: number;
+  hasBacklog: boolean;
+}
+
+export class FieldSweep {
+  private readonly options: FieldSweepOptions;
+  private readonly onBacklog: () => void;
+  private readonly jobsBySlot = new Map<Slot, SlotJobs>();
+  private jobCount = 0;
+  private onRoom: (() => void) | undefined;
+  /** The message of the last unexpected failure, kept to avoid logging it repeatedly. */
+  private lastFailure = '';
+
+  /** `onBacklog` is called when the jobs of a slot have ended, and have left work for more. */
+  constructor(options: FieldSweepOptions, onBacklog: () => void) {
+    this.options = options;
+    this.onBacklog = onBacklog;
+  }
+
+  isBusy(slot: Slot): boolean {
+    return this.jobsBySlot.has(slot);
+  }
+
+  /** Starts the job for a hash as soon as the shard has room. Returns false if its slot takes no more. */
+  async start(slot: Slot, key: Uint8Array): Promise<boolean> {
+    if (this.jobCount >= jobsMax) await new Promise<void>((resolve) => (this.onRoom = resolve));
+    const jobs = this.jobsBySlot.get(slot) ?? { started: 0, finished: 0, hasBacklog: false };
+    this.jobsBySlot.set(slot, jobs);
+    jobs.started++;
+    void this.runJob(slot, key, jobs);
+    return jobs.started < jobsPerSlotMax;
+  }
+
+  private async runJob(slot: Slot, key: Uint8Array, jobs: SlotJobs): Promise<void> {
+    this.jobCount++;
+    try {
+      const hasMoreToPurge = await this.options.submitJob(this.createJob(key, jobs));
+      jobs.hasBacklog ||= hasMoreToPurge || jobs.started >= jobsPerSlotMax;
+    } catch (cause) {
+      this.logFailure(cause);
+    }
+    this.jobCount--;
+    this.onRoom?.();
+    if (++jobs.finished < jobs.started) return;
+    this.jobsBySlot.delete(slot);
+    if (jobs.hasBacklog) this.onBacklog();
+  }
+
+  /** Creates a job whose result tells whether expired fields remain. */
+  private createJob(key: Uint8Array, jobs: SlotJobs): Job<boolean> {
+    let events: KeyspaceEvent[] = [];
+    return {
+      keys: [key],
+      execute: async (keyspace) => {
+        events = [];
+        keyspace.onEvent = (event) => events.push(event);
+        await expireDueFields(keyspace, [key]);
+        const hash = findHash(keyspace, key);
+        const share = 1 / jobs.started;
+        await hash?.purge({ fields: purgedFieldsMax * share, bytes: purgedBytesMax * share });
+        await rewriteSparseCollections(keyspace);
+        return hash !== undefined && hash.expiredCount > 0;
+      },
+      onCommitted: (position) => {
+        for (const event of events) this.options.onFieldEvent(event, key, position);
+      },
+    };
+  }
+
+  /** Most KvErrors are normal during a leader change or a migration. The next sweep retries in any case. */
+  private logFailure(cause: unknown): void {
+    const error = messageOf(cause);
+    if ((cause instanceof KvError && cause.code !== 'KV_TOO_LARGE') || error === this.lastFailure)
+      return;
+    this.lastFailure = error;
+    this.options.log('warn', { error }, 'the expiry of hash fields has failed, and is retried');
+  }
+}

@@ -1,0 +1,56 @@
+/** Lazy expiry of hash fields: before a command runs, the due fields of its keys expire. */
+import { KiB } from '../../../bytes.js';
+import { checkClusterLevel, features, hasFeature } from '../../../config/level.js';
+import { KvError } from '../../../errors.js';
+import { HashValue } from '../hash-value.js';
+import type { TransactionKeyspace } from '../keyspace.js';
+import type { Value } from '../value.js';
+import { cheapStepUnits } from '../work-meter.js';
+
+/** A client's command purges a hash's expired fields up to these limits, and the sweep purges the rest. */
+const commandPurgeLimits = { fields: 16, bytes: 4 * KiB };
+
+/** Stops a read-only job that has found due fields, so that `JobRouter` restarts it as a write (D440). */
+export class FieldsDueError extends KvError {
+  constructor() {
+    super('the expiry of hash fields must be logged before the hash is read', {
+      code: 'KV_INTERNAL',
+      outcome: 'notApplied',
+    });
+  }
+}
+
+/**
+ * Expires the due fields of these keys, which must be loaded. Call it only if the keyspace
+ * `mayHaveDueFields`. Rejects with FieldsDueError in a read-only job.
+ */
+export async function expireDueFields(
+  keyspace: TransactionKeyspace,
+  keys: readonly Uint8Array[],
+): Promise<void> {
+  for (const key of keys) {
+    if (keyspace.work.charge(cheapStepUnits)) await keyspace.work.pause();
+    const hash = findHash(keyspace, key);
+    if (hash?.hasDueFields !== true) continue;
+    if (keyspace.isReadOnly) throw new FieldsDueError();
+    await hash.expireDueFields();
+    const hasSmallFields = hash.visibleBytes <= hash.size * commandPurgeLimits.bytes;
+    if (hasSmallFields) await hash.purge(commandPurgeLimits);
+    keyspace.notify('hexpired', key);
+  }
+}
+
+/** Returns the hash at a key, or undefined if the key is absent or has another type. */
+export function findHash(keyspace: TransactionKeyspace, key: Uint8Array): HashValue | undefined {
+  return keyspace.getType(key) === 'hash' ? keyspace.find(key, 'hash') : undefined;
+}
+
+/** Throws KvError if the current job has given a field an expiry, which older releases cannot read (D443). */
+export function checkFieldExpiryLevel(keyspace: TransactionKeyspace, level: number): void {
+  if (hasFeature(level, 'fieldExpiry') || !keyspace.hasTouchedValue(gainsExpiries)) return;
+  const levels = { has: level, needs: features.fieldExpiry.level };
+  const refusal = checkClusterLevel('the expiry of a hash field', levels);
+  if (refusal !== undefined) throw refusal;
+}
+
+const gainsExpiries = (value: Value): boolean => value instanceof HashValue && value.gainsExpiries;

@@ -1,0 +1,52 @@
+/** Reads the score index of a hash, which lists the stored fields that have an expiry, earliest first. */
+import { noBytes } from '../../../bytes.js';
+import { encodeSortableScore } from '../element-codec.js';
+import { successorId } from '../named-elements.js';
+import type { ElementId, ElementRange, StoredElements } from '../stored-elements.js';
+
+const scoreBytes = 8;
+/** Pages start short and then grow, because most callers need only the first few entries. */
+const [pageLengthMin, pageLengthMax, pageGrowth] = [2, 512, 4];
+
+/** Returns a field's index id. Without `name`, it precedes all ids with this expiry. */
+export function encodeIndexId(expiresAtMs: number, name: Buffer = noBytes): ElementId {
+  return Buffer.concat([encodeSortableScore(expiresAtMs), name]);
+}
+
+export const extractFieldName = (indexId: ElementId): Buffer => indexId.subarray(scoreBytes);
+
+export async function* iterateIndex(
+  stored: StoredElements,
+  { from, to }: Pick<ElementRange, 'from' | 'to'>,
+): AsyncGenerator<readonly ElementId[], undefined> {
+  for (let range = { from, to, lengthMax: pageLengthMin }; ;) {
+    await stored.prepareScorePage(range);
+    const ids = stored.readScorePage(range).map(({ id }) => id);
+    const last = ids.at(-1);
+    if (last === undefined) return;
+    yield ids;
+    const lengthMax = Math.min(range.lengthMax * pageGrowth, pageLengthMax);
+    range = { from: successorId(last), to, lengthMax };
+  }
+}
+
+/**
+ * Counts the entries of a range, given the `total` number of entries from its start to the end of the
+ * index. It reads the range and the entries after it in turn, and stops when either side ends. So the
+ * count is fast if few fields are due, and also if nearly all are.
+ */
+export async function countIndexRange(
+  stored: StoredElements,
+  range: { readonly from: ElementId; readonly to: ElementId },
+  total: number,
+): Promise<number> {
+  const [inside, after] = [iterateIndex(stored, range), iterateIndex(stored, { from: range.to })];
+  for (let [insideCount, afterCount] = [0, 0]; ;) {
+    const { value: insideIds } = await inside.next();
+    if (insideIds === undefined) return insideCount;
+    insideCount += insideIds.length;
+    const { value: afterIds } = await after.next();
+    if (afterIds === undefined) return total - afterCount;
+    afterCount += afterIds.length;
+  }
+}
