@@ -28,6 +28,7 @@ import { roundLogMutants } from './round-log-mutants.js';
 import { scriptMutants } from './script-mutants.js';
 import { fastPathMutants } from './fast-path-mutants.js';
 import { redisMutants } from './redis-mutants.js';
+import { fieldExpiryMutants } from './field-expiry-mutants.js';
 import { redisRoundMutants } from './redis-round-mutants.js';
 import { serviceMutants } from './service-mutants.js';
 import { sessionBufferMutants } from './session-buffer-mutants.js';
@@ -56,6 +57,7 @@ export const allMutants: readonly Mutant[] = [
   ...retryMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...fastPathMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...fieldExpiryMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisRoundMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...plainPortMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisFlowMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

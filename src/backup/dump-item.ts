@@ -11,6 +11,16 @@ export interface CollectionPart {
   /** Parts are numbered from 1. */
   readonly number: number;
   readonly isLast: boolean;
+  /** The expiry of each hash field in this part, in Unix milliseconds or 0. Absent if none has one. */
+  readonly fieldExpiriesMs?: readonly number[];
+}
+
+/** Adds the expiries of its fields to the part of a hash, unless all are 0. */
+export function addFieldExpiries(
+  part: CollectionPart,
+  fieldExpiriesMs: readonly number[],
+): CollectionPart {
+  return fieldExpiriesMs.some((ms) => ms > 0) ? { ...part, fieldExpiriesMs } : part;
 }
 
 /** One line of a dump: a string, a small collection, or a part of a large collection. */

@@ -14,8 +14,8 @@ import { slotOf } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import { configurationSchema } from './configuration.js';
 
-/** Format 3 has the layout of format 2. It keeps earlier versions from reading values that name their lease. */
-const [plainFormat, incrementalFormat, leasedValueFormat] = [1, 2, 3];
+/** Format 3 has the layout of format 2. It keeps earlier versions from reading records of cluster level 6. */
+const [plainFormat, incrementalFormat, level6Format] = [1, 2, 3];
 
 const nonNegativeInt = z.number().int().nonnegative();
 const packSchema = z.object({ sha256: z.string().regex(/^[0-9a-f]{64}$/), bytes: nonNegativeInt });
@@ -76,8 +76,8 @@ const backupSchema = z.object({
   base: z.string().exactOptional(),
   /** True if the backup or a base has records of streams or leases, which need cluster level 5 (D122). */
   hasStreams: z.boolean().exactOptional(),
-  /** True if the backup or a base has values that name their lease, which need cluster level 6. */
-  hasLeasedValues: z.boolean().exactOptional(),
+  /** True if the backup or a base has records that need cluster level 6. */
+  needsLevel6: z.boolean().exactOptional(),
   packs: z.array(packSchema),
   slots: z.array(slotSchema),
 });
@@ -120,8 +120,8 @@ export function mapExtents(slot: ManifestSlot, convert: (extent: Extent) => Exte
   return increments === undefined ? { ...slot, places } : { ...slot, places, increments };
 }
 
-function chooseFormat({ base, hasStreams, hasLeasedValues }: Manifest): number {
-  if (hasLeasedValues === true) return leasedValueFormat;
+function chooseFormat({ base, hasStreams, needsLevel6 }: Manifest): number {
+  if (needsLevel6 === true) return level6Format;
   return base === undefined && hasStreams !== true ? plainFormat : incrementalFormat;
 }
 
@@ -176,9 +176,9 @@ export function decodeManifest(text: string, name: string): Manifest {
   } catch {
     throw createDamagedManifestError(name);
   }
-  if (file.format > leasedValueFormat)
+  if (file.format > level6Format)
     throw new UsageError(
-      `backup ${name} has format ${file.format}, and this version reads formats up to ${leasedValueFormat}: ` +
+      `backup ${name} has format ${file.format}, and this version reads formats up to ${level6Format}: ` +
         'use the version that wrote it, or a newer one',
     );
   if (hashJson(file.backup) !== file.sha256) throw createDamagedManifestError(name);

@@ -11,10 +11,16 @@ import {
 } from '../shard/apply/codecs/value-codec.js';
 import { readElementCount } from '../shard/values/collections.js';
 import { collectionIdBytes, decodeElement } from '../shard/values/element-codec.js';
+import { decodeField } from '../shard/values/field-expiry/field-codec.js';
 import { PackedReader } from '../shard/values/packed.js';
 import { Unhealthy } from '../command-errors.js';
 import { findAttachedKeys, type IsAttached } from './attached-keys.js';
-import { encodeBulkStrings, type DumpItem, type CollectionType } from './dump-item.js';
+import {
+  addFieldExpiries,
+  encodeBulkStrings,
+  type DumpItem,
+  type CollectionType,
+} from './dump-item.js';
 import type { BackupRepository } from './repository.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
 import { decodeRecords, type BackupRecord } from './records.js';
@@ -171,10 +177,15 @@ class SlotDumpConverter {
     if (collection === undefined) return;
     const { parts, converter } = collection;
     if (parts.isFull) yield parts.flush(false);
-    const { content } = decodeElement(stored);
-    parts.add(
-      converter.convert(Buffer.from(key.subarray(collectionIdBytes)), Buffer.from(content)),
-    );
+    const { value, expiresAtMs } =
+      parts.collection.type === 'hash'
+        ? decodeField(stored)
+        : { value: decodeElement(stored).content, expiresAtMs: 0 };
+    if (expiresAtMs === 0 || expiresAtMs > this.backupTimeMs)
+      parts.add(
+        converter.convert(Buffer.from(key.subarray(collectionIdBytes)), Buffer.from(value)),
+        expiresAtMs,
+      );
     if (--collection.left > 0) return;
     this.incompleteCollections.delete(collectionId);
     yield finishCollection(collection);
@@ -200,27 +211,28 @@ class CollectionPartBuilder {
   private partNumber = 0;
   private bufferedStrings: Buffer[] = [];
   private bufferedBytes = 0;
-  private elementCount = 0;
+  /** The expiry of each buffered element, or 0. Only hash fields have one. */
+  private expiriesMs: number[] = [];
 
   constructor(collection: CollectionInfo) {
     this.collection = collection;
   }
 
   get isFull(): boolean {
-    return this.bufferedBytes >= dumpLineBytes || this.elementCount >= lineElementsMax;
+    return this.bufferedBytes >= dumpLineBytes || this.expiriesMs.length >= lineElementsMax;
   }
 
-  add(strings: readonly Buffer[]): void {
-    if (strings.length > 0) this.elementCount++;
+  add(strings: readonly Buffer[], expiresAtMs = 0): void {
+    if (strings.length > 0) this.expiriesMs.push(expiresAtMs);
     this.bufferedStrings.push(...strings);
     for (const { byteLength } of strings) this.bufferedBytes += byteLength;
   }
 
   flush(isLast: boolean): DumpItem {
     const { type } = this.collection;
-    const part = { type, number: ++this.partNumber, isLast };
+    const part = addFieldExpiries({ type, number: ++this.partNumber, isLast }, this.expiriesMs);
     const value = encodeBulkStrings(this.bufferedStrings);
-    [this.bufferedStrings, this.bufferedBytes, this.elementCount] = [[], 0, 0];
+    [this.bufferedStrings, this.bufferedBytes, this.expiriesMs] = [[], 0, []];
     return { ...this.collection, value, part };
   }
 }

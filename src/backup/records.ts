@@ -46,8 +46,8 @@ export function needsLevel5(chunk: Uint8Array): boolean {
   return false;
 }
 
-export function hasLeasedValues(chunk: Uint8Array): boolean {
+export function needsLevel6(chunk: Uint8Array): boolean {
   for (const record = new RecordCursor(chunk); record.advance();)
-    if (record.isLeasedValue) return true;
+    if (record.needsLevel6) return true;
   return false;
 }

@@ -42,14 +42,14 @@ export async function restoreBackup(
   const topology = await createCluster(client, manifest, options);
   const level = decodeClusterLevel(topology.level);
   const needs =
-    manifest.hasLeasedValues === true
+    manifest.needsLevel6 === true
       ? features.leasedValues.level
       : manifest.hasStreams === true
         ? features.streams.level
         : 0;
   if (level < needs)
     throw new UsageError(
-      `backup ${manifest.id} has streams or leases, which need cluster level ${needs}, and the new cluster has level ${level}: ` +
+      `backup ${manifest.id} has records that need cluster level ${needs}, and the new cluster has level ${level}: ` +
         'start nodes of this version with empty data directories',
     );
   await options.beforeImport?.(topology);

@@ -25,7 +25,7 @@ import {
 import { isSameCluster } from './origin.js';
 import { runWorkers } from '../parallel.js';
 import { packDirectory, PackWriter, UnreadablePack, type PackSizes } from './packs.js';
-import { addTotals, computeTotals, hasLeasedValues, needsLevel5, emptyTotals } from './records.js';
+import { addTotals, computeTotals, needsLevel6, needsLevel5, emptyTotals } from './records.js';
 import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';
 import { SlotChainReader } from './slot-chain-reader.js';
 import { verifyWrittenRuns, type WrittenRun } from './verify.js';
@@ -172,7 +172,7 @@ class BackupWriter {
   private readonly startedMs = performance.now();
   private bytesRead = 0;
   private hasWrittenLevel5 = false;
-  private hasWrittenLeasedValues = false;
+  private hasWrittenLevel6 = false;
 
   constructor(
     repository: BackupRepository,
@@ -218,8 +218,8 @@ class BackupWriter {
       // Below cluster level 5 the manifest names no base, which keeps it in format 1.
       ...(base !== undefined && requestChanges !== undefined && { base: base.id }),
       ...((this.hasWrittenLevel5 || base?.hasStreams === true) && { hasStreams: true }),
-      ...((this.hasWrittenLeasedValues || base?.hasLeasedValues === true) && {
-        hasLeasedValues: true,
+      ...((this.hasWrittenLevel6 || base?.needsLevel6 === true) && {
+        needsLevel6: true,
       }),
       packs,
       slots: slots.toSorted((a, b) => a.slot - b.slot),
@@ -407,7 +407,7 @@ class BackupWriter {
     let crc = 0;
     const places = await writer.write(chunks, (chunk) => {
       this.hasWrittenLevel5 ||= needsLevel5(chunk);
-      this.hasWrittenLeasedValues ||= hasLeasedValues(chunk);
+      this.hasWrittenLevel6 ||= needsLevel6(chunk);
       if (chunk.byteLength > 0) crc = crc32(chunk, crc);
     });
     this.writtenRuns.push({ slot, places, crc });

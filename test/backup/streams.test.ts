@@ -40,9 +40,14 @@ describe('a backup with the records of a stream', () => {
     } as unknown as QuorateClient;
     const options = { endpoints: ['node'], shards: 1, replicas: 1 };
     const restore = restoreBackup(client, repository, await repository.read(), options);
-    expect(await restore.catch(String)).to.include(
-      'has streams or leases, which need cluster level 5',
-    );
+    expect(await restore.catch(String)).to.include('has records that need cluster level 5');
+  });
+
+  it('needs level 6 if a hash field has an expiry', async () => {
+    const stored = encodeElement({ type: 'expiringField', change: 1, content: Buffer.alloc(8) });
+    const element = { kind: KeyKind.element, key: Buffer.alloc(20), change: 1, stored };
+    const cut = createFakeCut([{ slot: 1, chunks: [[createStringRecord('a', 'b'), element]] }]);
+    expect((await writeBackup(repository, cut)).manifest.needsLevel6).to.equal(true);
   });
 
   it('has format 3, and needs level 6, if a value names its lease', async () => {

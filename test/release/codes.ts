@@ -45,6 +45,11 @@ import type { Part } from '../../src/shard/apply/transactions/part.js';
 import { firstNode } from '../meta/clusters.js';
 import { encodeCommit } from '../../src/shard/apply/commands/optimistic-commit.js';
 import { encodeElement, encodeGarbageMarker } from '../../src/shard/values/element-codec.js';
+import {
+  encodeExpiringField,
+  encodeExpirySummary,
+} from '../../src/shard/values/field-expiry/field-codec.js';
+import { encodeIndexId } from '../../src/shard/values/field-expiry/field-index.js';
 import { packScanParts } from '../shard/support/pack-scan-parts.js';
 
 /**
@@ -256,6 +261,26 @@ const ofElements: Readonly<Record<string, Uint8Array>> = {
     ],
     timeMs,
   ),
+};
+
+const fieldExpiryCodes: Codes = {
+  'stored expiring field': hex(
+    encodeElement({
+      type: 'expiringField',
+      change: 5,
+      content: encodeExpiringField(Buffer.from(value), 9),
+    }),
+  ),
+  'stored expiry summary': hex(
+    encodeExpirySummary({
+      expiringCount: 1,
+      expiredCount: 2,
+      watermarkMs: 8,
+      firstExpiringId: encodeIndexId(9, Buffer.from(key)),
+      firstExpiredId: encodeIndexId(7),
+    }),
+  ),
+  'expiry index kind of hash fields': codec.dueKinds.fields,
 };
 
 const commitWithReceipt = encodeCommit({
@@ -538,6 +563,7 @@ export function codesNow(): Codes {
         .start,
     ),
     'stored element': hex(encodeElement({ type: 'hash', change: 5, content: value })),
+    ...fieldExpiryCodes,
     'stored garbage': hex(encodeGarbageMarker({ change: 5, dueMs: 9 })),
     'stored value': hex(encodeValue({ revision: 5, ordinal: 1, expiresAtMs: 9, bytes: value })),
     'stored session': hex(encodeSessionRecord(record)),

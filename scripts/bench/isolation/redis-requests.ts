@@ -115,6 +115,19 @@ const hashes = define(
   'HDEL drop:hash <names>',
   'HMSET new:hash <fields>',
   'MOVE drop:hash 2',
+  'HSETEX new:hash EX 9000 FIELDS #pairs <fields>',
+  'HTTL hash FIELDS #pairs <names>',
+  'HPTTL hash FIELDS #pairs <names>',
+  'HEXPIRETIME hash FIELDS #pairs <names>',
+  'HPEXPIRETIME hash FIELDS #pairs <names>',
+  'HGETEX hash EX 9000 FIELDS #pairs <names>',
+  'HPERSIST hash FIELDS #pairs <names>',
+  'HEXPIRE hash 9000 FIELDS #pairs <names>',
+  'HEXPIREAT hash 9000000000 NX FIELDS #pairs <names>',
+  'HPEXPIREAT hash 9000000000000 NX FIELDS #pairs <names>',
+  'HGETDEL drop:hash FIELDS #pairs <names>',
+  // All fields but one expire at once. DBSIZE keeps the read out of the job that sets their expiry.
+  'HSET drop:hash last-field v; HPEXPIRE hash 1 FIELDS #pairs <names>; DBSIZE; HGETALL hash',
 );
 
 const lists = define(

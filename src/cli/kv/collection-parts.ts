@@ -2,6 +2,7 @@
  * Dumps and loads large collections. Each one is split into parts on consecutive lines, and a part
  * holds its elements as RESP bulk strings.
  */
+import { randomUUID } from 'node:crypto';
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import { KvError } from '../../errors.js';
@@ -15,11 +16,13 @@ import {
   deriveTemporaryKey,
   type Argv,
 } from './collection-steps.js';
+import { buildExpiryTransactions, readFieldExpiries } from './field-expiries.js';
 import { readStreamPages, type PlainReply } from './stream-pages.js';
 import { executeAsBytes, type RedisReply } from '../../client/store/redis.js';
 import { UsageError } from '../output.js';
 import { escapeControls } from '../terminal.js';
 import {
+  addFieldExpiries,
   encodeBulkStrings,
   type CollectionType,
   type CollectionPart,
@@ -84,11 +87,12 @@ export async function* readCollectionParts(
     const found = await readPage();
     if (type !== 'list') cursor = String(found.shift());
     isLast = type === 'list' ? found.length < length : cursor === '0';
+    const expiriesMs = type === 'hash' ? await readFieldExpiries(client, key, found) : [];
     yield {
       key,
       type,
       value: encodeBulkStrings(found),
-      part: { type, number, isLast },
+      part: addFieldExpiries({ type, number, isLast }, expiriesMs),
       expiresAtMs,
     };
     offset += found.length;
@@ -123,6 +127,8 @@ export class CollectionPartWriter {
   private readonly client: QuorateClient;
   private queueTail: Promise<unknown> = Promise.resolve();
   private previousPart = { key: Buffer.alloc(0), number: 0, offset: 0 };
+  /** This field keeps a temporary hash alive if all fields that were loaded so far expire. */
+  private readonly placeholderField = randomUUID();
 
   constructor(client: QuorateClient) {
     this.client = client;
@@ -141,7 +147,7 @@ export class CollectionPartWriter {
     part,
     expiresAtMs = 0,
   }: CollectionPartItem): Promise<boolean> {
-    const { type, number, isLast } = part;
+    const { type, number, isLast, fieldExpiriesMs } = part;
     const { previousPart } = this;
     if (number > 1 && !(previousPart.key.equals(key) && previousPart.number === number - 1))
       throw new UsageError(`${formatKey(key)}: part ${number} does not follow part ${number - 1}`);
@@ -150,6 +156,8 @@ export class CollectionPartWriter {
       deriveTemporaryKey(key),
       parseBulkStrings(Buffer.from(value)),
     ];
+    if (fieldExpiriesMs !== undefined && 2 * fieldExpiriesMs.length !== strings.length)
+      throw new UsageError(`${formatKey(key)}: part ${number} needs one expiry for each field`);
     let offset = number === 1 ? 0 : previousPart.offset;
     for (const step of splitIntoAppendBatches(strings, type)) {
       const [found] = await this.executeTransaction(
@@ -160,11 +168,14 @@ export class CollectionPartWriter {
         throw new UsageError(`${formatKey(key)}: ${temporaryKeyExpiredMessage}`);
       offset += step.length;
     }
+    for (const commands of buildExpiryTransactions(copy, strings, fieldExpiriesMs ?? []))
+      await this.executeTransaction(key, [['HSET', copy, this.placeholderField, ''], ...commands]);
     this.previousPart = { key: name, number, offset };
     if (!isLast) return false;
+    const cleanup: Argv[] = type === 'hash' ? [['HDEL', copy, this.placeholderField]] : [];
     const replies = await this.executeTransaction(
       key,
-      buildRenameCommands(name, copy, expiresAtMs),
+      [...cleanup, ...buildRenameCommands(name, copy, expiresAtMs)],
       true,
     );
     return replies.at(-1) === '+OK';

@@ -46,8 +46,8 @@ export const appendBytesMax = 2 ** 20;
  */
 export const appendArgsMax = 4000;
 
-/** Each row of a stream is a command that repeats the key, which may have 4 KiB. */
-const appendRowsMax = 250;
+/** Each row of a stream, or expiry of a field, is a command that repeats the key, which may have 4 KiB. */
+export const appendRowsMax = 250;
 
 /**
  * Splits a page of elements into steps that each fit in one transaction. Pairs and the rows of a

@@ -103,6 +103,17 @@ export class JsonFields {
     return this.fields[name] !== undefined;
   }
 
+  /** Reads a list of integers that are at least 0. Returns an empty list if the field is absent. */
+  optionalIntegerList(name: string): readonly number[] {
+    const list = this.list(name);
+    const isValid = (each: unknown): each is number =>
+      Number.isSafeInteger(each) && Number(each) >= 0;
+    if (list.every(isValid)) return list;
+    throw new UsageError(
+      `${this.errorLocation}: "${name}" must be a list of integers of at least 0`,
+    );
+  }
+
   /** Returns the nested object in the field `name`, which may only have the `known` fields. */
   nestedObject(name: string, known: readonly string[]): JsonFields {
     return new JsonFields(this.fields[name], `"${name}"`, known);

@@ -5,7 +5,7 @@
  * A line is {"key": ..., "value": ...} for text, or {"key_base64": ..., "value_base64": ...}, plus
  * "expires_at_ms" if the key expires. A Redis collection has "type" and "dump_base64" instead of a
  * value. A large collection takes several lines, each with "part" and "elements_base64", and with
- * "more" on all but the last.
+ * "more" on all but the last. A part of a hash also has "field_expiries_ms" if one of its fields expires.
  */
 import {
   closeSync,
@@ -35,7 +35,7 @@ import { formatCount, encodeBytesField, UsageError } from '../output.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { onInterrupt, startProgressBar, escapeControls } from '../terminal.js';
 import { detailToError } from '../../wire/status.js';
-import type { DumpItem, CollectionPart } from '../../backup/dump-item.js';
+import { addFieldExpiries, type DumpItem, type CollectionPart } from '../../backup/dump-item.js';
 
 const batchItemsMax = 100;
 const batchBytesMax = 512 * 1024;
@@ -64,6 +64,7 @@ const dumpLineFields = [
   'dump_base64',
   'part',
   'elements_base64',
+  'field_expiries_ms',
   'more',
 ];
 
@@ -76,6 +77,8 @@ export function parseDumpLine(line: string, number: number): DumpItem {
     );
   const fields = new JsonFields(parseJson(line, where), where, dumpLineFields);
   const item = { key: fields.requiredBytes('key'), ...parseValueFields(fields, where) };
+  if (fields.has('field_expiries_ms') && item.part?.type !== 'hash')
+    throw new UsageError(`${where} has "field_expiries_ms", but is not a part of a hash`);
   const expiresAtMs = fields.optionalInteger('expires_at_ms', 1);
   const ttlMs = fields.optionalInteger('ttl_ms', 1);
   if (expiresAtMs !== undefined && ttlMs !== undefined)
@@ -92,7 +95,12 @@ function parseValueFields(fields: JsonFields, where: string): Omit<DumpItem, 'ke
   if (!isCollectionType(type) || fields.has('ttl_ms'))
     throw new UsageError(`${where} is a part: it needs the type of a collection, and no "ttl_ms"`);
   const part = { type, number, isLast: fields.optionalBoolean('more') !== true };
-  return { value: fields.requiredBytes('elements'), type, part };
+  const expiriesMs = fields.optionalIntegerList('field_expiries_ms');
+  return {
+    value: fields.requiredBytes('elements'),
+    type,
+    part: addFieldExpiries(part, expiriesMs),
+  };
 }
 
 /** Formats an item as a dump line, without the newline. */
@@ -109,7 +117,12 @@ export function formatDumpLine({ key, value, type, part, expiresAtMs = 0 }: Dump
 function formatCollectionContent(value: Uint8Array, part: CollectionPart | undefined): object {
   const encoded = Buffer.from(value).toString('base64');
   if (part === undefined) return { dump_base64: encoded };
-  return { part: part.number, ...(part.isLast ? {} : { more: true }), elements_base64: encoded };
+  return {
+    part: part.number,
+    ...(part.isLast ? {} : { more: true }),
+    elements_base64: encoded,
+    field_expiries_ms: part.fieldExpiriesMs,
+  };
 }
 
 /** Returns true if the item is the last or only line of its key. */

@@ -13,7 +13,7 @@ import { KeyKind } from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../bytes.js';
 import { addChecksum, computeRecordChecksum } from '../apply/codecs/content-checksum.js';
 import { leasedValueVersion } from '../apply/codecs/value-codec.js';
-import { encodeType } from '../values/collection-type.js';
+import { encodeElementType, encodeType } from '../values/collection-type.js';
 
 /** This bit of an entry's first byte marks a tombstone, or in a change list a fingerprint. */
 const flagBit = 0x80;
@@ -22,6 +22,7 @@ const fingerprintBytes = 4;
 const keyOffset = 13;
 const lengthBytes = 4;
 const level5TypeCodes = [encodeType('stream'), encodeType('lease')];
+const level6TypeCodes = [encodeElementType('expiringField')];
 
 /** The key count, size and checksum of records. A shard tracks the same numbers (slot-state.ts). */
 export interface RecordTotals {
@@ -80,14 +81,20 @@ export class RecordCursor {
     return this.end;
   }
 
-  /** True if the record belongs to a stream or lease. Values and elements have their type in byte 1. */
+  /** True if the record belongs to a stream or lease. */
   get needsLevel5(): boolean {
-    const hasType = !this.isTombstone && this.kind !== KeyKind.garbage;
-    return hasType && level5TypeCodes.includes(this.block[this.keyEnd + lengthBytes + 1] ?? 0);
+    return this.hasTypeAmong(level5TypeCodes);
   }
 
-  /** True if the record is a value that names its lease, which needs cluster level 6. */
-  get isLeasedValue(): boolean {
+  /** Values and elements have their type in byte 1. */
+  private hasTypeAmong(codes: readonly number[]): boolean {
+    const hasType = !this.isTombstone && this.kind !== KeyKind.garbage;
+    return hasType && codes.includes(this.block[this.keyEnd + lengthBytes + 1] ?? 0);
+  }
+
+  /** True if the record has a type of cluster level 6, or is a value that names its lease. */
+  get needsLevel6(): boolean {
+    if (this.hasTypeAmong(level6TypeCodes)) return true;
     const isValue = !this.isTombstone && this.kind === KeyKind.value;
     return isValue && this.block[this.keyEnd + lengthBytes] === leasedValueVersion;
   }

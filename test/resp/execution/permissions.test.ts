@@ -30,6 +30,7 @@ const expected: Readonly<Record<CommandPermission, string>> = {
   move: 'blmove brpoplpush lmove rename rpoplpush smove',
   read: `bitcount bitfield_ro bitpos dump eval_ro evalsha_ro exists expiretime geodist geohash geopos georadius_ro
     georadiusbymember_ro geosearch get getbit getrange hexists hget hgetall hkeys hlen hmget hrandfield hscan hstrlen hvals
+    httl hpttl hexpiretime hpexpiretime
     lcs lindex llen lpos lrange memory mget object pexpiretime pfcount pttl scard sdiff sinter sintercard sismember smembers
     smismember sort_ro srandmember sscan strlen substr sunion touch ttl type watch zcard zcount zdiff zinter zintercard
     zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank
@@ -38,6 +39,7 @@ const expected: Readonly<Record<CommandPermission, string>> = {
     xack xadd xdel xgroup xrestore xsetid xtrim`,
   readWrite: `move append bitfield blmpop blpop brpop bzmpop bzpopmax bzpopmin decr decrby eval evalsha
     expire expireat geoadd getdel getex getset hincrby hincrbyfloat hsetnx incr incrby
+    hexpire hpexpire hexpireat hpexpireat hpersist hgetdel hgetex hsetex
     incrbyfloat linsert lmpop lpop lpushx lrem lset ltrim msetnx persist pexpire pexpireat pfadd renamenx restore
     rpop rpushx setbit setnx setrange spop zincrby zmpop zpopmax zpopmin zrem zremrangebylex
     zremrangebyrank zremrangebyscore xautoclaim xclaim xreadgroup`,

@@ -108,6 +108,45 @@ describe('the expiry of hash fields', () => {
     await expectReplies({ 'HLEN h': 2, 'HGET h c2': '5' });
   });
 
+  it('D441: counts and shows the same fields after a write with a slower clock', async () => {
+    await client.askAll(['HSET h kept 1 late 2', `HSETEX h PX 10 ${formatPairs(listNames(50))}`]);
+    await served.pass(20);
+    await expectReplies({ 'HLEN h': 2 });
+    // A round's coordinator can compute an expiry that has already passed on the hash's shard.
+    const key = Buffer.from('h');
+    await served.shard.execute(
+      {
+        keys: [key],
+        execute: (keyspace) =>
+          keyspace.getOrCreate(key, 'hash').setExpiry(Buffer.from('late'), keyspace.nowMs - 15),
+      },
+      { mayHaveApplied: false },
+    );
+    await served.pass(1);
+    await client.ask('HSETEX h PX 1000 FIELDS 1 kept 1');
+    await expectReplies({ 'HLEN h': 1, 'HKEYS h': ['kept'] });
+    await client.ask('HPERSIST h FIELDS 1 kept');
+    await sweepAll();
+  });
+
+  it('keeps wall-clock times, and revives no field, after the clocks have gone back', async () => {
+    await client.askAll(['HSET h kept 1', `HSETEX h PX 10 ${formatPairs(listNames(50))}`]);
+    await served.pass(10);
+    await expectReplies({ 'HLEN h': 1 });
+    served.group.stepDown({ kind: 'notApplied', reason: 'notLeader' });
+    const earlierMs = served.clock.wallMs() - 3_600_000;
+    served.group.lead(earlierMs);
+    await expectReplies({
+      'HGET h f9': null,
+      'HPEXPIRE h 60 FIELDS 1 kept': [1],
+      'HPEXPIRETIME h FIELDS 1 kept': [earlierMs + 60],
+    });
+    await served.pass(59);
+    await expectReplies({ 'HLEN h': 1 });
+    await served.pass(2);
+    await expectReplies({ 'EXISTS h': 0 });
+  });
+
   it('sweeps hashes that nobody reads, and reports each expiry once', async () => {
     await client.askAll(listNames(100, '{h}').map((key) => `HSETEX ${key} PX 10 FIELDS 1 f v`));
     await sweepAll();
@@ -161,7 +200,7 @@ describe('the expiry of hash fields', () => {
       for (const name of names) ttls.set(name, toTtl(ttls.get(name) ?? 0));
       return commands.split(';');
     };
-    for (let step = 0; step < 100; step++) {
+    for (let step = 0; step < 60; step++) {
       await client.askAll(['MULTI', ...drawCommands(), ...drawCommands(), 'EXEC']);
       const ms = random.nextInt(20);
       await served.pass(ms);

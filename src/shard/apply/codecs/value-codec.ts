@@ -18,6 +18,7 @@ import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../../bytes.js';
 import { encodeType, decodeStoredType, type StoredType } from '../../values/collection-type.js';
 import { collectionIdBytes } from '../../values/element-codec.js';
 import type { LeaseId } from '../command.js';
+import { readExpirySummary } from '../../values/field-expiry/field-codec.js';
 
 const valueFormatVersion = 1;
 export const leasedValueVersion = 2;
@@ -27,6 +28,7 @@ const [packedForm, expandedForm] = [1, 2];
 export const valueHeaderBytes = 24;
 const expiryOffset = 16;
 const stringTypeCode = encodeType(undefined);
+const hashTypeCode = encodeType('hash');
 const leaseTypeCode = encodeType('lease');
 
 export interface StoredValue {
@@ -113,6 +115,9 @@ export function decodeValue(stored: Uint8Array): StoredValue {
 
 /** Returns a short record with the same revision, expiry, type and form, but without content or lease. */
 export function copyValueHead(stored: Uint8Array): Uint8Array {
+  // Whether a hash with expiring fields still exists depends on its metadata, which is short.
+  if (stored[1] === hashTypeCode && readExpirySummary(decodeValue(stored)) !== undefined)
+    return Buffer.from(stored);
   const head = Buffer.from(stored.subarray(0, valueHeaderBytes + 1));
   if (head[0] === leasedValueVersion) head[0] = valueFormatVersion;
   return head;

@@ -11,6 +11,7 @@ import { decodeValue, type StoredValue } from '../../apply/codecs/value-codec.js
 import type { LoadedKey, RoundJob, RoundReader, SlotSnapshot } from '../job.js';
 import type { Awaitable } from '../../values/awaitable.js';
 import { readAverageElementBytes } from '../../values/collections.js';
+import { readExpirySummary } from '../../values/field-expiry/field-codec.js';
 import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../../values/key-source.js';
 import type { ReadBudget } from '../../values/keyspace.js';
 import { toMapKey } from '../../values/packed.js';
@@ -178,8 +179,10 @@ export class RoundSource implements KeySource, ReadBudget {
   }
 }
 
-/** Decodes a record without its value as an empty string. */
+/** Decodes a record without its value as an empty string. A hash with expiring fields arrives whole. */
 function decodeHead(record: Uint8Array): StoredValue {
-  const { revision, ordinal, expiresAtMs } = decodeValue(record);
+  const value = decodeValue(record);
+  if (readExpirySummary(value) !== undefined) return value;
+  const { revision, ordinal, expiresAtMs } = value;
   return { revision, ordinal, expiresAtMs, bytes: new Uint8Array() };
 }

@@ -25,6 +25,19 @@ interface Counter {
 const counters: readonly Counter[] = [
   { name: 'red', add: ['INCR key'], read: 'GETRANGE key 0 -1' },
   { name: 'hash', add: ['HSET key element 1', 'HLEN key'], read: 'HLEN key' },
+  {
+    // Each write leaves a short-lived field, whose expiry races with later writes and reads.
+    name: 'fields',
+    add: [
+      'HSETEX key PX 300 FIELDS 2 element 1 extra 1',
+      'HGETEX key PX 900 FIELDS 1 total',
+      'HPERSIST key FIELDS 1 total',
+      'HPEXPIRE key 200 LT FIELDS 1 element',
+      'HGETDEL key FIELDS 1 extra',
+      'HINCRBY key total 1',
+    ],
+    read: 'HGET key total',
+  },
   { name: 'queue', add: ['RPUSH key element'], read: 'LLEN key' },
   { name: 'set', add: ['SADD key element', 'SCARD key'], read: 'SCARD key' },
   { name: 'zset', add: ['ZADD key 1 element', 'ZCOUNT key 0 1'], read: 'ZCARD key' },
@@ -82,8 +95,9 @@ export class RedisWorkload {
       // Leaders are still balanced after healing, and a transfer that takes a second election leaves
       // an unknown outcome. That write stays in the history, and a new one must succeed.
       const untilMs = this.world.timeline.now + bounds.withinMs;
-      // A cluster that began at level 4 may still be there, and then refuses streams.
-      const mayBeRefused = counter.name === 'stream' && this.world.plan.isUpgraded;
+      // A cluster that began at a lower level may still be there, and then refuses newer formats.
+      const mayBeRefused =
+        ['stream', 'fields'].includes(counter.name) && this.world.plan.isUpgraded;
       for (const before = this.successfulAdds; !mayBeRefused && this.successfulAdds === before;) {
         if (this.world.timeline.now >= untilMs)
           throw new Error(`no write to {${tag}}${counter.name} succeeded after healing`);
