@@ -73,8 +73,6 @@ const suiteUnits: readonly SuiteUnit[] = [
 const serverFlags = {
   'log-level': 'warn',
   'redis-flush': 'true',
-  'value-bytes-max': String(4 * 2 ** 20),
-  'request-bytes-max': String(8 * 2 ** 20),
   'batch-length-max': '30000',
 };
 

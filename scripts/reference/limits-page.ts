@@ -11,7 +11,7 @@ import { timeoutMsMax as clientTimeoutMsMax } from '../../src/client/client-opti
 import { commandTimeoutMs } from '../../src/router/command-deadline.js';
 import { pausedChangesMax } from '../../src/cluster/migration/drivers.js';
 import { instancesMax, loadConfig } from '../../src/config/config.js';
-import { defaultLimits } from '../../src/config/limits.js';
+import { defaultLimits, oldRequestBytesMax, oldValueBytesMax } from '../../src/config/limits.js';
 import { divideMemory } from '../../src/config/memory-budget.js';
 import { seedsMax } from '../../src/config/seed-options.js';
 import { retentionRulesMax } from '../../src/config/watch-retain.js';
@@ -42,7 +42,7 @@ import {
   preAuthCommandBytesMax,
   preAuthCommandsMax,
 } from '../../src/resp/connection/admission.js';
-import { outboxBytesMax, outboxMessagesMax } from '../../src/resp/pubsub/outbox.js';
+import { outboxMessagesMax } from '../../src/resp/pubsub/outbox.js';
 import {
   resultDepthMax,
   scriptTimeoutMs,
@@ -108,10 +108,21 @@ const rejected = 'The command is rejected';
 
 const requests: readonly Row[] = [
   ['key', size(config.keyBytesMax), `${tooLargeOrErr}. A key cannot be empty`, '--key-bytes-max'],
-  ['value', size(config.valueBytesMax), tooLargeOrErr, '--value-bytes-max'],
+  [
+    'value in gRPC, or element of a Redis collection',
+    `${size(defaultLimits.valueBytesMax)}, or ${size(oldValueBytesMax)} below cluster level 6`,
+    tooLargeOrErr,
+    '--value-bytes-max',
+  ],
+  [
+    'Redis string, argument of a script, or published message',
+    `${size(defaultLimits.redisStringBytesMax)}, or ${size(oldValueBytesMax)} below cluster level 6`,
+    tooLargeOrErr,
+    '--value-bytes-max',
+  ],
   [
     'request, or message of a stream',
-    size(config.requestBytesMax),
+    `${count(defaultLimits.requestBytesMax / 1024)} KiB`,
     tooLargeOrErr,
     '--request-bytes-max',
   ],
@@ -196,7 +207,7 @@ const transactions: readonly Row[] = [
   ['commands in MULTI', count(jobBudget.keys), '`ERR`, and EXEC fails'],
   [
     'size of the commands in MULTI',
-    `about ${size(config.requestBytesMax)}`,
+    `about ${size(defaultLimits.redisRequestBytesMax)}, or ${size(oldRequestBytesMax)} below cluster level 6`,
     '`ERR`, and EXEC fails',
     '--request-bytes-max',
   ],
@@ -317,7 +328,7 @@ const redis: readonly Row[] = [
   ],
   [
     'messages that a script publishes',
-    `${count(outboxMessagesMax)}, ${size(outboxBytesMax)}`,
+    `${count(outboxMessagesMax)}, ${size(defaultLimits.redisRequestBytesMax)}`,
     '`ERR`',
   ],
   [

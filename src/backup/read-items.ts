@@ -26,6 +26,7 @@ import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
 import { decodeRecords, type BackupRecord } from './records.js';
 import { SlotChainReader } from './slot-chain-reader.js';
 import { StreamRecordConverter } from './stream-rows.js';
+import { chunkBytes, decodeChunkId, readStringLength } from '../shard/values/string/chunk-codec.js';
 
 /**
  * An element's key consists of the collection id, a 4-byte hash of the element's name, and the name
@@ -91,6 +92,14 @@ interface IncompleteCollection {
   left: number;
 }
 
+interface IncompleteString extends Required<Pick<DumpItem, 'key' | 'expiresAtMs'>> {
+  readonly length: number;
+  /** The buffer is allocated for the first chunk, so that only one string is in memory at a time. */
+  value?: Buffer;
+  /** The number of chunks that are missing. */
+  left: number;
+}
+
 interface LeasedKeys {
   readonly isAttached: IsAttached | undefined;
   readonly onLeasedKey: () => void;
@@ -113,6 +122,7 @@ class SlotDumpConverter {
   private readonly leasedKeys: LeasedKeys;
   /** Large collections that are still incomplete, by collection id. */
   private readonly incompleteCollections = new Map<string, IncompleteCollection>();
+  private readonly incompleteStrings = new Map<string, IncompleteString>();
 
   constructor(prefix: Uint8Array, logTimeMs: number, leasedKeys: LeasedKeys) {
     this.leasedKeys = leasedKeys;
@@ -130,9 +140,13 @@ class SlotDumpConverter {
    * are in another slot.
    */
   finish(): void {
-    for (const { parts } of this.incompleteCollections.values())
+    const collections = Array.from(
+      this.incompleteCollections.values(),
+      ({ parts }) => parts.collection,
+    );
+    for (const { key } of [...collections, ...this.incompleteStrings.values()])
       throw new Unhealthy(
-        `'${Buffer.from(parts.collection.key).toString()}' was being moved to or from a pin when this backup was taken, and ` +
+        `'${Buffer.from(key).toString()}' was being moved to or from a pin when this backup was taken, and ` +
           'cannot be printed completely: use another backup, or restore this one into a new cluster',
       );
   }
@@ -150,6 +164,18 @@ class SlotDumpConverter {
     }
     if (type === undefined) {
       yield { key, value: bytes, expiresAtMs };
+      return;
+    }
+    if (type === 'string') {
+      const [length, left] = [readStringLength(bytes), readElementCount(bytes)];
+      if (left === 0) yield { key, value: Buffer.alloc(length), expiresAtMs };
+      else
+        this.incompleteStrings.set(collectionIdToString(bytes), {
+          key: Buffer.from(key),
+          expiresAtMs,
+          length,
+          left,
+        });
       return;
     }
     const parts = new CollectionPartBuilder({ key: Buffer.from(key), type, expiresAtMs });
@@ -171,6 +197,14 @@ class SlotDumpConverter {
 
   private *convertElement(key: Uint8Array, stored: Uint8Array): Generator<DumpItem> {
     const collectionId = collectionIdToString(key);
+    const string = this.incompleteStrings.get(collectionId);
+    if (string !== undefined) {
+      string.value ??= Buffer.alloc(string.length);
+      string.value.set(decodeElement(stored).content, decodeChunkId(key) * chunkBytes);
+      if (--string.left > 0) return;
+      this.incompleteStrings.delete(collectionId);
+      yield { key: string.key, value: string.value, expiresAtMs: string.expiresAtMs };
+    }
     const collection = this.incompleteCollections.get(collectionId);
     // The element is orphaned, or belongs to a collection that has expired or does not match the
     // prefix.

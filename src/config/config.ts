@@ -34,6 +34,7 @@ import {
 import { addZoneLabel, isLabel } from './labels.js';
 import { validateSeedOptions } from './seed-options.js';
 import { watchRetainOption } from './watch-retain.js';
+import { defaultRequestBytesMax, oldValueBytesMax, requestOverheadBytes } from './limits.js';
 
 export type { ClusterMember } from './option-parsers.js';
 
@@ -255,11 +256,15 @@ const configSchema = z
       .default(4 * 1024)
       .describe('maximum key size, in bytes'),
     valueBytesMax: integerOption(1, 64 * MiB)
-      .default(MiB)
-      .describe('maximum value size, in bytes'),
+      .optional()
+      .describe(
+        'maximum value size, in bytes (default: 4 MiB, and 32 MiB for a Redis string; 1 MiB for both below cluster level 6)',
+      ),
     requestBytesMax: integerOption(1024, 256 * MiB)
-      .default(4 * MiB)
-      .describe('maximum request size, in bytes; use the same value on all nodes'),
+      .optional()
+      .describe(
+        'maximum request size, in bytes; use the same value on all nodes (default: 4160 KiB, and 64 MiB for a Redis request from cluster level 6)',
+      ),
     batchLengthMax: integerOption(1, 1_000_000)
       .optional()
       .describe(
@@ -299,10 +304,12 @@ const configSchema = z
         `must be at most half of electionTicks (${config.electionTicks}), got ${config.heartbeatTicks}`,
       );
     }
-    if (config.requestBytesMax < config.keyBytesMax + config.valueBytesMax + 1024) {
+    const { valueBytesMax = oldValueBytesMax, requestBytesMax = defaultRequestBytesMax } = config;
+    const requestBytesMin = config.keyBytesMax + valueBytesMax + requestOverheadBytes;
+    if (requestBytesMax < requestBytesMin) {
       problem(
         'requestBytesMax',
-        `must be large enough for a key and value of maximum size (${config.keyBytesMax + config.valueBytesMax + 1024}), got ${config.requestBytesMax}`,
+        `must be large enough for a key and value of maximum size (${requestBytesMin}), got ${requestBytesMax}`,
       );
     }
     const ids = config.initialCluster.map((member) => member.node);

@@ -119,6 +119,11 @@ export const features = {
     summary: 'Replicas build a key index, which makes ranges and prefix scans fast',
   },
   fieldExpiry: { level: 6, summary: 'The fields of a Redis hash can expire' },
+  largeValues: {
+    level: 6,
+    summary:
+      'Values may have 4 MiB and Redis strings 32 MiB, and large bitmaps are stored in chunks',
+  },
   stallNotices: { level: 6, summary: 'Followers wait longer for a leader that reports stalls' },
   largeCommits: {
     level: 6,

@@ -1,15 +1,32 @@
-import { MiB } from '../bytes.js';
+import { MiB, KiB } from '../bytes.js';
 import { jobBudget } from './job-budget.js';
+import { hasFeature, supportedClusterLevel } from './level.js';
+
+/** A longer Redis string is expanded, because a larger log entry would delay the heartbeats behind it. */
+export const recordValueBytesMax = 4 * MiB;
+
+/** The limits on the size of values. Read them anew for each request, because the cluster level raises them. */
+export interface ValueLimits {
+  /** The maximum size of a value that gRPC writes, and of an element of a collection. */
+  readonly valueBytesMax: number;
+  /** The maximum size of a Redis string, a script's argument and a published message. */
+  readonly redisStringBytesMax: number;
+  /** The maximum size of a request message. On a stream, the limit applies to each message. */
+  readonly requestBytesMax: number;
+  /** The maximum size of a Redis command, or of all commands of a MULTI block. */
+  readonly redisRequestBytesMax: number;
+  /** Whether the cluster level allows storing strings in chunks. */
+  readonly canExpandStrings: boolean;
+}
 
 /**
  * Limits on client requests and connections. The error for an oversized request names the limit and
  * the actual size.
  */
-export interface ApiLimits {
+export interface ApiLimits extends ValueLimits {
   readonly keyBytesMax: number;
-  readonly valueBytesMax: number;
-  /** The maximum size of a request message. On a stream, the limit applies to each message. */
-  readonly requestBytesMax: number;
+  /** The maximum size of a KV.Command message, in which nodes also forward Redis requests. */
+  readonly commandMessageBytesMax: number;
   /** The maximum number of operations in a batch or transaction. */
   readonly batchLengthMax: number;
   /** The maximum number of arguments of a Redis command that lists keys or elements. */
@@ -68,19 +85,65 @@ export function stepBytesMax(requestBytesMax: number, batchLengthMax: number): n
   return Math.min(changeBytes + stepHeadroomBytes, entryBytesLimit);
 }
 
+/** The options `--value-bytes-max` and `--request-bytes-max`. One that is set holds for both protocols. */
+export interface SizeOptions {
+  readonly keyBytesMax: number;
+  readonly valueBytesMax?: number | undefined;
+  readonly requestBytesMax?: number | undefined;
+}
+
+/** The room that a request needs besides its key and value. */
+export const requestOverheadBytes = KiB;
+/** The default holds a key and a value of the maximum size. */
+export const defaultRequestBytesMax = recordValueBytesMax + 64 * KiB;
+/** Below cluster level 6, the default limits are those of the older nodes. */
+export const [oldValueBytesMax, oldRequestBytesMax] = [MiB, 4 * MiB];
+const defaultRedisStringBytesMax = 32 * MiB;
+
+/** Returns the limits that follow from the options at a cluster level (D431). */
+export function resolveValueLimits(
+  options: SizeOptions,
+  level = supportedClusterLevel,
+): ValueLimits {
+  const isRaised = hasFeature(level, 'largeValues');
+  const { keyBytesMax, requestBytesMax = defaultRequestBytesMax } = options;
+  const redisRequestBytesMax =
+    options.requestBytesMax ?? (isRaised ? jobBudget.bytes : oldRequestBytesMax);
+  const chooseLimit = (raisedBytes: number, requestBytes: number): number =>
+    options.valueBytesMax ??
+    Math.min(
+      isRaised ? raisedBytes : oldValueBytesMax,
+      requestBytes - keyBytesMax - requestOverheadBytes,
+    );
+  return {
+    valueBytesMax: chooseLimit(recordValueBytesMax, requestBytesMax),
+    redisStringBytesMax: chooseLimit(defaultRedisStringBytesMax, redisRequestBytesMax),
+    requestBytesMax,
+    redisRequestBytesMax,
+    canExpandStrings: isRaised,
+  };
+}
+
+/** Computes the size limit of a KV.Command message, which also frames each argument and command. */
+export function computeCommandMessageBytesMax(options: SizeOptions): number {
+  return Math.ceil((resolveValueLimits(options).redisRequestBytesMax * 17) / 16);
+}
+
+const defaultSizeOptions: SizeOptions = { keyBytesMax: 4 * KiB };
+
 export const defaultLimits: ApiLimits = {
-  keyBytesMax: 4 * 1024,
-  valueBytesMax: 1024 * 1024,
-  requestBytesMax: 4 * MiB,
+  keyBytesMax: defaultSizeOptions.keyBytesMax,
+  ...resolveValueLimits(defaultSizeOptions),
+  commandMessageBytesMax: computeCommandMessageBytesMax(defaultSizeOptions),
   batchLengthMax: 10_000,
   redisArgumentsMax: jobBudget.records,
-  stepBytesMax: stepBytesMax(4 * MiB, 10_000),
+  stepBytesMax: stepBytesMax(defaultRequestBytesMax, 10_000),
   unfinishedBytesMax: 256 * MiB,
   unreadBytesMax: 8 * MiB,
   unreadMsMax: 30_000,
   replyBytesMax: 4 * MiB,
-  // QuorateClient requests up to 32 values at once, so the limit covers 32 values of maximum size
-  // plus overhead.
+  // The limit covers the longest Redis string, or the 32 MiB of values that QuorateClient requests at
+  // once, plus overhead.
   largeReplyBytesMax: 40 * MiB,
   streamsMax: 1024,
   watchersMax: 1000,

@@ -5,6 +5,7 @@
  * a share is 64 MiB.
  */
 import { MiB } from '../bytes.js';
+import { recordValueBytesMax } from './limits.js';
 
 /** The memory of a busy node's code, JavaScript heap and worker threads. */
 const processMib = 288;
@@ -24,7 +25,7 @@ export interface CacheSizes {
 export interface MemoryOptions extends CacheSizes {
   readonly memoryMib: number;
   readonly uncommittedMib: number;
-  readonly requestBytesMax: number;
+  readonly requestBytesMax?: number | undefined;
 }
 
 /** The limits of a node's buffers. Each holds for all connections or all Raft groups together. */
@@ -82,11 +83,11 @@ function sumFixedMib({ engineMemoryMib, watchHistoryMib, redisTrackingMib }: Cac
 
 export function divideMemory(options: MemoryOptions): MemoryBudget {
   const sharedMib = Math.max(sharedMibMin, options.memoryMib - sumFixedMib(options));
-  // Every buffer holds several requests of the maximum size, so that no legal request is too large.
+  // Every buffer holds several gRPC requests of the maximum size. A larger Redis request may overdraw it.
   const take = (shares: number): number =>
     Math.max(
       Math.floor(Math.min((shares * sharedMib) / shareCount, shareMibMax)) * MiB,
-      4 * options.requestBytesMax,
+      4 * (options.requestBytesMax ?? recordValueBytesMax),
     );
   return {
     redisInputBytes: take(1),

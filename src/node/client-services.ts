@@ -18,7 +18,7 @@ import { PeerEndpoint } from '../api/grpc/peer-endpoint.js';
 import { KvService } from '../api/services/kv-service.js';
 import { LeaseService } from '../api/services/lease-service.js';
 import { LockService } from '../api/services/lock-service.js';
-import { defaultLimits, stepBytesMax, type ApiLimits } from '../config/limits.js';
+import { type ApiLimits, resolveValueLimits } from '../config/limits.js';
 import { streamRange } from '../api/services/range-service.js';
 import { createTransactionMethods } from '../router/transactions/service.js';
 import { RangeViews } from '../router/views/range-views.js';
@@ -27,7 +27,6 @@ import type { TopologyFeed } from '../api/services/topology-feed.js';
 import type { TopologyService } from '../api/services/topology-service.js';
 import type { LeaderCalls } from '../router/leader-calls.js';
 import type { UnaryMethods } from '../router/unary.js';
-import type { Config } from '../config/config.js';
 import { decodeClusterLevel, hasFeature } from '../config/level.js';
 import { KvError, noClusterMessage } from '../errors.js';
 import type { NodeComponents } from './components.js';
@@ -50,6 +49,7 @@ import { createCommandMethod } from '../resp/execution/command-service.js';
 import { PubSubBroker } from '../resp/pubsub/broker.js';
 import { divideMemory } from '../config/memory-budget.js';
 import { PubSubRelay } from '../resp/pubsub/relay.js';
+import { buildApiLimits } from '../config/api-limits.js';
 
 /** WAIT asks again after this time, so that one silent leader does not hold up its polls. */
 const replicationTimeoutMs = 2000;
@@ -94,7 +94,8 @@ export class ClientServices {
     this.options = options;
     const { components, topologies } = options;
     const { clock } = components;
-    const limits = buildApiLimits(components.config);
+    const clusterLevel = (): number => decodeClusterLevel(components.view.topology.level);
+    const limits = buildApiLimits(components.config, clusterLevel);
     const deadlines = new Deadlines(clock);
     const memory = (this.callMemory = createCallMemory(components));
     const dispatch = this.createDispatch();
@@ -106,7 +107,6 @@ export class ClientServices {
     const terms = { dispatch, limits, clock, deadlines, memory, admission, onUnsafeRetry };
     const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
     const scans = new ScanService(terms);
-    const clusterLevel = (): number => decodeClusterLevel(components.view.topology.level);
     const relay = this.createRelay(clusterLevel);
     const messages = new PubSubBroker(relay.send.bind(relay), relay.waitForRoom.bind(relay));
     this.relay = relay;
@@ -255,6 +255,7 @@ export class ClientServices {
       calls: infrastructure.forwarder,
       addresses: () => this.listPeerClientAddresses(),
       queuedBytesMax: divideMemory(config).redisOutputBytes / 2,
+      messageBytesMax: resolveValueLimits(config).redisRequestBytesMax,
       clusterLevel,
       clock,
     });
@@ -352,27 +353,6 @@ function createCallMemory({ config, clock, log }: NodeComponents): CallMemory {
   return new CallMemory(divideMemory(config).grpcCallBytes, clock, (reason) => {
     disconnects.add('', `disconnected a client that does not read: ${reason}`);
   });
-}
-
-function buildApiLimits(config: Config): ApiLimits {
-  const {
-    keyBytesMax,
-    valueBytesMax,
-    requestBytesMax,
-    batchLengthMax = defaultLimits.batchLengthMax,
-  } = config;
-  const { grpcInputBytes, watchOutputBytes } = divideMemory(config);
-  return {
-    ...defaultLimits,
-    unfinishedBytesMax: grpcInputBytes,
-    unreadWatchBytesMax: watchOutputBytes,
-    keyBytesMax,
-    valueBytesMax,
-    requestBytesMax,
-    batchLengthMax,
-    redisArgumentsMax: config.batchLengthMax ?? defaultLimits.redisArgumentsMax,
-    stepBytesMax: stepBytesMax(requestBytesMax, batchLengthMax),
-  };
 }
 
 function noShardError(mapVersion: number): KvError {

@@ -272,7 +272,7 @@ function buildRaftSettings(config: Config): RaftSettings {
     preVote: true,
     checkQuorum: true,
     entryBytesMax: stepBytesMax(
-      config.requestBytesMax,
+      config.requestBytesMax ?? defaultLimits.requestBytesMax,
       config.batchLengthMax ?? defaultLimits.batchLengthMax,
     ),
     messageBytesMax: MiB,

@@ -33,7 +33,7 @@ import type { Cancel } from '../observe/clock.js';
 
 /**
  * The maximum number of concurrently executing commands per connection. It bounds memory, because
- * each command may read a 1 MiB value.
+ * each command may read a large value.
  */
 const commandsInFlightMax = 128;
 export const unreadReplyBytesPerClientMax = 32 * MiB;
@@ -273,8 +273,12 @@ export class RedisPorts {
       address,
       tls: this.options.components.infrastructure.tls.ports,
       limits: {
-        argumentBytesMax: limits.valueBytesMax,
-        commandBytesMax: limits.requestBytesMax + commandOverheadBytes,
+        get argumentBytesMax() {
+          return limits.redisStringBytesMax;
+        },
+        get commandBytesMax() {
+          return limits.redisRequestBytesMax + commandOverheadBytes;
+        },
         argumentsMax: limits.redisArgumentsMax,
         keysInFlightMax: commandsInFlightMax,
         unreadBytesMax: unreadReplyBytesPerClientMax,

@@ -465,13 +465,9 @@ export class Shard {
 
   // ---- Reads
 
-  read(
-    keys: readonly Uint8Array[],
-    level: ReadLevel,
-    { replyBudget, isMerged = false }: ShardCall,
-    done: ReadCallback,
-  ): void {
-    this.reads.read({ keys, level, budget: replyBudget, isMerged, done });
+  read(keys: readonly Uint8Array[], level: ReadLevel, call: ShardCall, done: ReadCallback): void {
+    const { replyBudget, isMerged = false } = call;
+    this.reads.read({ keys, level, budget: replyBudget, isMerged, call, done });
   }
 
   beginKeyCheck(key: Uint8Array): KeyCheck | undefined {

@@ -4,6 +4,7 @@ import { noBytes } from '../bytes.js';
 import type { KeyChange } from '../shard/watch/shard-event.js';
 import { rpc } from '../wire/rpc.js';
 import type { WatchReply } from './watch-types.js';
+import { readStringLength } from '../shard/values/string/chunk-codec.js';
 
 /** The most bytes that an encoded event needs besides its key and value. */
 const eventOverheadBytes = 48;
@@ -17,14 +18,21 @@ const eventKinds = {
 export function toKeyEvent(change: KeyChange, keysOnly: boolean): KeyEvent {
   const { kind, key, revision, expiresAtMs, type } = change;
   const kv = { key, value: keysOnly ? noBytes : change.value, revision, expiresAtMs };
-  return { kind: eventKinds[kind], kv: type === undefined ? kv : { ...kv, type } };
+  const isCompleteString = type === undefined || (type === 'string' && kv.value.length === 0);
+  return { kind: eventKinds[kind], kv: isCompleteString ? kv : { ...kv, type } };
 }
 
+/** Returns true if an event still holds the version id of an expanded string instead of its value. */
+export function lacksValue({ kv }: KeyEvent): boolean {
+  return kv?.type === 'string';
+}
+
+/** Returns the size of an event as it will be sent. That of an expanded string fills a reply by itself. */
 export function measureEvent({ kv }: KeyEvent): number {
   return (
     eventOverheadBytes +
     (kv?.key.length ?? 0) +
-    (kv?.value.length ?? 0) +
+    (kv?.type === 'string' ? readStringLength(kv.value) : (kv?.value.length ?? 0)) +
     (kv?.lease?.key.length ?? 0)
   );
 }

@@ -21,6 +21,7 @@ import type { Subscriber } from './track.js';
 import { Subscriptions } from './subscriptions.js';
 import type { Watch, WatchSink } from './watch-types.js';
 import { Watcher, type WatcherHost, type WatchStart } from './watcher.js';
+import { StringVersions } from './string-versions.js';
 
 export const keyWatchersMax = 10_000;
 const heartbeatIntervalMs = 5000;
@@ -64,6 +65,7 @@ export class WatchService {
     this.host = {
       clock,
       starts,
+      strings: new StringVersions(starts, options.limits.unreadWatchBytesMax),
       reader: this.reader,
       counts: this.counts,
       canResumeListings: () =>
@@ -142,6 +144,7 @@ export class WatchService {
     this.watchers.delete(watcher);
     this.subscriptions.removeMember(watcher.subscription, watcher);
     if (this.watchers.size > 0) return;
+    this.host.strings.clear();
     this.subscriptions.filter.compact();
     this.stopTimer?.();
     this.stopTimer = undefined;
@@ -174,6 +177,7 @@ export class WatchService {
       else if (haveRulesChanged) watcher.checkAccess();
     this.limitDiskPages();
     if (due !== 0) return;
+    this.host.strings.dropUnused();
     this.subscriptions.filter.compact();
     this.limitUnreadBytes();
   }

@@ -20,6 +20,7 @@ import { noKey, slotOf, toSlotOrPin, type Slot } from '../slots/slot.js';
 import type { WatchPosition } from './resume-token.js';
 import { noSlotsInTransit } from './slots-in-transit.js';
 import type { WatchedKeys } from './watch-types.js';
+import type { KeyValue } from '../shard/apply/command.js';
 
 /** The keys that exist at a position. The caller must close it. */
 export interface Listing {
@@ -76,6 +77,20 @@ export class WatchStarts {
         view.close();
       },
     };
+  }
+
+  /** Reads the present state of a key, with its value as `packWithMetadata` returns it. */
+  async readWithMetadata(key: Uint8Array): Promise<KeyValue | undefined> {
+    const query = { range: singleKeyInterval(key), withMetadata: true };
+    const view = await this.views.open(query, { ended: false });
+    try {
+      for (;;) {
+        const { kvs, done } = await view.read();
+        if (done || kvs.length > 0) return kvs[0];
+      }
+    } finally {
+      view.close();
+    }
   }
 
   private async search(keys: WatchedKeys): Promise<WatchPosition> {

@@ -11,7 +11,7 @@ import type { Clock } from '../observe/clock.js';
 import type { Slot } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 import { DiskPages } from './disk-pages.js';
-import { measureEvent } from './key-events.js';
+import { measureEvent, lacksValue } from './key-events.js';
 import { ResumableListing, type ListingOwner } from './resumable-listing.js';
 import type { DecodedToken, ListingCursor, TokenCodec, WatchPosition } from './resume-token.js';
 import type { Subscriber, Track } from './track.js';
@@ -19,11 +19,14 @@ import { ShardMerge, type MergeHost } from './shard-merge.js';
 import type { Subscription } from './subscriptions.js';
 import { findHashSlot, type WatchStarts } from './watch-starts.js';
 import type { Watch, WatchReply, WatchSink } from './watch-types.js';
+import type { StringVersions } from './string-versions.js';
+import { yieldToEventLoop } from './event-source.js';
 
 /** The node's services that a watcher needs. */
 export interface WatcherHost extends MergeHost {
   readonly clock: Clock;
-  readonly starts: Pick<WatchStarts, 'locate' | 'list'>;
+  readonly starts: Pick<WatchStarts, 'locate' | 'list' | 'readWithMetadata'>;
+  readonly strings: StringVersions;
   readonly counts: { events: number; resets: number };
   /** Lists the shards of the topology. The same array is returned until they change. */
   listShards(): readonly { readonly id: number }[];
@@ -56,6 +59,8 @@ export class Watcher implements Watch, ListingOwner {
   private merge: ShardMerge | undefined;
   private listing: ResumableListing | undefined;
   private wakeListing: (() => void) | undefined;
+  /** A reply that waits for the value of an expanded string, and those behind it. The watch stalls meanwhile. */
+  private readonly delayedReplies: WatchReply[] = [];
 
   constructor(options: WatcherOptions, host: WatcherHost) {
     this.options = options;
@@ -65,7 +70,7 @@ export class Watcher implements Watch, ListingOwner {
   }
 
   get isStalled(): boolean {
-    return this.stalledSinceMs !== undefined;
+    return this.stalledSinceMs !== undefined || this.delayedReplies.length > 0;
   }
 
   get prefersReset(): boolean {
@@ -163,6 +168,8 @@ export class Watcher implements Watch, ListingOwner {
 
   reset(reason: string): void {
     this.host.counts.resets++;
+    // After a forced recovery, a cached string may have a revision that the key will get again.
+    this.host.strings.clear();
     this.stopFollowing();
     if (this.options.strict) {
       const message = `the watch has lost events, because ${reason}: start it again with current`;
@@ -195,6 +202,27 @@ export class Watcher implements Watch, ListingOwner {
   }
 
   private send(reply: WatchReply): void {
+    if (this.delayedReplies.length === 0 && !reply.events.some(lacksValue)) this.writeToSink(reply);
+    else if (this.delayedReplies.push(reply) === 1)
+      this.sendDelayedReplies().catch((error: unknown) => {
+        this.fail(toKvError(error));
+      });
+  }
+
+  private async sendDelayedReplies(): Promise<void> {
+    const { clock, strings } = this.host;
+    for (const reply of this.delayedReplies) {
+      // Rebuilding a version copies the string, so a backlog of events must yield.
+      await yieldToEventLoop(clock);
+      if (this.ended) return;
+      const events = await Promise.all(reply.events.map((event) => strings.completeEvent(event)));
+      this.writeToSink({ ...reply, events: events.filter((event) => event !== undefined) });
+    }
+    this.delayedReplies.length = 0;
+    if (!this.isStalled) this.resume();
+  }
+
+  private writeToSink(reply: WatchReply): void {
     if (this.ended || !this.checkAccess()) return;
     this.host.counts.events += reply.events.length;
     if (this.options.sink.send(reply)) return;

@@ -275,6 +275,7 @@ export class FakeCluster {
       findAddress: String,
       findReplica: (shard) => this.shards.get(shard)?.replicas[node - 1],
       starts: {
+        readWithMetadata: () => Promise.reject(new Error('these shards have no expanded strings')),
         locate: (keys) => Promise.resolve(this.locate(keys)),
         list: (keys, _call, lastKey) => Promise.resolve(this.list(this.locate(keys), lastKey)),
       },

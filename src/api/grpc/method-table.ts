@@ -84,10 +84,12 @@ export interface MethodTableOptions {
 }
 
 export function createMethodTable(options: MethodTableOptions): MethodTable {
-  const { requestBytesMax, stepBytesMax } = options.limits;
+  const { requestBytesMax, stepBytesMax, commandMessageBytesMax } = options.limits;
   const table = new Map<string, MethodRow>([...listStreamRows(options), ...listAdminRows(options)]);
-  for (const [path, handle] of options.unaryMethods)
-    table.set(path, { kind: 'unary', servedBy: 'lean', messageBytesMax: requestBytesMax, handle });
+  for (const [path, handle] of options.unaryMethods) {
+    const messageBytesMax = path === rpc.command.path ? commandMessageBytesMax : requestBytesMax;
+    table.set(path, { kind: 'unary', servedBy: 'lean', messageBytesMax, handle });
+  }
   // These two admin RPCs carry data in bulk. A migration chunk can exceed the size of a client
   // request, and relaying would double the time that a backup takes from the event loop.
   for (const [{ path }, messageBytesMax] of [

@@ -16,10 +16,11 @@ import { UsageError } from '../output.js';
 import type { BenchOptions, Phase } from './bench.js';
 import { recordsDefault, workloads, type Workload } from './workload.js';
 import { parseDurationMs } from '../duration.js';
+import { defaultLimits } from '../../config/limits.js';
 
 const recordsMax = 100_000_000;
 const secondsDefault = 10;
-const valueBytesMax = 1024 * 1024;
+const { valueBytesMax } = defaultLimits;
 const clientsMax = 10_000;
 const rateMax = 1_000_000;
 const phaseNames: readonly Phase[] = ['load', 'run', 'clean'];

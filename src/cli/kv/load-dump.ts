@@ -36,6 +36,7 @@ import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { onInterrupt, startProgressBar, escapeControls } from '../terminal.js';
 import { detailToError } from '../../wire/status.js';
 import { addFieldExpiries, type DumpItem, type CollectionPart } from '../../backup/dump-item.js';
+import { recordValueBytesMax } from '../../config/limits.js';
 
 const batchItemsMax = 100;
 const batchBytesMax = 512 * 1024;
@@ -195,6 +196,8 @@ export async function loadDump(
   try {
     for await (const { items, bytesRead } of readBatches(input, options.after)) {
       startBatch(items, bytesRead);
+      // A node has memory for only a few strings of the largest size, so they are sent one at a time.
+      if (items.some(({ value }) => value.length > recordValueBytesMax)) await inFlight.at(-1);
       if (inFlight.length >= batchesInFlightMax) await inFlight.shift();
     }
     await Promise.all(inFlight);
@@ -238,6 +241,11 @@ async function* readBatches(
   if (items.length > 0) yield { items, bytesRead };
 }
 
+/** Returns true for a collection, and for a Redis string that is too long for a put. */
+function needsRedisCommand({ type, value }: DumpItem): boolean {
+  return type !== undefined || value.length > recordValueBytesMax;
+}
+
 /** Writes batches of dump items, converting each absolute expiry to the remaining time to live. */
 class BatchLoader {
   private readonly client: QuorateClient;
@@ -271,9 +279,10 @@ class BatchLoader {
       const remainingMs = Math.floor(expiresAtMs - now);
       return remainingMs <= 0 ? [] : [{ ...item, ttlMs: remainingMs }];
     });
-    const collections = unexpired.filter(({ type }) => type !== undefined);
-    await Promise.all(collections.map((each) => this.restoreCollection(each)));
-    const puts = unexpired.filter(({ type }) => type === undefined);
+    await Promise.all(
+      unexpired.filter(needsRedisCommand).map((each) => this.writeWithCommand(each)),
+    );
+    const puts = unexpired.filter((each) => !needsRedisCommand(each));
     const results = await this.client.batch(puts.map((put): OperationMessage => ({ put })));
     for (const [at, result] of results.entries()) {
       if (!result.error) continue;
@@ -287,8 +296,11 @@ class BatchLoader {
     return unexpired.length;
   }
 
-  private async restoreCollection({ key, value, ttlMs = 0 }: DumpItem): Promise<void> {
-    const argv = ['RESTORE', key, String(ttlMs), value, 'REPLACE'];
+  private async writeWithCommand({ key, type, value, ttlMs = 0 }: DumpItem): Promise<void> {
+    const argv =
+      type === undefined
+        ? ['SET', key, value, ...(ttlMs > 0 ? ['PX', String(ttlMs)] : [])]
+        : ['RESTORE', key, String(ttlMs), value, 'REPLACE'];
     const reply = Buffer.from(await this.client.command(key, argv)).toString();
     if (!reply.startsWith('+'))
       throw new UsageError(

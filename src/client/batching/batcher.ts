@@ -36,8 +36,8 @@ const batchBytesMax = 1024 * 1024;
  */
 const replyBytesMax = 32 * 1024 * 1024;
 /**
- * A batch may always request this many values, because their reply fits even if each has the
- * default maximum of 1 MiB.
+ * A batch may always request this many values, because their reply fits even if each has 1 MiB. A
+ * read whose larger value does not fit is repeated alone.
  */
 const valuesPerBatchMin = 32;
 /**

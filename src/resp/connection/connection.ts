@@ -50,6 +50,7 @@ import { encodeReply, error, getErrorCode, noReply, type Reply } from '../protoc
 import { listOrderedSlots, PerSlotCommandOrder } from './slot-order.js';
 import { Transaction } from './transaction.js';
 import { findArgumentCountError } from '../protocol/argument-count.js';
+import { findArgumentSizeError } from '../protocol/argument-size.js';
 
 /**
  * An HTTP request parses as commands with these names. Such a command closes the connection, so
@@ -97,6 +98,7 @@ export class RespConnection implements ConnectedClient {
   private keysInFlight = 0;
   /** The invalidations beyond the limit of unread bytes, which large replies alone may exceed. */
   private excessBytes = 0;
+  private largestMessageBytes = 0;
   private isHalfClosed = false;
   private isFlushScheduled = false;
   /** Resolves the promise of `stop()`. This field is set only during shutdown. */
@@ -135,7 +137,7 @@ export class RespConnection implements ConnectedClient {
     this.waitingCommands = new WaitingCommands(this.context, limits.unreadBytesMax);
     this.details = createClientDetails(context.store.monotonicMs());
     this.flow = new FlowControl(this, buffers, limits);
-    this.transaction = new Transaction(limits.commandBytesMax);
+    this.transaction = new Transaction(limits);
     this.login = new Login(context.accessControl, socket);
     this.admission = new AdmissionControl(this.login, tryAdmit);
     this.subscriptions = new Subscriptions(context.broker, this);
@@ -210,7 +212,11 @@ export class RespConnection implements ConnectedClient {
   pushMessage(bytes: Buffer): void {
     const unreadMax = Math.max(this.limits.unreadBytesMax, subscriberBufferBytesMin);
     if (this.socket.destroyed) return;
-    if (this.flow.unreadBytes <= unreadMax) this.flow.replies.addMessage(bytes);
+    const { unreadBytes } = this.flow;
+    // One message may be as large as the limit, so the largest one that may be unread does not count.
+    const exemptBytes = Math.min(this.largestMessageBytes, unreadBytes);
+    this.largestMessageBytes = Math.max(exemptBytes, bytes.length);
+    if (unreadBytes - exemptBytes <= unreadMax) this.flow.replies.addMessage(bytes);
     else this.flow.evict(`it has more than ${unreadMax} bytes of unread messages`);
     this.scheduleFlush();
   }
@@ -363,6 +369,7 @@ export class RespConnection implements ConnectedClient {
     else {
       const denial =
         findArgumentCountError(command, argv.length, this.context) ??
+        findArgumentSizeError(command, argv, this.context.store.limits) ??
         findPermissionDenial(command, argv, this) ??
         this.findLevelDenial(command);
       if (denial !== undefined) {

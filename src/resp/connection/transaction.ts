@@ -27,7 +27,7 @@ import { createCommandBuilder } from '../commands/support/command-builder.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
 import { allowsAnyKeys } from '../execution/plain-port.js';
 import { findRedirect } from '../cluster/redirects.js';
-import { measureArgv } from '../protocol/command-reader.js';
+import { measureArgv, type ReaderLimits } from '../protocol/command-reader.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import {
   array,
@@ -109,8 +109,8 @@ function findLengthLimit({
 }
 
 export class Transaction implements TransactionState {
-  /** The limit on the total size of the queued commands. */
-  private readonly queuedBytesMax: number;
+  /** The queued commands together have the size limit of one command. */
+  private readonly limits: Pick<ReaderLimits, 'commandBytesMax'>;
   /** The commands queued since MULTI, or undefined outside a transaction. */
   private queuedCommands: QueuedCommand[] | undefined;
   private queuedBytes = 0;
@@ -127,8 +127,8 @@ export class Transaction implements TransactionState {
    */
   private readonly watchedKeys = new Set<string>();
 
-  constructor(bytesMax: number) {
-    this.queuedBytesMax = bytesMax;
+  constructor(limits: Transaction['limits']) {
+    this.limits = limits;
   }
 
   get queueSize(): TransactionState['queueSize'] {
@@ -229,10 +229,10 @@ export class Transaction implements TransactionState {
         command.name,
         `ERR a transaction has more than ${queuedCommandsMax} commands: send fewer${remedy}`,
       );
-    if (this.queuedBytes + bytes > this.queuedBytesMax)
+    if (this.queuedBytes + bytes > this.limits.commandBytesMax)
       return this.rejectCommand(
         command.name,
-        `ERR a transaction has more than ${this.queuedBytesMax} bytes (--request-bytes-max)`,
+        `ERR a transaction has more than ${this.limits.commandBytesMax} bytes (--request-bytes-max)`,
       );
     this.queuedBytes += bytes;
     this.memoryBytes += measureArgv(argv);

@@ -31,7 +31,7 @@
  */
 import { MiB, noBytes } from '../../bytes.js';
 import { hasFeature } from '../../config/level.js';
-import type { ApiLimits } from '../../config/limits.js';
+import { type ApiLimits, oldValueBytesMax, recordValueBytesMax } from '../../config/limits.js';
 import type { KvError } from '../../errors.js';
 import { isValidKey } from '../../router/convert.js';
 import type { KeyOperation } from '../../shard/apply/command.js';
@@ -217,8 +217,18 @@ function listWriteOperations(
   if (plain === undefined) return undefined;
   const { database } = context.client;
   const operations = database === 0 ? plain : moveToDatabase(plain, database);
-  for (const operation of operations) if (mayLoseTtl(operation, context)) return undefined;
+  for (const operation of operations)
+    if (mayLoseTtl(operation, context) || isLargePut(operation, context)) return undefined;
   return operations;
+}
+
+/** Returns true for a put whose value may have to be stored in chunks, which only a job can do (D432). */
+function isLargePut(operation: KeyOperation, { store: { limits } }: PathContext): boolean {
+  if (operation.kind !== 'put' || operation.value.length <= oldValueBytesMax) return false;
+  return (
+    limits.canExpandStrings &&
+    operation.value.length > Math.min(recordValueBytesMax, limits.valueBytesMax)
+  );
 }
 
 function moveToDatabase(operations: readonly KeyOperation[], database: number): KeyOperation[] {

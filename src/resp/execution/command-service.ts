@@ -27,6 +27,7 @@ import { KiB } from '../../bytes.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import { JobCommands } from './job-commands.js';
 import { decodeLargeRequest, encodeReplies } from './large-requests.js';
+import { findArgumentSizeError } from '../protocol/argument-size.js';
 
 export interface CommandMethodOptions extends JobHost {
   /** The request router, which executes a request on the local replica or forwards it. */
@@ -68,6 +69,7 @@ export function createCommandMethod(options: CommandMethodOptions): UnaryMethod 
     const messages: Message[] = [];
     for (const argv of commands) {
       checkCommand(argv, call.access, database);
+      if (!call.forwarded && !relay) checkArgumentSizes(argv, options.limits);
       const message = parseRelayedMessage(argv);
       if (message !== undefined) messages.push(message);
       if (work.charge(argv.length * cheapStepUnits)) await work.pause();
@@ -206,6 +208,15 @@ function checkCommand(argv: Argv, access: UserPermissions | undefined, database:
   if (!matchesArity(command, argv))
     throw invalid(`ERR wrong number of arguments for '${command.name}' command`);
   if (access !== undefined) checkPermission(access, command, argv, database);
+}
+
+/** Throws KvError for an argument that neither a Redis port nor any other RPC would accept. */
+function checkArgumentSizes(argv: Argv, limits: ApiLimits): void {
+  if (argv.every(({ length }) => length <= limits.requestBytesMax)) return;
+  const command = findCommand(argv[0]);
+  const message = command && findArgumentSizeError(command, argv, limits);
+  if (message !== undefined)
+    throw new KvError(message, { code: 'KV_TOO_LARGE', outcome: 'notApplied' });
 }
 
 /**

@@ -30,7 +30,7 @@ export async function encodeCommands(commands: readonly Argv[], work: WorkMeter)
       at = writeHeader(bytes, at, wordTag, word.length);
       bytes.set(word, at);
       at += word.length;
-      if (work.charge(cheapStepUnits)) await work.pause();
+      if (work.charge(cheapStepUnits + word.length / bytesPerUnit)) await work.pause();
     }
   }
   return bytes;

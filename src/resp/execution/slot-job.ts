@@ -11,7 +11,11 @@ import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/access.js';
 import { MiB, noBytes } from '../../bytes.js';
 import { hasFeature } from '../../config/level.js';
-import type { ApiLimits } from '../../config/limits.js';
+import {
+  type ApiLimits,
+  defaultRequestBytesMax,
+  recordValueBytesMax,
+} from '../../config/limits.js';
 import { invalid } from '../../errors.js';
 import { checkKey, isValidKey, overLimitError } from '../../router/convert.js';
 import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
@@ -61,6 +65,7 @@ import { lightJob } from '../../shard/executor/job-size.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import { JobCommands, type JobCommand } from './job-commands.js';
 import { encodeCommands } from './large-requests.js';
+import { measureArgv } from '../protocol/command-reader.js';
 
 /** What the handlers of one run of a job work on. */
 interface JobRun {
@@ -145,15 +150,19 @@ export function executeSlotJob(
   slotJob: SlotJob,
   context: CommandContext,
 ): Promise<readonly Reply[]> {
-  if (slotJob.encoded === undefined && countArguments(slotJob) > lightArgumentsMax)
+  if (slotJob.encoded === undefined && isLargeRequest(slotJob))
     return prepareLargeJob(slotJob, context).then((job) => executeSlotJob(job, context));
   return context.client.tracking.settings === undefined
     ? sendJob(slotJob, context)
     : sendTrackedJob(slotJob, context);
 }
 
-function countArguments({ commands }: SlotJob): number {
-  return commands.reduce((sum, { length }) => sum + length, 0);
+function isLargeRequest({ commands }: SlotJob): boolean {
+  const count = commands.reduce((sum, { length }) => sum + length, 0);
+  return (
+    count > lightArgumentsMax ||
+    commands.reduce((sum, argv) => sum + measureArgv(argv), 0) > recordValueBytesMax
+  );
 }
 
 /** Looks up and encodes the commands in advance, because the router cannot yield while it sends a job. */
@@ -290,7 +299,7 @@ export function buildJobRequest(
           limits,
           plainPort: slotJob.plainPort,
           info: origin.host.info,
-          outbox: new Outbox(origin.host.broker, origin.host.notifier),
+          outbox: new Outbox(origin.host.broker, origin.host.notifier, limits.redisRequestBytesMax),
         };
         const run = { keyspace, job, isBlind: false };
         const endReport =
@@ -338,6 +347,8 @@ function checkKeyCount(count: number, limits: ApiLimits, host: JobHost | undefin
 }
 
 function isHeavy(steps: readonly JobCommand[], keys: readonly Buffer[]): boolean {
+  // A light job logs its keys in one entry, including any that are too long to exist.
+  if (measureArgv(keys) > defaultRequestBytesMax) return true;
   return keys.length > lightJob.keys || steps.some(({ argv }) => argv.length > lightArgumentsMax);
 }
 
@@ -374,6 +385,7 @@ async function runJob(
   const { keyspace, job } = run;
   let replies: Reply[];
   keyspace.database = slotJob.database ?? 0;
+  keyspace.limits = limits;
   keyspace.onEvent = job?.outbox.createEventListener();
   // A write is not blind if a notification or change report reveals whether its key existed.
   run.isBlind =
@@ -387,7 +399,7 @@ async function runJob(
   checkSize(
     'size of a value in bytes',
     keyspace.findLongestStringBytes(),
-    limits.valueBytesMax,
+    limits.redisStringBytesMax,
     '--value-bytes-max',
   );
   return rewriteSparseCollections(keyspace)?.then(() => replies) ?? replies;

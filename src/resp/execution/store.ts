@@ -244,6 +244,8 @@ export class Store {
     const { dispatch, clock } = this.options;
     return this.callWithDeadline(this.describeWait(keys[0]), (call, done, fail) => {
       call.isMerged = keys.length > 1;
+      // A key whose value does not fit is read again alone.
+      if (call.isMerged) call.replyBudget = { bytes: 0, bytesMax: this.limits.largeReplyBytesMax };
       const level = { kind: 'linearizable' } as const;
       dispatch.read(
         Object.assign(this.buildKeyRouting(call, keys), { keys, level }),

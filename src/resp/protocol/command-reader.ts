@@ -213,11 +213,19 @@ export class CommandReader {
       throw new ProtocolError('invalid bulk length');
     const { argumentBytesMax, commandBytesMax } = this.limits;
     this.declaredCommandBytes += length;
-    if (length > argumentBytesMax) this.recordLimitError('argumentBytesMax');
+    if (length > argumentBytesMax && !this.isRestorePayloadNext)
+      this.recordLimitError('argumentBytesMax');
     else if (this.declaredCommandBytes > commandBytesMax) this.recordLimitError('commandBytesMax');
     if (this.limitError === undefined) this.currentArgumentBytes = length;
     else this.bytesToSkip = length + 2;
     return 'more';
+  }
+
+  /** The payload of RESTORE is longer than the value that it holds, so only its command has a limit. */
+  private get isRestorePayloadNext(): boolean {
+    return (
+      this.argv.length === 3 && this.argv[0]?.toString('latin1', 0, 8).toLowerCase() === 'restore'
+    );
   }
 
   private recordLimitError(limit: keyof ReaderLimits): void {

@@ -2,15 +2,13 @@
  * Holds the messages that one run of a job publishes, until the job has committed (rule D112). For
  * example, a script that runs twice because of a conflict sends only the messages of its second run.
  */
-import { MiB } from '../../bytes.js';
+import { oldRequestBytesMax } from '../../config/limits.js';
 import { overLimitError } from '../../router/convert.js';
 import type { CommitPosition } from '../../shard/executor/job.js';
 import type { KeyspaceEvent } from '../../shard/values/keyspace-events.js';
 import type { Message, PubSubBroker } from './broker.js';
 import type { KeyspaceNotifier } from './keyspace-notifier.js';
 
-/** Limits the channels and payloads of one job together. */
-export const outboxBytesMax = 4 * MiB;
 /** Limits the number of a job's messages, because all of them are published in one event-loop tick. */
 export const outboxMessagesMax = 20_000;
 /** Further keyspace notifications of a job are dropped, because they must not make it fail. */
@@ -24,10 +22,17 @@ export class Outbox {
   private readonly broker: PubSubBroker;
   private readonly notifier: KeyspaceNotifier | undefined;
   private readonly items: OutboxItem[] = [];
+  /** Limits the channels and payloads of one job together. */
+  private readonly bytesMax: number;
   private messageCount = 0;
   bytes = 0;
 
-  constructor(broker: PubSubBroker, notifier?: KeyspaceNotifier) {
+  constructor(
+    broker: PubSubBroker,
+    notifier: KeyspaceNotifier | undefined,
+    requestBytesMax: number,
+  ) {
+    this.bytesMax = Math.max(requestBytesMax, oldRequestBytesMax);
     this.notifier = notifier;
     this.broker = broker;
   }
@@ -35,8 +40,13 @@ export class Outbox {
   /** Adds a message, and returns its number of receivers on this node. Throws KvError if full. */
   add(message: Message): number {
     this.bytes += message.channel.length + message.payload.length;
-    if (this.bytes > outboxBytesMax)
-      throw overLimitError('size of the published messages in bytes', this.bytes, outboxBytesMax);
+    if (this.bytes > this.bytesMax)
+      throw overLimitError(
+        'size of the published messages in bytes',
+        this.bytes,
+        this.bytesMax,
+        '--request-bytes-max',
+      );
     if (++this.messageCount > outboxMessagesMax)
       throw overLimitError('number of published messages', this.messageCount, outboxMessagesMax);
     this.items.push({ kind: 'message', message });

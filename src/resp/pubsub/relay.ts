@@ -23,6 +23,8 @@ const messageOverheadBytes = 200;
 const rpcBytesMax = MiB;
 /** A node that hangs delays publishers for a batch and a probe, which is less than a job's deadline. */
 export const relayTimeoutMs = 3000;
+/** A batch with a larger message gets proportionally more time. */
+const bytesPerTimeout = 8 * MiB;
 export const probeIntervalMs = 100;
 const attemptsMax = 3;
 const closeTimeoutMs = 1000;
@@ -39,6 +41,8 @@ export interface PubSubRelayOptions {
    * messages of committed writes. The queues of all nodes share their messages.
    */
   readonly queuedBytesMax: number;
+  /** A queue may exceed its limit by this much, so that one request of the maximum size causes no drop. */
+  readonly messageBytesMax?: number;
 }
 
 const estimateMessageBytes = ({ channel, payload }: Message): number =>
@@ -92,11 +96,11 @@ export class PubSubRelay {
   }
 
   send(message: Message): void {
-    const { addresses, clock, queuedBytesMax } = this.options;
+    const { addresses, clock, queuedBytesMax, messageBytesMax = 0 } = this.options;
     for (const address of addresses()) {
       const queue = this.queuesByAddress.get(address) ?? new PeerQueue();
       this.queuesByAddress.set(address, queue);
-      if (queue.bytes > queuedBytesMax) queue.dropBefore(Infinity);
+      if (queue.bytes > queuedBytesMax + messageBytesMax) queue.dropBefore(Infinity);
       queue.messages.push(message);
       queue.bytes += estimateMessageBytes(message);
       queue.queuedAtMs = clock.monotonicMs();
@@ -185,10 +189,11 @@ export class PubSubRelay {
       words: [Buffer.from(isSharded ? 'SPUBLISH' : 'PUBLISH'), channel, payload],
     }));
     const request = rpc.command.request.encode({ header: {}, commands, protocol: 2, relay });
-    const deadlineMs = nowMs + relayTimeoutMs;
+    const timeoutMs = relayTimeoutMs * Math.max(1, Math.ceil(request.length / bytesPerTimeout));
+    const deadlineMs = nowMs + timeoutMs;
     const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
     return new Promise((resolve) => {
-      const cancel = clock.after(relayTimeoutMs, () => resolve(false));
+      const cancel = clock.after(timeoutMs, () => resolve(false));
       calls.forward({ address, path: rpc.command.path, request, call }, (error) => {
         cancel();
         // A probe without a number is an invalid request, whose rejection is answer enough.

@@ -8,7 +8,7 @@ import {
   isTable,
   LuaAbort,
   LuaError,
-  memoryBytesMax,
+  copiedValueBytesMax,
   scanNumber,
   getLuaTypeName,
   type LuaTable,
@@ -152,7 +152,7 @@ const plainIntegerPattern = /[1-9]\d*(?![\d.eE])/y;
  */
 const nonJsonNumberPattern = /\+|-?(?:0[\dx]|inf|nan)/iy;
 /** Limits the number of decoded values to what Lua's memory could hold, at 16 bytes each. */
-const decodedValuesMax = memoryBytesMax / 16;
+const decodedValuesMax = copiedValueBytesMax / 16;
 
 function matchAt(pattern: RegExp, text: string, offset: number): string | undefined {
   pattern.lastIndex = offset;
@@ -184,7 +184,7 @@ class JsonDecoder {
 
   private parseValue(token: string, depth: number): LuaValue {
     if (++this.valueCount > decodedValuesMax)
-      throw new LuaAbort(`over the limit of ${memoryBytesMax} bytes of memory`);
+      throw new LuaAbort(`over the limit of ${copiedValueBytesMax} bytes of memory`);
     if (this.valueCount % 1024 === 0) this.checkTime();
     if (scalarTokens.has(token)) return this.lastScalarValue;
     const isArray = token === 'T_ARR_BEGIN';

@@ -12,7 +12,7 @@ import {
   type LuaResult,
   type LuaScript,
 } from './lua-interpreter.js';
-import { LuaAbort, memoryBytesMax, type LuaValue } from './lua-values.js';
+import { LuaAbort, copiedValueBytesMax, type LuaValue } from './lua-values.js';
 import { packValue, unpackValue, type PackedValue, type Steps } from './lua-transfer.js';
 
 export interface ThreadRequest {
@@ -64,8 +64,8 @@ function runSteps<T>(steps: Steps<T>): T {
 
 function runScript({ script, timeLeftMs }: ThreadRequest): ThreadMessage {
   interpreter ??= new LuaInterpreter({
-    copiedBytesMax: memoryBytesMax,
-    libraryBytesMax: memoryBytesMax,
+    copiedBytesMax: copiedValueBytesMax,
+    libraryBytesMax: copiedValueBytesMax,
     isShared: false,
     mustStop: () => Atomics.load(mustStop, 0) === 1,
   });

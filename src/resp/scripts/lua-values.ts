@@ -35,8 +35,10 @@ export class LuaAbort extends Error {
   override readonly name = 'LuaAbort';
 }
 
-/** The memory limit of an interpreter. It also applies to each value that is copied out of Lua. */
-export const memoryBytesMax = 64 * 2 ** 20;
+/** The size limit of a value that is copied out of Lua. */
+export const copiedValueBytesMax = 64 * 2 ** 20;
+/** The memory limit of an interpreter. It holds the largest request, whose strings are copied on their way in. */
+export const memoryBytesMax = 2 * copiedValueBytesMax;
 
 /** The number of values that the Lua stack of a C function can hold (`LUAI_MAXCSTACK`). */
 export const stackSlotsMax = 8000;

@@ -84,7 +84,9 @@ export async function runLua(
   let attempt = new MainThreadAttempt(script, calls);
   try {
     const needsWorker =
-      recentlyAborted.has(script.source) || script.keys.length + script.args.length > argumentsMax;
+      recentlyAborted.has(script.source) ||
+      script.keys.length + script.args.length > argumentsMax ||
+      estimateValueBytes(script.args) > replyBytesMax;
     let result = needsWorker ? undefined : await attempt.run(pause);
     for (let restarts = 0; attempt.hasLostInterpreter && restarts < restartsMax; restarts++) {
       calls.rewind();

@@ -9,6 +9,7 @@ import {
   type ShardView,
   type ViewPage,
   type ViewQuery,
+  isAnnouncement,
 } from '../../shard/reads/views/shard-view.js';
 import type { ViewPosition } from '../../shard/reads/views/view-position.js';
 import type { Permit, ViewPermits } from './view-permits.js';
@@ -111,7 +112,7 @@ export class RangeView {
     for (let bytes = 0; bytes < pageBytesMax && this.keysLeft > 0; this.keysLeft--) {
       const source = this.heap.pop();
       const kv = source?.buffer.pop();
-      if (source === undefined || kv === undefined) break;
+      if (source === undefined || kv === undefined || isAnnouncement(kv)) break;
       kvs.push(kv);
       // Stop if this shard's buffer is empty, because its next key is unknown and may precede all others.
       bytes = needsPage(source) ? Infinity : bytes + countPageBytes(kv);

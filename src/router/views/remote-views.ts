@@ -147,7 +147,15 @@ export class ViewServer {
     const range = { start, end };
     if (isEmptyInterval(range)) throw invalid('a view needs a start below its end');
     const limit = request.limit ?? Infinity;
-    const view = await this.openLocal(shardId, { range, reverse, keysOnly, collections, limit });
+    const { withMetadata = false } = request;
+    const view = await this.openLocal(shardId, {
+      range,
+      reverse,
+      keysOnly,
+      collections,
+      limit,
+      withMetadata,
+    });
     if (limit === 0) return view.position;
     this.close(id);
     if (this.views.size >= servedViewsMax) {

@@ -4,7 +4,7 @@
  * example, a transaction that overwrites 1,000 values of 1 MiB loads them one by one.
  */
 import type { ResultBudget } from '../../group/state-machine.js';
-import type { ApplyStep, ApplySteps } from './apply-steps.js';
+import { type ApplyStep, type ApplySteps, isReadStep } from './apply-steps.js';
 import type { CommandApplier } from './commands/command-applier.js';
 import type { Command } from './codecs/command-codec.js';
 import type { CommandResult } from './command.js';
@@ -37,7 +37,7 @@ export function canPrefetch(command: Command): boolean {
   );
 }
 
-/** Applies a command whose records are all loaded. Returns a promise only if it has many keys. */
+/** Applies a command whose records are all loaded. Returns a promise only if it has to wait. */
 export function applyPrefetchedCommand(
   applier: CommandApplier,
   command: Command,
@@ -47,28 +47,20 @@ export function applyPrefetchedCommand(
   }: { readonly reserveResult: ResultBudget; readonly nextTick: () => Promise<void> },
 ): CommandResult | Promise<CommandResult> {
   const steps = applier.apply(command, reserveResult);
-  const result = runStepsForOneTick(steps);
-  return result ?? runRemainingSteps(steps, nextTick);
+  return runSteps(steps, nextTick);
 }
 
-/** Runs up to `keysPerTick` steps. Returns the result, or undefined if steps remain. */
-function runStepsForOneTick(steps: ApplySteps<CommandResult>): CommandResult | undefined {
+/** Runs the steps, and waits for the next tick after every `keysPerTick` of them. */
+function runSteps(
+  steps: ApplySteps<CommandResult>,
+  nextTick: () => Promise<void>,
+): CommandResult | Promise<CommandResult> {
   for (let count = 0; count < keysPerTick; count++) {
     const step = steps.next();
     if (step.done === true) return step.value;
+    if (isReadStep(step.value)) return step.value.finished.then(() => runSteps(steps, nextTick));
   }
-  return undefined;
-}
-
-async function runRemainingSteps(
-  steps: ApplySteps<CommandResult>,
-  nextTick: () => Promise<void>,
-): Promise<CommandResult> {
-  for (;;) {
-    await nextTick();
-    const result = runStepsForOneTick(steps);
-    if (result !== undefined) return result;
-  }
+  return nextTick().then(() => runSteps(steps, nextTick));
 }
 
 /**
@@ -109,7 +101,8 @@ async function applyPart(
   let step = steps.next();
   while (step.done !== true) {
     const { value } = step;
-    if (!(value instanceof Uint8Array) && value.kind === 'record') {
+    if (isReadStep(value)) await value.finished;
+    else if (!(value instanceof Uint8Array) && value.kind === 'record') {
       overlay.evictClean();
       await overlay.load([value.id]);
     } else await load(buildSingleKeyPrefetchCommand(part, value));
@@ -131,7 +124,7 @@ function splitCommand(command: Command): readonly Command[] {
 /** Builds a stand-in command that makes the prefetch load only `key` and the write's session. */
 function buildSingleKeyPrefetchCommand(
   part: Command,
-  key: Exclude<ApplyStep, { kind: 'record' }>,
+  key: Exclude<ApplyStep, { kind: 'record' | 'read' }>,
 ): Command {
   if (part.kind === 'runs') {
     // Keep one key of the read set, because it determines the record's slot.

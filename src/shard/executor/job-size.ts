@@ -7,6 +7,7 @@
 import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
+import { isString } from '../values/value.js';
 
 /** The limits of a light job, and the size at which a batch takes no further job. */
 export const lightJob = { keys: 1000, loadedKeys: 4000, records: 2000, bytes: MiB } as const;
@@ -38,9 +39,10 @@ export class BatchSize {
     if (this.isFull) return changedKeys;
     for (const key of changedKeys) {
       const value = keyspace.peek(key);
-      if (!Buffer.isBuffer(value)) continue;
-      this.bytes += value.length - (this.bytesByKey.get(key) ?? 0);
-      this.bytesByKey.set(key, value.length);
+      if (value === undefined || !isString(value)) continue;
+      const bytes = Buffer.isBuffer(value) ? value.length : value.changedBytes;
+      this.bytes += bytes - (this.bytesByKey.get(key) ?? 0);
+      this.bytesByKey.set(key, bytes);
     }
     return changedKeys;
   }

@@ -26,8 +26,8 @@ import {
   ElementReader,
   type ElementOpener,
   type ElementSource,
+  ElementBudget,
 } from '../values/stored-elements.js';
-import { WorkMeter } from '../values/work-meter.js';
 
 /** Limits the total size of the values read, to bound memory use and event-loop delay. */
 const snapshotBytesMax = 40 * MiB;
@@ -176,13 +176,14 @@ export class KeySnapshot {
         isInSlot: source.isInSlot,
       });
     const found = this.declared.map(decode);
+    const work = reader ?? new ElementBudget(yieldToLoop);
     return new TransactionKeyspace({
       nowMs: wallMs,
       found,
       source: loader,
       random,
-      readBudget: loader,
-      work: reader ?? new WorkMeter(yieldToLoop),
+      readBudget: loader ?? work,
+      work,
       history,
     });
   }
@@ -234,7 +235,8 @@ export function toKeyEntry(
     return { value, expiresAtMs, revision };
   }
   if (type === 'lease') return { value: Buffer.alloc(0), expiresAtMs, revision, isLease: true };
-  if (isExpanded !== true) return { value: decodeCollection(type, bytes), expiresAtMs, revision };
+  if (isExpanded !== true && type !== 'string')
+    return { value: decodeCollection(type, bytes), expiresAtMs, revision };
   if (reader === undefined) throw new Error('a collection without a view of its elements');
   return { value: openCollection(type, bytes, reader, time), expiresAtMs, revision };
 }

@@ -15,6 +15,12 @@ import type { TimeScale } from '../base/time-scale.js';
 import type { Value } from '../values/value.js';
 import { HeavyJobError, lightJob } from './job-size.js';
 import { cheapStepUnits } from '../values/work-meter.js';
+import { ExpandedString } from '../values/string/expanded-string.js';
+import {
+  recordValueBytesMax,
+  defaultRequestBytesMax,
+  type ValueLimits,
+} from '../../config/limits.js';
 
 /**
  * A collection within these limits is stored as one record, which is fast to read and delete. A
@@ -116,9 +122,14 @@ export class WriteSetBuilder {
     } else {
       const { value } = change.entry;
       const expiresAtMs = scale.toLogExpiry(change.entry.expiresAtMs);
+      const { limits, work } = this.keyspace;
+      if (Buffer.isBuffer(value) && value.length > recordValueBytesMax && limits.canExpandStrings)
+        return ExpandedString.expand(value, work).then((expanded) =>
+          this.addExpanded({ writeSet, scale }, key, expanded, expiresAtMs),
+        );
       if (Buffer.isBuffer(value))
         this.add(writeSet, { kind: 'store', key, type: undefined, value, expiresAtMs });
-      else if (value.type !== 'stream' && fitsOneRecord(value)) {
+      else if (value.type !== 'stream' && value.type !== 'string' && fitsOneRecord(value)) {
         this.keyspace.work.charge(value.size * cheapStepUnits);
         this.add(writeSet, {
           kind: 'store',
@@ -154,6 +165,7 @@ export class WriteSetBuilder {
     await keyspace.work.forEach(
       collection.elementChanges(),
       ({ id, content, type = collection.type }) => {
+        if (content !== undefined) checkElementSize(id.length + content.length, keyspace.limits);
         const key = Buffer.concat([collectionId, id]);
         this.add(
           writeSet,
@@ -168,6 +180,19 @@ export class WriteSetBuilder {
     this.size.add(mutation, keptBytes);
     this.checkSize(this.size);
   }
+}
+
+/**
+ * Throws KvError if an element record is too large (D432). The limit on arguments does not ensure that,
+ * because a stream entry has several, and a script or RESTORE can build an element of any size.
+ */
+function checkElementSize(size: number, limits: ValueLimits): void {
+  if (size <= defaultRequestBytesMax || size <= limits.requestBytesMax) return;
+  const limit = limits.valueBytesMax;
+  throw new KvError(
+    `size of an element in bytes is ${size}, the limit is ${limit} (--value-bytes-max)`,
+    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
+  );
 }
 
 /** Returns the size of the record that `apply` rewrites to change a value's expiry. */

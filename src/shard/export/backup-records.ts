@@ -22,7 +22,7 @@ const fingerprintBytes = 4;
 const keyOffset = 13;
 const lengthBytes = 4;
 const level5TypeCodes = [encodeType('stream'), encodeType('lease')];
-const level6TypeCodes = [encodeElementType('expiringField')];
+const level6TypeCodes = [encodeElementType('expiringField'), encodeElementType('string')];
 
 /** The key count, size and checksum of records. A shard tracks the same numbers (slot-state.ts). */
 export interface RecordTotals {

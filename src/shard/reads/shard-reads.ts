@@ -1,10 +1,11 @@
 /**
  * Batched point reads: all reads that become ready in one event-loop tick share one engine lookup.
- * Large results are fetched over several ticks, because a batch may request 10,000 values of 1 MiB.
+ * Large results are fetched over several ticks, because a batch may request 10,000 large values.
  *
  * Invariant: slot ownership, locks and the read lease are checked again after the lookup. For example,
  * if a slot migrates away during a get, the client receives a routing error, not "key not found".
  */
+import { EngineClosed } from '../../../storage/index.js';
 import type { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Slot } from '../../slots/slot.js';
@@ -25,12 +26,15 @@ import {
   notServedError,
   readError,
   wrongTypeError,
+  abandonedError,
 } from '../base/shard-errors.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import type { SlotLoad } from '../base/slot-load.js';
 import type { SlotPosition } from './slot-position.js';
 import type { ReplyBudget } from '../base/reply-budget.js';
 import { isServing, type SlotState } from '../migration/slot-state.js';
+import { readJoinedValue } from './joined-reads.js';
+import type { ShardCall } from '../base/shard-call.js';
 
 /**
  * The approximate number of value bytes read per event-loop tick. Reading 1 MiB takes 1 to 5 ms.
@@ -67,6 +71,8 @@ interface PendingRead {
   readonly budget: ReplyBudget | undefined;
   /** True if the keys have independent callers, who must not wait long for each other's locks. */
   readonly isMerged: boolean;
+  /** The request, so that no string is joined for one that has ended. */
+  readonly call: Pick<ShardCall, 'ended'>;
   readonly done: ReadCallback;
 }
 
@@ -132,6 +138,8 @@ export class ShardReads {
   private readonly pendingLocalReads: PendingRead[] = [];
   private keysAwaitingEngine = 0;
   private fetches = 0;
+  /** Settles when the queued reads have joined their strings. They take turns, which bounds their memory. */
+  private joining = Promise.resolve();
 
   constructor(sources: ReadDependencies) {
     this.dependencies = sources;
@@ -163,13 +171,13 @@ export class ShardReads {
     this.answerReadyReads();
   }
 
-  private whenReadable({ keys, level, budget, isMerged, done }: PendingRead): void {
+  private whenReadable({ keys, level, budget, isMerged, call, done }: PendingRead): void {
     this.gate.whenReadable(level, (error, lease) => {
       if (error !== undefined) {
         done(error, undefined);
         return;
       }
-      this.readyReads.push({ keys, budget, isMerged, done, lease });
+      this.readyReads.push({ keys, budget, isMerged, call, done, lease });
       if (this.readyReads.length === 1)
         queueMicrotask(() => {
           this.answerReadyReads();
@@ -202,6 +210,8 @@ export class ShardReads {
           else if (!this.machine.isInitialized) failRead(read, notBootstrappedError());
           else if (hasMetLocks && read.lookups.some(isWaitingForLock))
             void this.resumeAfterLocks(read, loadCount);
+          else if (read.lookups.some(isUnjoined))
+            this.joining = this.joining.then(() => this.joinStrings(read, loadCount));
           else this.answerRead(read, logTimeMs);
         }
         reads = left;
@@ -227,11 +237,39 @@ export class ShardReads {
     else await this.fetchAndAnswer([read], loadCount);
   }
 
-  private startRead({ keys, budget, isMerged, done, lease }: ReadyRead): ActiveRead {
+  /** Reads the keys that hold expanded strings again, with their chunks. Other reads do not wait for it. */
+  private async joinStrings(read: ActiveRead, loadCount: number): Promise<void> {
+    const { machine, dependencies } = this;
+    const pause = (): Promise<void> => new Promise(dependencies.atEndOfTick);
+    try {
+      for (const lookup of read.lookups.filter(isUnjoined)) {
+        if (read.call.ended === true) return failRead(read, abandonedError());
+        const { slot, state, key } = lookup;
+        lookup.visible = undefined;
+        releaseBudget(lookup);
+        if (!needsFetch(lookup) || this.setAsideIfLocked(lookup)) continue;
+        lookup.fetch = machine.isFlushing ? 0 : ++this.fetches;
+        lookup.visible = await readJoinedValue(
+          machine,
+          { slot, instance: state.instance },
+          key,
+          pause,
+        );
+        chargeBudget(lookup, lookup.visible.kv?.value.length ?? 0);
+      }
+      void this.resumeAfterLocks(read, loadCount);
+    } catch (error) {
+      if (error instanceof EngineClosed) failRead(read, readError('closed'));
+      else dependencies.onFatal(error instanceof Error ? error : new Error(String(error)));
+    }
+  }
+
+  private startRead({ keys, budget, isMerged, call, done, lease }: ReadyRead): ActiveRead {
     return {
       keys,
       budget,
       isMerged,
+      call,
       done,
       lease,
       lookups: keys.map((key) => this.createLookup(key, budget)),
@@ -275,10 +313,8 @@ export class ShardReads {
       // Check expiry now. With a later tick's log time, a key that was overwritten meanwhile could
       // look expired.
       lookup.visible = decodeVisibleValue(lookup.key, value, machine.logTimeMs);
-      lookup.bytes = value?.length ?? 0;
       lookup.fetch = fetch;
-      if (lookup.budget !== undefined) lookup.budget.bytes += lookup.bytes;
-      lookup.budget?.reservation?.grow(lookup.bytes);
+      chargeBudget(lookup, value?.length ?? 0);
     }
     return hadLocks || hasLocks;
   }
@@ -367,6 +403,12 @@ function failRead({ done, lookups }: ActiveRead, error: KvError): void {
   done(error, undefined);
 }
 
+function chargeBudget(lookup: KeyLookup, bytes: number): void {
+  lookup.bytes = bytes;
+  if (lookup.budget !== undefined) lookup.budget.bytes += bytes;
+  lookup.budget?.reservation?.grow(bytes);
+}
+
 function releaseBudget(lookup: KeyLookup): void {
   if (lookup.budget !== undefined) lookup.budget.bytes -= lookup.bytes;
   lookup.bytes = 0;
@@ -377,6 +419,10 @@ function needsFetch({ visible, budget, lock }: KeyLookup): boolean {
   if (visible !== undefined || lock !== undefined) return false;
   if (budget?.reservation?.isRefused === true) return false;
   return budget === undefined || budget.bytes < budget.bytesMax;
+}
+
+function isUnjoined({ visible }: KeyLookup): boolean {
+  return visible?.kv?.unjoined !== undefined;
 }
 
 function isWaitingForLock({ lock }: KeyLookup): boolean {

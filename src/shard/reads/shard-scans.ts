@@ -27,6 +27,7 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import type { ReadDependencies } from './shard-reads.js';
 import type { SlotPosition } from './slot-position.js';
 import { isServing } from '../migration/slot-state.js';
+import { readJoinedValue } from './joined-reads.js';
 
 /**
  * Limits the slots visited per page, because empty slots are skipped without yielding to the event
@@ -322,9 +323,14 @@ export class ShardScans {
           return { kvs, leftOut, bytes, done: true, last, expiredAtMs, isEmptySlot };
         for (const { key, value: stored } of page) {
           const { userKey } = decodeSlotKey(key);
+          const { kv, expiredAtMs: hiddenMs } = decodeVisibleValue(userKey, stored, logTimeMs);
+          if (kv?.unjoined !== undefined && !keysOnly) {
+            // The chunks need another snapshot, so the string is the only key of its slot in a page.
+            if (last !== undefined) return { kvs, leftOut, bytes, done: false, last, expiredAtMs };
+            return await this.readExpandedString(slotInstance, userKey);
+          }
           last = userKey;
           bytes += key.length + stored.length;
-          const { kv, expiredAtMs: hiddenMs } = decodeVisibleValue(userKey, stored, logTimeMs);
           expiredAtMs = Math.max(expiredAtMs, hiddenMs);
           if (kv?.type && !collections) leftOut++;
           else if (kv !== undefined) kvs.push(keysOnly ? { ...kv, value: new Uint8Array() } : kv);
@@ -335,6 +341,18 @@ export class ShardScans {
     } finally {
       await iterator.close();
     }
+  }
+
+  /** Returns a page with just this key. If the key is now locked or no string, the next page starts at it. */
+  private async readExpandedString(
+    slotInstance: { readonly slot: Slot; readonly instance: number },
+    key: Uint8Array,
+  ): Promise<SlotPage> {
+    const unfinished = { ...emptyPage, done: false };
+    if (this.gate.isLocked(slotInstance.slot)) return unfinished;
+    const { kv } = await readJoinedValue(this.machine, slotInstance, key, this.pause);
+    if (kv === undefined || kv.type) return unfinished;
+    return { ...unfinished, kvs: [kv], bytes: kv.value.length, last: key };
   }
 }
 

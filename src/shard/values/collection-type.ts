@@ -3,10 +3,14 @@
 /** The names as the Redis TYPE command reports them, in code order starting at 2. */
 const collectionTypes = ['hash', 'list', 'set', 'zset', 'stream'] as const;
 export type CollectionType = (typeof collectionTypes)[number];
-/** A lease is stored like a collection, but Redis commands cannot open it. */
-export type StoredType = CollectionType | 'lease';
+/**
+ * A lease is stored like a collection, but Redis commands cannot open it. The type `string` marks an
+ * expanded string and its chunks. A string in one record has no stored type.
+ */
+export type StoredType = CollectionType | 'lease' | 'string';
 const stringTypeCode = 1;
 const leaseTypeCode = 7;
+const expandedStringTypeCode = 8;
 
 /** Validates the name of a collection type. Throws RangeError for an unknown name. */
 export function parseCollectionType(name: string): CollectionType {
@@ -25,11 +29,13 @@ export function decodeStoredType(code: number): StoredType | undefined {
 
 export function encodeType(type: StoredType | undefined): number {
   if (type === 'lease') return leaseTypeCode;
+  if (type === 'string') return expandedStringTypeCode;
   return type === undefined ? stringTypeCode : stringTypeCode + 1 + collectionTypes.indexOf(type);
 }
 
-/** Returns the collection type for a code, or undefined for the string type. */
-export function decodeType(code: number): CollectionType | undefined {
+/** Returns the type for a code, or undefined for a string in one record. */
+export function decodeType(code: number): CollectionType | 'string' | undefined {
+  if (code === expandedStringTypeCode) return 'string';
   if (code === stringTypeCode) return undefined;
   const type = collectionTypes[code - stringTypeCode - 1];
   if (type === undefined) throw new RangeError(`value of type ${code}: use a newer program`);

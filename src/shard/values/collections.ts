@@ -23,6 +23,7 @@ import type { ElementOpener } from './stored-elements.js';
 import { StreamValue } from './stream/stream-value.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
 import { nonYieldingMeter } from './work-meter.js';
+import { ExpandedString } from './string/expanded-string.js';
 
 const classByType = {
   hash: HashValue,
@@ -47,13 +48,13 @@ export function decodeCollection<T extends CollectionType>(type: T, bytes: Uint8
   return classByType[type].decode(bytes) as Values[T];
 }
 
-/** Opens an expanded collection (one record per element) from its encoded metadata. */
+/** Opens an expanded collection or string from its encoded metadata. */
 export function openCollection(
-  type: CollectionType,
+  type: CollectionType | 'string',
   bytes: Uint8Array,
   reader: ElementOpener,
   time: FieldTime,
-): Collection {
+): Collection | ExpandedString {
   const metadata = asBuffer(bytes);
   const [size, byteLength, firstOrRemoved = 0] = [0, 8, 16].map((at) =>
     Number(metadata.readBigUInt64BE(collectionIdBytes + at)),
@@ -74,6 +75,11 @@ export function openCollection(
         : undefined,
     streamHead: type === 'stream' ? readStreamHead(metadata) : undefined,
   };
+  if (type === 'string')
+    return ExpandedString.open(
+      { ...decoded, first: firstOrRemoved },
+      metadata.subarray(metadataBytes),
+    );
   return summary === undefined
     ? classByType[type].open(decoded)
     : HashValue.openWithExpiries(decoded, summary, time);
@@ -135,7 +141,7 @@ export function readAverageElementBytes(metadata: Uint8Array): number {
  */
 export function encodeMetadata(
   collectionId: Uint8Array,
-  collection: CollectionValue,
+  collection: Omit<CollectionValue, 'type' | 'encode'>,
   level: number,
 ): Buffer {
   const metadata = Buffer.alloc(metadataBytes);
@@ -143,6 +149,7 @@ export function encodeMetadata(
   const { size, byteLength, first, removedCount, expiredCount = 0 } = collection;
   for (const [n, number] of [size + expiredCount, byteLength, removedCount ?? first].entries())
     metadata.writeBigUInt64BE(BigInt(number), collectionIdBytes + 8 * n);
+  if (collection instanceof ExpandedString) return Buffer.concat([metadata, collection.undoLog]);
   if (collection.encodeStreamHead) return Buffer.concat([metadata, collection.encodeStreamHead()]);
   if (collection.encodeExpirySummary)
     return Buffer.concat([metadata, collection.encodeExpirySummary()]);

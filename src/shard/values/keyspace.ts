@@ -30,8 +30,11 @@ import {
   type Value,
   type Values,
   type ValueType,
+  isString,
 } from './value.js';
 import { bytesPerUnit, nonYieldingMeter, cheapStepUnits, type WorkMeter } from './work-meter.js';
+import { ExpandedString } from './string/expanded-string.js';
+import { defaultLimits, type ValueLimits } from '../../config/limits.js';
 
 export type { KeyEntry } from './key-source.js';
 
@@ -154,6 +157,8 @@ export class TransactionKeyspace {
   isReadOnly = false;
   /** Whether a hash had due fields when it was loaded (see field-expiry/expire-fields.ts). */
   mayHaveDueFields = false;
+  /** The limits on the values that are stored here. Each job sets them before its commands run. */
+  limits: ValueLimits = defaultLimits;
   /**
    * Set only if the keys may lie in several slots (see round-keyspace.ts). It must then be called
    * before each command with the command's first key, and sets `nowMs` for that command.
@@ -394,10 +399,13 @@ export class TransactionKeyspace {
     const entry = this.touchKey(key);
     const bytes = bytesInMemory(value);
     if (Buffer.isBuffer(value)) this.work.charge(bytes / bytesPerUnit);
-    this.storedBytes += bytes - (this.storedBytesByKey.get(entry) ?? 0);
+    const growth = bytes - (this.storedBytesByKey.get(entry) ?? 0);
+    // An expanded string is stored again after each change, which copies only the changed chunks.
+    const copied = value instanceof ExpandedString ? Math.max(0, growth) : bytes;
+    this.storedBytes += growth;
     this.storedBytesByKey.set(entry, bytes);
-    this.copiedBytes += bytes;
-    this.bytesStoredByAllJobs += bytes;
+    this.copiedBytes += copied;
+    this.bytesStoredByAllJobs += copied;
     if (this.storedBytes > storedBytesMax)
       throw storedTooLargeError(this.storedBytes, storedBytesMax);
     if (this.copiedBytes > copiedBytesMax)
@@ -487,7 +495,8 @@ export class TransactionKeyspace {
   findLongestStringBytes(): number {
     let bytes = 0;
     for (const { entry } of this.storedBytesByKey.keys())
-      if (Buffer.isBuffer(entry?.value)) bytes = Math.max(bytes, entry.value.byteLength);
+      if (entry !== undefined && isString(entry.value))
+        bytes = Math.max(bytes, entry.value.byteLength);
     return bytes;
   }
 
@@ -582,6 +591,7 @@ function storedTooLargeError(size: number, limit: number): KvError {
 }
 
 function bytesInMemory(value: Value): number {
+  if (value instanceof ExpandedString) return value.changedBytes;
   return Buffer.isBuffer(value) || value.stored === undefined ? value.byteLength : 0;
 }
 
@@ -591,7 +601,5 @@ function getChangeCount(value: Value): number {
 
 /** Returns true for a collection without elements. As in Redis, a stream exists even then. */
 function isEmpty(value: Value): boolean {
-  return (
-    !Buffer.isBuffer(value) && value.type !== 'stream' && (value satisfies Collection).size === 0
-  );
+  return !isString(value) && value.type !== 'stream' && (value satisfies Collection).size === 0;
 }

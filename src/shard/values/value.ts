@@ -1,6 +1,6 @@
 /**
- * The in-memory value types that commands operate on. A string is a Buffer; a collection is an
- * object that is modified in place.
+ * The in-memory value types that commands operate on. A string is a Buffer, unless it is expanded.
+ * An expanded string or a collection is an object that is modified in place.
  */
 import type { CollectionType } from './collection-type.js';
 import type { HashValue } from './hash-value.js';
@@ -8,10 +8,13 @@ import type { ListValue } from './list-value.js';
 import type { SetValue } from './set-value.js';
 import type { SortedSetValue } from './sorted-set-value.js';
 import type { StreamValue } from './stream/stream-value.js';
+import type { ExpandedString } from './string/expanded-string.js';
+
+export type StringValue = Buffer | ExpandedString;
 
 /** Maps each Redis type name to its in-memory representation. */
 export interface Values {
-  readonly string: Buffer;
+  readonly string: StringValue;
   readonly hash: HashValue;
   readonly list: ListValue;
   readonly set: SetValue;
@@ -29,4 +32,8 @@ export type Collection = Values[CollectionType];
 
 export function getValueType(value: Value): ValueType {
   return Buffer.isBuffer(value) ? 'string' : value.type;
+}
+
+export function isString(value: Value): value is StringValue {
+  return getValueType(value) === 'string';
 }

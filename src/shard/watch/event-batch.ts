@@ -15,6 +15,7 @@ import {
   type PieceMark,
   type TransferMark,
 } from './shard-event.js';
+import { extractVersionId } from '../values/string/undo-log.js';
 
 /** The part of the writer's bytes that holds one log entry's events. */
 interface EntryExtent {
@@ -64,6 +65,7 @@ export class EventBatch {
     put.revision = value.revision;
     put.expiresAtMs = value.expiresAtMs;
     put.value = value.type === undefined ? value.bytes : noBytes;
+    if (value.type === 'string') put.value = extractVersionId(value.bytes);
     encodeEvent(this.writer, put);
   }
 

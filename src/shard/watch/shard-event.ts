@@ -35,8 +35,8 @@ export interface KeyChange {
   /** The key's pin if it has one, or else its hash slot. */
   readonly slot: Slot;
   readonly key: Uint8Array;
-  /** The type of the new value, or of the removed one. Undefined for a string. */
-  readonly type: CollectionType | undefined;
+  /** The type of the new value, or of the removed one. A string has none, unless it is expanded. */
+  readonly type: CollectionType | 'string' | undefined;
   /**
    * Never decreases for a key. Two events share a revision if one write caused both, as with the
    * `expired` before an overwrite.
@@ -44,7 +44,7 @@ export interface KeyChange {
   readonly revision: number;
   /** The expiry of a put in log time, or 0. */
   readonly expiresAtMs: number;
-  /** The string that was put. Empty for collections and removals. */
+  /** The string that was put, or its version id (undo-log.ts) if it is expanded. Empty for collections and removals. */
   readonly value: Uint8Array;
 }
 

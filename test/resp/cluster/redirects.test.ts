@@ -121,7 +121,7 @@ class Stage {
         socket: new Socket(),
         replyMode: new ReplyMode(),
         details: createClientDetails(0),
-        transaction: new Transaction(1000),
+        transaction: new Transaction({ commandBytesMax: 1000 }),
         unblockReply: ok,
         unblockSignal: undefined,
         login: new Login(undefined, new Socket()),

@@ -11,6 +11,7 @@ import { TransactionKeyspace, type KeyEntry } from '../../../src/shard/values/ke
 import { cases } from '../../support/cases.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
+import { isString } from '../../../src/shard/values/value.js';
 
 const toName = (key: Uint8Array): string => Buffer.from(key).toString();
 const unavailable = new KvError('no leader', { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
@@ -92,7 +93,7 @@ class MemoryRounds {
 
   private copyEntry(key: Uint8Array): KeyEntry | undefined {
     const entry = this.entries.get(toName(key));
-    if (entry === undefined || Buffer.isBuffer(entry.value)) return entry;
+    if (entry === undefined || isString(entry.value)) return entry;
     return { ...entry, value: decodeCollection(entry.value.type, entry.value.encode()) };
   }
 }

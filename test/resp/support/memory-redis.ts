@@ -22,7 +22,7 @@ import { ListValue } from '../../../src/shard/values/list-value.js';
 import { SetValue } from '../../../src/shard/values/set-value.js';
 import { SortedSetValue } from '../../../src/shard/values/sorted-set-value.js';
 import { StreamValue } from '../../../src/shard/values/stream/stream-value.js';
-import type { Value } from '../../../src/shard/values/value.js';
+import { type Value, isString } from '../../../src/shard/values/value.js';
 import { StoredCollection, type CollectionClass } from '../../shard/values/stored-collection.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 
@@ -107,7 +107,7 @@ export class MemoryRedis {
       else if (change.kind === 'store') {
         const { value } = change.entry;
         this.held.set(key, change.entry);
-        if (!this.hasRecords || Buffer.isBuffer(value)) continue;
+        if (!this.hasRecords || isString(value)) continue;
         // A renamed collection keeps its identity.
         const kind: CollectionClass<CollectionValue> = classes[value.type];
         const stored = before.find((each) => each.value === value) ?? new StoredCollection(kind);
@@ -120,7 +120,7 @@ export class MemoryRedis {
 }
 
 function restored(value: Value): Value {
-  if (Buffer.isBuffer(value)) return value;
+  if (isString(value)) return value;
   const bytes = value.encode();
   if (value.type !== 'stream' && bytes.byteLength !== value.byteLength)
     throw new Error(`a ${value.type} of ${bytes.byteLength} bytes says ${value.byteLength}`);

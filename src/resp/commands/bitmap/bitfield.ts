@@ -8,7 +8,7 @@ import { CommandError, type SlotCommand } from '../../command.js';
 import { parseLongArg, parseLong, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { array, integer, nil, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
-import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
+import { makeWritable, overwriteString, setKeepingExpiry, skimString } from '../support/strings.js';
 import { readBit, parseBitOffset, writeBit } from './bits.js';
 
 const define = createCommandBuilder('bitmap');
@@ -128,21 +128,30 @@ async function bitfield(
   const operations = await parseOperations(args, work);
   const written = operations.filter(({ kind }) => kind !== 'GET').map(({ field }) => field);
   const old = keyspace.find(key, 'string') ?? noBytes;
-  if (written.length === 0)
-    return array(
-      await work.map(operations, (operation) => applyOperation(old, operation), operationUnits),
-    );
+  const oldLength = old.byteLength;
   const bits = written.reduce((end, field) => Math.max(end, field.bitOffset + field.bits), 0);
-  const value = copyWithPadding(old, Math.ceil(bits / 8));
+  const value = bits === 0 ? old : await makeWritable(keyspace, old, Math.ceil(bits / 8));
+  // The string grows to hold every written field, even if its bits stay zero.
+  if (8 * value.byteLength < bits) await overwriteString(value, Math.ceil(bits / 8), noBytes);
   // As in Redis, a change counts even if a later operation undoes it.
-  let changes = value.length - old.length;
-  const applyAndCount = (operation: FieldOperation): Reply => {
-    const before = readField(value, operation.field);
-    const reply = applyOperation(value, operation);
-    if (readField(value, operation.field) !== before) changes++;
-    return reply;
-  };
-  const replies = await work.map(operations, applyAndCount, operationUnits);
+  let changes = value.byteLength - oldLength;
+  const replies: Reply[] = [];
+  for (const operation of operations) {
+    if (work.charge(operationUnits)) await work.pause();
+    // The operation works on a copy of the few bytes that hold its field.
+    const offset = Math.floor(operation.field.bitOffset / 8);
+    const field = { ...operation.field, bitOffset: operation.field.bitOffset % 8 };
+    const before = await skimString(
+      value,
+      offset,
+      offset + Math.ceil((field.bitOffset + field.bits) / 8),
+    );
+    const bytes = Buffer.from(before);
+    replies.push(applyOperation(bytes, { ...operation, field }));
+    if (bytes.equals(before)) continue;
+    changes++;
+    await overwriteString(value, offset, bytes);
+  }
   if (changes > 0) setKeepingExpiry(keyspace, key, value, 'setbit');
   return array(replies);
 }

@@ -10,27 +10,39 @@ import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/argume
 import { integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { storeResult } from '../support/key-changes.js';
-import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
+import { skimString, writeStringRange } from '../support/strings.js';
 import { bitFieldCommands } from './bitfield.js';
 import { readBit, parseBitOffset, writeBit } from './bits.js';
+import type { Awaitable } from '../../../shard/values/awaitable.js';
+import type { StringValue } from '../../../shard/values/value.js';
 
 const define = createCommandBuilder('bitmap');
 
 const invalidBitError = 'ERR bit is not an integer or out of range';
 
-function setbit(
+async function setbit(
   [key = noBytes, offsetArg, arg]: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): Reply {
+): Promise<Reply> {
   const offset = parseBitOffset(offsetArg);
   const bit = parseIntegerArg(arg, invalidBitError);
   if (bit !== 0 && bit !== 1) throw new CommandError(invalidBitError);
-  const before = keyspace.find(key, 'string') ?? noBytes;
-  const value = copyWithPadding(before, Math.floor(offset / 8) + 1);
-  const old = readBit(value, offset);
-  writeBit(value, offset, bit);
-  if (old !== bit || value.length > before.length) setKeepingExpiry(keyspace, key, value, 'setbit');
-  return integer(old);
+  const before = await readByteOfBit(keyspace, key, offset);
+  const bytes = Buffer.of(before[0] ?? 0);
+  writeBit(bytes, offset % 8, bit);
+  if (!bytes.equals(before))
+    await writeStringRange(keyspace, key, { offset: Math.floor(offset / 8), bytes }, 'setbit');
+  return integer(readBit(before, offset % 8));
+}
+
+/** Returns the byte that holds a bit, or no bytes if the string ends before it. */
+function readByteOfBit(
+  keyspace: TransactionKeyspace,
+  key: Buffer,
+  bitOffset: number,
+): Awaitable<Buffer> {
+  const offset = Math.floor(bitOffset / 8);
+  return skimString(keyspace.find(key, 'string') ?? noBytes, offset, offset + 1);
 }
 
 /** A range of bit offsets. `from` is inclusive and `to` is exclusive. */
@@ -43,7 +55,7 @@ interface BitRange {
  * Converts an inclusive range of bytes (or bits, if `unit` is BIT) to bit offsets. Negative indexes
  * count from the end.
  */
-function toBitRange(value: Buffer, first: number, last: number, unit: string): BitRange {
+function toBitRange(value: StringValue, first: number, last: number, unit: string): BitRange {
   const bitsPerUnit = unit === 'BIT' ? 1 : 8;
   const length = (value.byteLength * 8) / bitsPerUnit;
   const resolveIndex = (offset: number): number =>
@@ -75,14 +87,26 @@ function countOnes(value: Buffer, { from, to }: BitRange): number {
   return ones;
 }
 
-const bitsPerSlice = 2 ** 19;
+const bitsPerSlice = 2 ** 21;
 
-/** Divides a range into slices, and yields to the event loop between them if that is due. */
-async function* sliceRange(range: BitRange, work: WorkMeter): AsyncGenerator<BitRange> {
+/** A part of a string. Its range counts from the start of `bytes`, which is bit `firstBit` of the string. */
+interface Slice extends BitRange {
+  readonly bytes: Buffer;
+  readonly firstBit: number;
+}
+
+/** Reads a range in slices, and yields to the event loop between them if that is due. */
+async function* readSlices(
+  value: StringValue,
+  range: BitRange,
+  work: WorkMeter,
+): AsyncGenerator<Slice> {
   for (let { from } = range; from < range.to; from += bitsPerSlice) {
     const to = Math.min(range.to, from + bitsPerSlice);
     if (work.charge(((to - from) / 8) * tightLoopUnits)) await work.pause();
-    yield { from, to };
+    const firstBit = from - (from % 8);
+    const bytes = await skimString(value, firstBit / 8, Math.ceil(to / 8));
+    yield { bytes, firstBit, from: from - firstBit, to: to - firstBit };
   }
 }
 
@@ -98,7 +122,8 @@ async function bitcount(
   if (first < 0 && last < 0 && first > last) return integer(0);
   const bits = toBitRange(value, first, last, parseRangeUnit(range[2]));
   let ones = 0;
-  for await (const slice of sliceRange(bits, keyspace.work)) ones += countOnes(value, slice);
+  for await (const slice of readSlices(value, bits, keyspace.work))
+    ones += countOnes(slice.bytes, slice);
   return integer(ones);
 }
 
@@ -129,9 +154,9 @@ async function bitpos(
   const unit = parseRangeUnit(range[2]);
   const last = range[1] === undefined ? -1 : parseIntegerArg(range[1]);
   const bits = toBitRange(value, first, last, unit);
-  for await (const slice of sliceRange(bits, keyspace.work)) {
-    const offset = findFirstBit(value, bit, slice);
-    if (offset !== undefined) return integer(offset);
+  for await (const slice of readSlices(value, bits, keyspace.work)) {
+    const offset = findFirstBit(slice.bytes, bit, slice);
+    if (offset !== undefined) return integer(slice.firstBit + offset);
   }
   // Unless the client gave an end offset, the string is treated as if zero bits followed it.
   const isOpenEnded = bit === 0 && range.length < 2 && bits.from < bits.to;
@@ -145,6 +170,15 @@ const bitwiseOperations: Readonly<Record<string, (left: number, right: number) =
   NOT: (left) => ~left,
 };
 
+function combineBytes(
+  target: Buffer,
+  other: Buffer,
+  operation: (left: number, right: number) => number,
+): void {
+  for (let offset = 0; offset < target.length; offset++)
+    target[offset] = operation(target[offset] ?? 0, other[offset] ?? 0);
+}
+
 async function bitop(
   [name, to = noBytes, ...from]: readonly Buffer[],
   keyspace: TransactionKeyspace,
@@ -155,23 +189,24 @@ async function bitop(
     throw new CommandError('ERR BITOP NOT must be called with a single source key.');
   const { work } = keyspace;
   const values = await work.map(from, (key) => keyspace.find(key, 'string') ?? noBytes);
-  const length = values.reduce((longest, value) => Math.max(longest, value.length), 0);
+  const length = values.reduce((longest, value) => Math.max(longest, value.byteLength), 0);
   const [first = noBytes, ...others] = values;
-  const result = copyWithPadding(first, length);
+  const result = Buffer.alloc(length);
+  const allBits = { from: 0, to: 8 * length };
+  for await (const { bytes, firstBit } of readSlices(first, allBits, work))
+    bytes.copy(result, firstBit / 8);
   for (const other of toUpperCase(name) === 'NOT' ? [noBytes] : others) {
     if (work.charge()) await work.pause();
-    await work.forSlices(0, length, (start, end) => {
-      for (let offset = start; offset < end; offset++)
-        result[offset] = operation(result[offset] ?? 0, other[offset] ?? 0);
-    });
+    for await (const { bytes, firstBit, to: bits } of readSlices(other, allBits, work))
+      combineBytes(result.subarray(firstBit / 8, (firstBit + bits) / 8), bytes, operation);
   }
   storeResult(keyspace, to, length > 0 ? result : undefined, 'set');
   return integer(length);
 }
 
-const getbit: SlotHandler = ([key = noBytes, offsetArg], keyspace) => {
+const getbit: SlotHandler = async ([key = noBytes, offsetArg], keyspace) => {
   const offset = parseBitOffset(offsetArg);
-  return integer(readBit(keyspace.find(key, 'string') ?? noBytes, offset));
+  return integer(readBit(await readByteOfBit(keyspace, key, offset), offset % 8));
 };
 
 export const bitmapCommands: readonly SlotCommand[] = [

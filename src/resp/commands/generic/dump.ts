@@ -7,7 +7,7 @@
 import { crc32 } from 'node:zlib';
 import { noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { getValueType, type Value } from '../../../shard/values/value.js';
+import { getValueType, type Value, isString } from '../../../shard/values/value.js';
 import { bytesPerUnit, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
@@ -16,6 +16,7 @@ import { isValidStream } from '../stream/support.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { expiringHashType, packCollection, unpackCollection } from './dump-codec.js';
 import { HashValue } from '../../../shard/values/hash-value.js';
+import { loadString } from '../support/strings.js';
 
 const define = createCommandBuilder('generic');
 
@@ -25,7 +26,7 @@ const corruptPayloadError = 'ERR DUMP payload version or checksum are wrong';
 const redisPayloadError = `${corruptPayloadError}: Quorate cannot read what Redis has dumped; copy keys with quorate redis import`;
 
 async function encodePayload(value: Value, work: WorkMeter): Promise<Buffer> {
-  const content = Buffer.isBuffer(value) ? value : await packCollection(value);
+  const content = isString(value) ? await loadString(value) : await packCollection(value);
   await work.yieldIfDue(content.length / bytesPerUnit);
   const hasExpiries = value instanceof HashValue && value.expiringCount > 0;
   const type = hasExpiries ? expiringHashType : getValueType(value);

@@ -41,6 +41,8 @@ async function findRedisEncoding(value: Value): Promise<string> {
     return value.byteLength <= embstrBytesMax ? 'embstr' : 'raw';
   }
   switch (value.type) {
+    case 'string':
+      return 'raw';
     case 'stream':
       return 'stream';
     case 'list':

@@ -7,7 +7,7 @@ import { requireWithinBudget } from '../../../config/job-budget.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { getValueType, type Values } from '../../../shard/values/value.js';
+import { getValueType, type Values, isString } from '../../../shard/values/value.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import {
   CommandError,
@@ -27,6 +27,7 @@ import { bulksReply } from '../support/array-replies.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { storeResult } from '../support/key-changes.js';
 import { loadKeys, permissionsUnknownError, rethrowForClient } from '../support/undeclared-keys.js';
+import { loadString } from '../support/strings.js';
 
 const define = createCommandBuilder('generic');
 
@@ -115,7 +116,7 @@ async function loadSortedElements(
 ): Promise<readonly Buffer[]> {
   const value = keyspace.get(key);
   if (value === undefined) return [];
-  if (Buffer.isBuffer(value) || value.type === 'hash' || value.type === 'stream')
+  if (isString(value) || value.type === 'hash' || value.type === 'stream')
     throw new WrongTypeError();
   checkResultLength(value.size, order);
   const { work } = keyspace;
@@ -168,7 +169,7 @@ async function lookUp(
   };
   const readKey = (key: Buffer | undefined): Awaitable<Buffer | undefined> => {
     const value = key && keyspace.get(key);
-    if (Buffer.isBuffer(value)) return field.length === 0 ? value : undefined;
+    if (value && isString(value)) return field.length === 0 ? loadString(value) : undefined;
     return value?.type === 'hash' && field.length > 0 ? value.get(field) : undefined;
   };
   const values: (Buffer | undefined)[] = [];

@@ -5,7 +5,7 @@ import { checkKey } from '../../../router/convert.js';
 import { copyCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import type { Collection, Value } from '../../../shard/values/value.js';
+import type { Value } from '../../../shard/values/value.js';
 import { toStoredKey } from '../../../slots/databases.js';
 import {
   CommandError,
@@ -68,7 +68,8 @@ function notify(keyspace: TransactionKeyspace, event: KeyspaceEvent, target: Tar
  * Returns a copy whose elements are all in memory, so that it is stored under a new collection id.
  * Rejects with KvError if one job cannot write that many.
  */
-function loadElements(value: Collection): Promise<Collection> {
+function loadElements(value: Exclude<Value, Buffer>): Promise<Value> {
+  if (value.type === 'string') return value.read();
   // A stream's `size` includes trimmed entries that await garbage collection. They are not copied, so
   // its length counts instead.
   requireWithinBudget('records', value.type === 'stream' ? value.head.length : value.size);

@@ -7,7 +7,7 @@ import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, ok, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
-import { setKeepingExpiry } from '../support/strings.js';
+import { setKeepingExpiry, findShortString } from '../support/strings.js';
 import { HyperLogLog } from './sketch.js';
 
 const define = createCommandBuilder('hyperloglog');
@@ -16,7 +16,7 @@ const define = createCommandBuilder('hyperloglog');
 const sketchUnits = 50;
 
 function findSketch(key: Buffer, keyspace: TransactionKeyspace): HyperLogLog | undefined {
-  const value = keyspace.find(key, 'string');
+  const value = findShortString(keyspace, key);
   if (value === undefined) return undefined;
   keyspace.work.charge(sketchUnits);
   const found = decodeSketch(value);

@@ -6,12 +6,12 @@ import { CommandError, type SlotCommand, type SlotHandler } from '../../command.
 import { bulk, integer, type Reply } from '../../protocol/reply.js';
 import { LongDouble } from '../support/long-double.js';
 import { createCommandBuilder } from '../support/command-builder.js';
-import { setKeepingExpiry } from '../support/strings.js';
+import { setKeepingExpiry, findShortString } from '../support/strings.js';
 
 const define = createCommandBuilder('string');
 
 function incrementBy(key: Buffer, increment: bigint, keyspace: TransactionKeyspace): Reply {
-  const old = keyspace.find(key, 'string');
+  const old = findShortString(keyspace, key);
   const sum = (old === undefined ? 0n : parseLongArg(old)) + increment;
   if (!fitsInLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
   setKeepingExpiry(keyspace, key, Buffer.from(String(sum)), 'incrby');
@@ -34,7 +34,7 @@ function incrbyfloat(
   [key = noBytes, increment]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Reply {
-  const sum = parseLongDouble(keyspace.find(key, 'string')).plus(parseLongDouble(increment));
+  const sum = parseLongDouble(findShortString(keyspace, key)).plus(parseLongDouble(increment));
   if (sum === undefined) throw new CommandError('ERR increment would produce NaN or Infinity');
   const value = Buffer.from(String(sum));
   setKeepingExpiry(keyspace, key, value, 'incrbyfloat');

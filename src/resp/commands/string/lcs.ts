@@ -6,6 +6,8 @@ import { CommandError, firstTwoKeys, type SlotCommand } from '../../command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
+import { loadString } from '../support/strings.js';
+import { isString } from '../../../shard/values/value.js';
 
 const define = createCommandBuilder('string');
 
@@ -80,9 +82,9 @@ function parseLcsOptions(args: readonly Buffer[]): LcsOptions {
   return { names, lengthMin };
 }
 
-function getStringOrEmpty(key: Buffer, keyspace: TransactionKeyspace): Buffer {
+async function getStringOrEmpty(key: Buffer, keyspace: TransactionKeyspace): Promise<Buffer> {
   const value = keyspace.get(key) ?? noBytes;
-  if (Buffer.isBuffer(value)) return value;
+  if (isString(value)) return loadString(value);
   throw new CommandError('ERR The specified keys must contain string values');
 }
 
@@ -91,8 +93,8 @@ async function lcs(
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const [firstString, secondString] = [
-    getStringOrEmpty(first, keyspace),
-    getStringOrEmpty(second, keyspace),
+    await getStringOrEmpty(first, keyspace),
+    await getStringOrEmpty(second, keyspace),
   ];
   const { names, lengthMin } = parseLcsOptions(args);
   const matches = await findMatches(firstString, secondString, keyspace.work);

@@ -12,13 +12,13 @@ import {
 } from '../../command.js';
 import { parseIntegerArg, syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
 import { array, bulk, integer, nil, ok, type Reply } from '../../protocol/reply.js';
-import { arrayReply } from '../support/array-replies.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { parsePositiveExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
 import { changeExpiry, deleteKey, storeResult } from '../support/key-changes.js';
-import { checkStringLength, setKeepingExpiry, copyWithPadding } from '../support/strings.js';
+import { readString, setKeepingExpiry, writeStringRange } from '../support/strings.js';
 import { counterCommands } from './counters.js';
 import { lcsCommand } from './lcs.js';
+import { mapAwaitable, type Awaitable } from '../../../shard/values/awaitable.js';
 
 const define = createCommandBuilder('string');
 
@@ -64,16 +64,17 @@ function parseExpiryOption(
 function set(
   [key = noBytes, value = noBytes, ...args]: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): Reply {
+): Awaitable<Reply> {
   const options = parseOptions(args, ['NX', 'XX', 'GET', 'KEEPTTL']);
   const expiresAtMs = parseExpiryOption(options, 'set', keyspace);
   const returnsOldValue = options.has('GET');
-  const old = returnsOldValue ? stringReply(keyspace.find(key, 'string')) : nil;
-  const isConditionUnmet = options.has(keyspace.get(key) === undefined ? 'XX' : 'NX');
-  if (isConditionUnmet) return old;
-  if (options.has('KEEPTTL')) setKeepingExpiry(keyspace, key, value, 'set');
-  else setWithExpiry(keyspace, key, value, expiresAtMs);
-  return returnsOldValue ? old : ok;
+  return mapAwaitable(returnsOldValue ? get([key], keyspace) : nil, (old) => {
+    const isConditionUnmet = options.has(keyspace.get(key) === undefined ? 'XX' : 'NX');
+    if (isConditionUnmet) return old;
+    if (options.has('KEEPTTL')) setKeepingExpiry(keyspace, key, value, 'set');
+    else setWithExpiry(keyspace, key, value, expiresAtMs);
+    return returnsOldValue ? old : ok;
+  });
 }
 
 /** Stores a string with an expiry time. An expiry time in the past deletes the key. */
@@ -102,41 +103,43 @@ const createSetexHandler =
     return ok;
   };
 
-function getex([key = noBytes, ...args]: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
+async function getex(
+  [key = noBytes, ...args]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Promise<Reply> {
   const options = parseOptions(args, ['PERSIST']);
-  const value = keyspace.find(key, 'string');
+  const value = await readString(keyspace, key);
   if (value === undefined) return nil;
   const expiresAtMs = options.has('PERSIST') ? 0 : parseExpiryOption(options, 'getex', keyspace);
   if (expiresAtMs !== undefined) changeExpiry(keyspace, key, expiresAtMs);
   return bulk(value);
 }
 
-function setrange(
+async function setrange(
   [key = noBytes, offsetArg, bytes = noBytes]: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): Reply {
+): Promise<Reply> {
   const offset = parseIntegerArg(offsetArg);
   if (offset < 0) throw new CommandError('ERR offset is out of range');
   const old = keyspace.find(key, 'string') ?? noBytes;
   if (bytes.byteLength === 0) return integer(old.byteLength);
-  checkStringLength(offset + bytes.byteLength);
-  const value = copyWithPadding(old, offset + bytes.byteLength);
-  bytes.copy(value, offset);
-  setKeepingExpiry(keyspace, key, value, 'setrange');
-  return integer(value.byteLength);
+  return integer(await writeStringRange(keyspace, key, { offset, bytes }, 'setrange'));
 }
 
 /** Returns the bytes in an inclusive range. Negative offsets count from the end. */
 function getrange(
   [key = noBytes, from, to]: readonly Buffer[],
   keyspace: TransactionKeyspace,
-): Reply {
+): Awaitable<Reply> {
   const [first, last] = [parseIntegerArg(from), parseIntegerArg(to)];
   const value = keyspace.find(key, 'string') ?? noBytes;
   if (first < 0 && last < 0 && first > last) return bulk(noBytes);
   const resolveOffset = (index: number): number =>
     index < 0 ? Math.max(0, value.byteLength + index) : index;
-  return bulk(value.subarray(resolveOffset(first), resolveOffset(last) + 1));
+  const [start, end] = [resolveOffset(first), resolveOffset(last) + 1];
+  return Buffer.isBuffer(value)
+    ? bulk(value.subarray(start, end))
+    : value.read(start, end).then(bulk);
 }
 
 /**
@@ -161,15 +164,21 @@ async function setAll(
   return true;
 }
 
-const get: SlotHandler = ([key = noBytes], keyspace) => stringReply(keyspace.find(key, 'string'));
+function get([key = noBytes]: readonly Buffer[], keyspace: TransactionKeyspace): Awaitable<Reply> {
+  return mapAwaitable(readString(keyspace, key), stringReply);
+}
 
 const strlen: SlotHandler = ([key = noBytes], keyspace) =>
   integer(keyspace.find(key, 'string')?.byteLength ?? 0);
 
-const mget: SlotHandler = (args, keyspace) => {
-  const readKey = (key: Buffer): Reply =>
-    keyspace.getType(key) === 'string' ? stringReply(keyspace.find(key, 'string')) : nil;
-  return arrayReply(keyspace.work, args, readKey, 1);
+const mget: SlotHandler = async (args, keyspace) => {
+  const replies: Reply[] = [];
+  for (const key of args) {
+    if (keyspace.work.charge()) await keyspace.work.pause();
+    const reply = keyspace.getType(key) === 'string' ? get([key], keyspace) : nil;
+    replies.push(reply instanceof Promise ? await reply : reply);
+  }
+  return array(replies);
 };
 
 const msetnx: SlotHandler = async (args, keyspace) =>
@@ -180,22 +189,21 @@ const mset: SlotHandler = async (args, keyspace) => {
   return ok;
 };
 
-const getset: SlotHandler = ([key = noBytes, value = noBytes], keyspace) => {
-  const old = stringReply(keyspace.find(key, 'string'));
+const getset: SlotHandler = async ([key = noBytes, value = noBytes], keyspace) => {
+  const old = await get([key], keyspace);
   storeResult(keyspace, key, value, 'set');
   return old;
 };
 
-const getdel: SlotHandler = ([key = noBytes], keyspace) => {
-  const old = stringReply(keyspace.find(key, 'string'));
+const getdel: SlotHandler = async ([key = noBytes], keyspace) => {
+  const old = await get([key], keyspace);
   deleteKey(keyspace, key);
   return old;
 };
 
-const append: SlotHandler = ([key = noBytes, bytes = noBytes], keyspace) => {
-  const value = Buffer.concat([keyspace.find(key, 'string') ?? noBytes, bytes]);
-  setKeepingExpiry(keyspace, key, value, 'append');
-  return integer(value.byteLength);
+const append: SlotHandler = async ([key = noBytes, bytes = noBytes], keyspace) => {
+  const offset = keyspace.find(key, 'string')?.byteLength ?? 0;
+  return integer(await writeStringRange(keyspace, key, { offset, bytes }, 'append'));
 };
 
 const noWriteCondition = { kind: 'none' } as const;

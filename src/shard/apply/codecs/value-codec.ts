@@ -3,7 +3,7 @@
  * are stored with its value, so that a put writes one record.
  *
  *   value      = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream,
- *                7 lease), u32 (0), revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
+ *                7 lease, 8 expanded string), u32 (0), revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
  *                0 never), then the string's bytes or a collection. In version 2, which needs cluster level 6,
  *                a lease id precedes the string's bytes
  *   lease id   = key (length u32, bytes), grant revision u64
@@ -32,7 +32,7 @@ const hashTypeCode = encodeType('hash');
 const leaseTypeCode = encodeType('lease');
 
 export interface StoredValue {
-  /** The collection type, 'lease' (leases/lease-codec.ts), or undefined for a string. */
+  /** The collection type, 'lease' (leases/lease-codec.ts), 'string' for an expanded string, or undefined for any other string. */
   readonly type?: StoredType | undefined;
   /** True if each element has its own record. `bytes` then starts with the collection id. */
   readonly isExpanded?: boolean | undefined;

@@ -50,6 +50,7 @@ import {
   spansSlots,
 } from './write-slot.js';
 import { ShardStore, SlotStore } from '../state/write-store.js';
+import { hasUnjoinedString, joinResultStrings } from './join-results.js';
 
 export class CommandApplier {
   private readonly state: WorkingState;
@@ -74,15 +75,17 @@ export class CommandApplier {
         const reserveBytes: ReserveBytes = (bytes) => reserveResult(results.length, bytes);
         for (const write of command.writes) {
           const { operation } = write;
+          let result: WriteResult;
           // Fast path for simple writes: a nested generator would cost as much as the write itself.
           if (operation.kind !== 'transaction' && isSingleKey(operation)) {
             yield operation.key;
-            results.push(this.applyOperation(operation, write, reserveBytes));
+            result = this.applyOperation(operation, write, reserveBytes);
           } else if (isOnePhase(operation)) {
             const store = this.openShardStore(operation);
-            if (store === undefined) results.push(refused('tooManySlots'));
-            else results.push(yield* evaluateTransaction(store, operation, reserveBytes));
-          } else results.push(yield* this.applyWrite(write, reserveBytes));
+            if (store === undefined) result = refused('tooManySlots');
+            else result = yield* evaluateTransaction(store, operation, reserveBytes);
+          } else result = yield* this.applyWrite(write, reserveBytes);
+          results.push(hasUnjoinedString(result) ? yield* joinResultStrings(this, result) : result);
         }
         return { logTimeMs, results };
       }
@@ -136,6 +139,11 @@ export class CommandApplier {
   }
 
   // ---- single writes
+
+  /** Called by `joinResultStrings`. */
+  joinString(key: Uint8Array, metadata: Uint8Array): Promise<Uint8Array> {
+    return this.state.joinString(this.state.findSlot(key), metadata);
+  }
 
   private applyOperation(
     operation: WriteOperation,

@@ -5,7 +5,7 @@
 import { encodeAscii, noBytes } from '../../../bytes.js';
 import { noKey } from '../../../slots/slot.js';
 import { toMapKey } from '../../values/packed.js';
-import type { ApplySteps } from '../apply-steps.js';
+import { type ApplySteps, awaitRead } from '../apply-steps.js';
 import type {
   Compare,
   Condition,
@@ -25,6 +25,7 @@ import { countValueBytes, resultBytesMax } from '../sessions/sessions.js';
 import type { StoredValue } from '../codecs/value-codec.js';
 import { refused } from './write-slot.js';
 import type { WriteStore } from '../state/write-store.js';
+import { readStringLength } from '../../values/string/chunk-codec.js';
 
 type ResultOrRejection =
   OperationResult | { readonly kind: 'refused'; readonly refusal: RejectionReason };
@@ -155,13 +156,17 @@ function listCounters(operations: readonly Operation[]): ReadonlySet<string> {
 function* evaluateCompares(store: WriteStore, compares: readonly Compare[]): ApplySteps<boolean> {
   for (const compare of compares) {
     yield compare.key;
-    if (!evaluateCompare(store, compare)) return false;
+    const value = store.read(compare.key);
+    if (compare.kind === 'value' && value?.type === 'string') {
+      if (readStringLength(value.bytes) !== compare.value.length) return false;
+      const joined = yield* awaitRead(store.joinString(compare.key, value.bytes));
+      if (Buffer.compare(joined, compare.value) !== 0) return false;
+    } else if (!evaluateCompare(value, compare)) return false;
   }
   return true;
 }
 
-function evaluateCompare(store: WriteStore, compare: Compare): boolean {
-  const value = store.read(compare.key);
+function evaluateCompare(value: StoredValue | undefined, compare: Compare): boolean {
   switch (compare.kind) {
     case 'exists':
       return (value !== undefined) === compare.exists;
@@ -264,6 +269,7 @@ function increment(
 export function toKeyValue(key: Uint8Array, value: StoredValue): KeyValue {
   const { type, bytes, revision, expiresAtMs } = value;
   if (type === undefined) return { key, value: bytes, revision, expiresAtMs };
+  if (type === 'string') return { key, value: noBytes, revision, expiresAtMs, unjoined: bytes };
   return { key, value: noBytes, revision: getVisibleRevision(value), expiresAtMs, type };
 }
 
@@ -308,7 +314,8 @@ function addToCounter(
   counter: CounterValue | number | undefined,
   delta: number,
 ): number | 'notInteger' | 'outOfRange' | 'wrongType' {
-  if (typeof counter === 'object' && counter.type !== undefined) return 'wrongType';
+  if (typeof counter === 'object' && counter.type !== undefined)
+    return counter.type === 'string' ? 'notInteger' : 'wrongType';
   const value = typeof counter === 'object' ? parseCounter(counter.bytes) : (counter ?? 0);
   if (!Number.isSafeInteger(value)) return 'notInteger';
   const sum = value + delta;

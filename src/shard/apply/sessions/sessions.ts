@@ -6,16 +6,18 @@
  */
 import { crc32 } from 'node:zlib';
 import { MiB, type ByteReader, type ByteWriter } from '../../../bytes.js';
-import type {
-  Operation,
-  RejectionReason,
-  Session,
-  Transaction,
-  Write,
-  WriteResult,
+import {
+  type Operation,
+  type RejectionReason,
+  type Session,
+  type Transaction,
+  type Write,
+  type WriteResult,
+  type KeyValue,
 } from '../command.js';
 import { decodeResult, encodeResult } from '../codecs/result-codec.js';
 import type { SessionEntry, SessionRecord } from '../codecs/value-codec.js';
+import { readStringLength } from '../../values/string/chunk-codec.js';
 
 /** The number of results kept per client and slot. Beyond it, the oldest are dropped. */
 const sessionEntriesMax = 1024;
@@ -275,9 +277,9 @@ export function countValueBytes(result: WriteResult): number {
   switch (result.kind) {
     case 'put':
     case 'delete':
-      return result.previous?.value.length ?? 0;
+      return measureValue(result.previous);
     case 'get':
-      return result.kv?.value.length ?? 0;
+      return measureValue(result.kv);
     case 'transaction':
       return result.results.reduce((bytes, each) => bytes + countValueBytes(each), 0);
     case 'leftOut':
@@ -289,6 +291,11 @@ export function countValueBytes(result: WriteResult): number {
     case 'refused':
       return 0;
   }
+}
+
+/** An expanded string exceeds `resultBytesMax`, so no session record stores it unjoined (D434). */
+function measureValue(kv: KeyValue | undefined): number {
+  return kv?.unjoined === undefined ? (kv?.value.length ?? 0) : readStringLength(kv.unjoined);
 }
 
 /** Returns a copy of the result with its values removed. */

@@ -103,6 +103,15 @@ export class Overlay {
     return true;
   }
 
+  /** Reads records in the next event-loop tick without keeping them, because they may be many. */
+  async readUncached(names: readonly RecordId[]): Promise<readonly (Uint8Array | undefined)[]> {
+    await this.startNextTick();
+    const records = names.map((name) => this.getOrCreateRecord(name));
+    const keys = records.map(({ engineKey }) => engineKey);
+    const stored = await this.options.engine.getMany(keys);
+    return records.map(({ isLoaded, value }, n) => (isLoaded ? value : stored[n]));
+  }
+
   private async startNextTick(): Promise<void> {
     await this.options.nextTick();
     this.bytesLeftInTick = bytesPerTick;

@@ -51,6 +51,7 @@ import {
   type SlotMigration,
   type SlotState,
 } from '../../migration/slot-state.js';
+import { joinChunks } from '../../values/string/chunk-codec.js';
 
 /** The shard-wide state that is visible to readers. */
 export interface ShardSummary {
@@ -306,6 +307,16 @@ export class WorkingState {
   getValue(slot: Slot, key: Uint8Array): StoredValue | undefined {
     const record = this.find(slot, KeyKind.value, key);
     return record.value && (record.decoded ??= decodeValue(record.value));
+  }
+
+  /** Joins the chunks of an expanded string, including the changes of this batch. */
+  joinString(slot: Slot, metadata: Uint8Array): Promise<Uint8Array> {
+    const { instance } = this.slot(slot);
+    return joinChunks(metadata, (keys) =>
+      this.overlay.readUncached(
+        keys.map((key) => ({ slot, instance, kind: KeyKind.element, key })),
+      ),
+    );
   }
 
   /** Looks up a record. Memoizes the last one per kind, as a write repeats the same lookups. */

@@ -23,6 +23,8 @@ export interface WriteStore {
   findSlot(key: Uint8Array): Slot;
   /** Returns undefined if the key is absent or expired. */
   read(key: Uint8Array): StoredValue | undefined;
+  /** Returns the content of the expanded string that the key holds, or held before this write. */
+  joinString(key: Uint8Array, metadata: Uint8Array): Promise<Uint8Array>;
   holdsLease(key: Uint8Array): boolean;
   /** Converts a TTL to an expiry in log time. For both, 0 means none. */
   computeExpiry(key: Uint8Array, ttlMs: number): number;
@@ -69,6 +71,10 @@ export class SlotStore implements WriteStore {
 
   read(key: Uint8Array): StoredValue | undefined {
     return this.values.read(this.findSlot(key), key);
+  }
+
+  joinString(key: Uint8Array, metadata: Uint8Array): Promise<Uint8Array> {
+    return this.state.joinString(this.findSlot(key), metadata);
   }
 
   holdsLease(key: Uint8Array): boolean {

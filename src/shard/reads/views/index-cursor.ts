@@ -9,6 +9,7 @@ import {
   slotKey,
   slotRange,
   type EngineSnapshot,
+  type SlotInstance,
 } from '../../../../storage/index.js';
 import type { KeyInterval } from '../../../slots/key-interval.js';
 import type { Slot } from '../../../slots/slot.js';
@@ -38,6 +39,7 @@ interface Lookup {
   readonly slot: Slot;
   readonly key: Uint8Array;
   readonly engineKey: Uint8Array;
+  readonly slotInstance: SlotInstance;
 }
 
 /** Captures the replica's state, so it must be called between two apply batches. */
@@ -78,8 +80,14 @@ class IndexCursor implements RecordSource {
     }
     if (this.position % readsPerPrefetch === 0) await this.prefetchValues();
     this.position++;
-    const { slot, key, engineKey } = lookup;
-    return { key, stored: this.values.get(engineKey), logTimeMs: this.getSlotTime(slot) };
+    const { slot, key, engineKey, slotInstance } = lookup;
+    return {
+      key,
+      stored: this.values.get(engineKey),
+      logTimeMs: this.getSlotTime(slot),
+      snapshot: this.values,
+      slotInstance,
+    };
   }
 
   close(): void {
@@ -94,7 +102,7 @@ class IndexCursor implements RecordSource {
       const [slot, key] = [entry.slot as Slot, entry.userKey];
       if (instances.get(slot) !== entry.instance) continue;
       const engineKey = slotKey(machine.prefix, entry, KeyKind.value, key);
-      lookups.push({ slot, key, engineKey });
+      lookups.push({ slot, key, engineKey, slotInstance: entry });
     }
     return lookups;
   }

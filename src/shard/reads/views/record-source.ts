@@ -1,7 +1,8 @@
 /** The interface of the two ways to read a view in key order: by the key index, or by merging slots. */
+import type { RecordOrigin } from '../joined-reads.js';
 
 /** A stored value, which may have expired. */
-export interface ViewRecord {
+export interface ViewRecord extends RecordOrigin {
   readonly key: Uint8Array;
   /** The encoded value, or undefined if the key has none. */
   readonly stored: Uint8Array | undefined;

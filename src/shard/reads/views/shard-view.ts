@@ -19,7 +19,7 @@ import { decodeVisibleValue, type ReadGate } from '../read-gate.js';
 import { readError } from '../../base/shard-errors.js';
 import { pageMsMax } from '../shard-scans.js';
 import { openIndexCursor } from './index-cursor.js';
-import { noRecords, type RecordSource } from './record-source.js';
+import { noRecords, type RecordSource, type ViewRecord } from './record-source.js';
 import { SlotMerge } from './slot-merge.js';
 import {
   describeOwnership,
@@ -27,6 +27,8 @@ import {
   type SlotSurvey,
   type ViewPosition,
 } from './view-position.js';
+import { joinKeyValue } from '../joined-reads.js';
+import { packWithMetadata } from '../../values/string/undo-log.js';
 
 /** The bytes that a key counts toward a page besides itself and its value. */
 const keyOverheadBytes = 32;
@@ -37,6 +39,8 @@ export interface ViewQuery {
   readonly keysOnly?: boolean;
   /** True to include the keys that hold collections. */
   readonly collections?: boolean;
+  /** True to return each value as `packWithMetadata` does, so that a watch can rebuild earlier versions. */
+  readonly withMetadata?: boolean;
   /** The maximum number of keys. With 0 the view has only its position, and holds nothing. */
   readonly limit?: number;
 }
@@ -54,6 +58,14 @@ export interface ShardView {
   read(bytesMax: number): Promise<ViewPage>;
   /** Releases the view, which also happens with its last page. */
   close(): void;
+}
+
+/**
+ * Returns true for an entry that only announces the key of an expanded string. It ends its page, and the
+ * next page starts with the string. A merge of many shards thus holds one such string at a time.
+ */
+export function isAnnouncement({ type }: KeyValue): boolean {
+  return type === 'string';
 }
 
 export function countPageBytes({ key, value, lease }: KeyValue): number {
@@ -151,6 +163,8 @@ class LocalView implements ShardView {
   readonly position: ViewPosition;
   private readonly options: LocalViewOptions;
   private keysLeft: number;
+  /** The record of the expanded string that the previous page has announced. */
+  private announced: ViewRecord | undefined;
 
   constructor(options: LocalViewOptions) {
     this.options = options;
@@ -176,18 +190,32 @@ class LocalView implements ShardView {
   }
 
   private get isDone(): boolean {
-    return this.keysLeft === 0 || this.options.records.isExhausted;
+    return (
+      this.keysLeft === 0 || (this.options.records.isExhausted && this.announced === undefined)
+    );
   }
 
   private async readKeys(bytesMax: number): Promise<readonly KeyValue[]> {
-    const { records, query, clock, pause } = this.options;
+    const { machine, records, query, clock, pause } = this.options;
     const untilMs = clock.monotonicMs() + pageMsMax;
     const kvs: KeyValue[] = [];
     for (let bytes = 0; bytes < bytesMax && !this.isDone;) {
-      const record = await records.advance();
+      const { announced } = this;
+      this.announced = undefined;
+      const record = announced ?? (await records.advance());
       const kv = record && decodeVisibleValue(record.key, record.stored, record.logTimeMs).kv;
-      if (kv !== undefined && (query.collections === true || !kv.type)) {
-        const returned = query.keysOnly === true ? { ...kv, value: noBytes } : kv;
+      if (record && kv !== undefined && (query.collections === true || !kv.type)) {
+        let returned = query.keysOnly === true ? { ...kv, value: noBytes } : kv;
+        if (announced !== undefined) returned = await joinKeyValue(machine, kv, announced, pause);
+        else if (kv.unjoined !== undefined && query.keysOnly !== true) {
+          this.announced = record;
+          return [...kvs, { ...kv, type: 'string' }];
+        }
+        if (query.withMetadata === true)
+          returned = {
+            ...returned,
+            value: packWithMetadata(kv.unjoined ?? noBytes, returned.value),
+          };
         kvs.push(returned);
         bytes += countPageBytes(returned);
         this.keysLeft--;

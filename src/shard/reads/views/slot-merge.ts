@@ -77,11 +77,12 @@ export class SlotMerge implements RecordSource {
       return undefined;
     }
     const cursor = this.heap.pop();
-    if (cursor === undefined) return undefined;
+    const { snapshot } = this;
+    if (cursor === undefined || snapshot === undefined) return undefined;
     const { key, stored } = cursor.take();
     if (cursor.needsPage) await this.prefetch(cursor);
     this.enqueue(cursor);
-    return { key, stored, logTimeMs: cursor.slot.logTimeMs };
+    return { key, stored, logTimeMs: cursor.slot.logTimeMs, snapshot, slotInstance: cursor.slot };
   }
 
   close(): void {

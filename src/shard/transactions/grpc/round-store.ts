@@ -11,6 +11,7 @@ import { computeExpiry, type StoreCause, type WriteStore } from '../../apply/sta
 import { decodeElement } from '../../values/element-codec.js';
 import { toMapKey } from '../../values/packed.js';
 import type { WorkingSet, SlotChange } from './working-set.js';
+import { joinChunks } from '../../values/string/chunk-codec.js';
 
 export class RoundStore implements WriteStore {
   readonly namesLeases: boolean;
@@ -40,6 +41,16 @@ export class RoundStore implements WriteStore {
 
   read(key: Uint8Array): StoredValue | undefined {
     return this.records.read(key);
+  }
+
+  joinString(key: Uint8Array, metadata: Uint8Array): Promise<Uint8Array> {
+    const slot = this.records.getSlot(key);
+    const readChunk = async (chunkKey: Uint8Array): Promise<Uint8Array | undefined> =>
+      (await slot.query({ kind: 'record', recordKind: KeyKind.element, key: chunkKey })).record;
+    return joinChunks(metadata, async (keys) => {
+      await this.records.reader.pause();
+      return Promise.all(keys.map(readChunk));
+    });
   }
 
   holdsLease(key: Uint8Array): boolean {

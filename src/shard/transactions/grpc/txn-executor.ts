@@ -48,6 +48,8 @@ import {
 } from './lease-records.js';
 import { WorkingSet } from './working-set.js';
 import { RoundStore } from './round-store.js';
+import { hasUnjoinedString, joinResultStrings } from '../../apply/commands/join-results.js';
+import { isReadStep, type ApplySteps } from '../../apply/apply-steps.js';
 
 /** Reports a job's result, once its round is validated. */
 type Deliver = (position: RoundPosition | undefined) => void;
@@ -118,7 +120,12 @@ export function writeInRound(
         return () => {
           reject(result);
         };
-      const results = [omitIfOverBudget(result, reserveBytes)];
+      const returned = omitIfOverBudget(result, reserveBytes);
+      const results = [
+        hasUnjoinedString(returned)
+          ? await runSteps(records, joinResultStrings(store, returned))
+          : returned,
+      ];
       return (position) => {
         if (call.replyBudget && budget) call.replyBudget.bytes += budget.bytes - bytesBefore;
         resolve({
@@ -199,15 +206,19 @@ async function executeWrite(context: WriteContext, write: Write): Promise<WriteR
   return result;
 }
 
-/** Runs the steps without loading anything, because every record is in memory. */
-async function evaluate(
+function evaluate(
   { records, store, reserveBytes }: WriteContext,
   operation: Write['operation'],
 ): Promise<WriteResult> {
-  const steps = evaluateWrite(store, operation, reserveBytes);
+  return runSteps(records, evaluateWrite(store, operation, reserveBytes));
+}
+
+/** Runs the steps without loading their keys, because those are already in memory. */
+async function runSteps(records: WorkingSet, steps: ApplySteps<WriteResult>): Promise<WriteResult> {
   for (let count = 1; ; count++) {
     if (count % stepsPerPause === 0) await records.reader.pause();
     const step = steps.next();
     if (step.done === true) return step.value;
+    if (isReadStep(step.value)) await step.value.finished;
   }
 }

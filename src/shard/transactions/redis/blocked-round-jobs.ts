@@ -12,7 +12,7 @@ import type { Clock } from '../../../observe/clock.js';
 import type { AwaitRequest, TransactionCalls, TransactionLink } from '../calls.js';
 import type { TransactionKeyspace } from '../../values/keyspace.js';
 import { toMapKey } from '../../values/packed.js';
-import type { Value } from '../../values/value.js';
+import { type Value, isString } from '../../values/value.js';
 import {
   BlockedJobs,
   getBlockedSinceMs,
@@ -162,7 +162,7 @@ export class BlockedRoundJobs {
       const value = findValue(keyspace, key);
       const revision = keyspace.getType(key) === undefined ? 0 : keyspace.getRevision(key);
       // One entry of a stream can serve any number of readers.
-      const isPopped = value !== undefined && !Buffer.isBuffer(value) && value.type !== 'stream';
+      const isPopped = value !== undefined && !isString(value) && value.type !== 'stream';
       const ready = await this.listReady(key, value, isPopped ? value.size : Infinity);
       observations.push({ key, revision, ready });
     }

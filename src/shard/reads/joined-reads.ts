@@ -1,0 +1,70 @@
+/**
+ * Reads expanded strings for gets, scans and ranges.
+ *
+ * Invariant (D433): a string's value record and all its chunks come from one engine snapshot. For
+ * example, a get that overlaps a SETRANGE of two chunks returns both changes or neither.
+ */
+import {
+  getNextKey,
+  instanceRange,
+  KeyKind,
+  slotKey,
+  type EngineSnapshot,
+  type SlotInstance,
+} from '../../../storage/index.js';
+import { noBytes } from '../../bytes.js';
+import type { Pause } from '../../observe/time-slice.js';
+import type { KeyValue } from '../apply/command.js';
+import type { ShardMachine } from '../apply/shard-machine.js';
+import { joinChunks } from '../values/string/chunk-codec.js';
+import { decodeVisibleValue, type VisibleValue } from './read-gate.js';
+
+/** The snapshot and slot from which a value record was read. */
+export interface RecordOrigin {
+  readonly snapshot: EngineSnapshot;
+  readonly slotInstance: SlotInstance;
+}
+
+/** Returns `kv` with its whole value. */
+export async function joinKeyValue(
+  { engine, prefix }: ShardMachine,
+  { unjoined, ...kv }: KeyValue,
+  { snapshot, slotInstance }: RecordOrigin,
+  pause: Pause,
+): Promise<KeyValue> {
+  if (unjoined === undefined) return kv;
+  const value = await joinChunks(unjoined, async (chunkKeys) => {
+    const keys = chunkKeys.map((key) => slotKey(prefix, slotInstance, KeyKind.element, key));
+    const [start = noBytes, last = noBytes] = [keys[0], keys.at(-1)];
+    await pause();
+    await engine.prefetchPage?.(() => ({ start, end: getNextKey(last), lengthMax: keys.length }));
+    return keys.map((key) => snapshot.get(key));
+  });
+  return { ...kv, value };
+}
+
+/**
+ * Reads a key as it is now, with its whole value. The caller must have checked the key's lock in the
+ * same turn, and must check the slot's ownership afterwards.
+ */
+export async function readJoinedValue(
+  machine: ShardMachine,
+  slotInstance: SlotInstance,
+  key: Uint8Array,
+  pause: Pause,
+): Promise<VisibleValue> {
+  const { engine, prefix, logTimeMs } = machine;
+  const snapshot = engine.openSnapshot(instanceRange(prefix, slotInstance), {
+    isForwardOnly: true,
+  });
+  try {
+    const stored = snapshot.get(slotKey(prefix, slotInstance, KeyKind.value, key));
+    const { kv, expiredAtMs } = decodeVisibleValue(key, stored, logTimeMs);
+    return {
+      kv: kv && (await joinKeyValue(machine, kv, { snapshot, slotInstance }, pause)),
+      expiredAtMs,
+    };
+  } finally {
+    snapshot.close();
+  }
+}
