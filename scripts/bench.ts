@@ -56,6 +56,7 @@ import { measureLocks } from './bench/coordination/locks.js';
 import { measureRanges } from './bench/coordination/ranges.js';
 import { measureWatchCost } from './bench/coordination/watch-cost.js';
 import { measureWatchLatency } from './bench/coordination/watch-latency.js';
+import { measureLargeValues } from './bench/compare/large-values.js';
 
 const execFileAsync = promisify(execFile);
 const benchmarkShardId = 1;
@@ -132,6 +133,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
   'catch-up': measureCatchUp,
   viewers: measureViewers,
   queue: measureJobQueue,
+  sizes: measureLargeValues,
   streams: measureStreams,
   history: measureHistoryCost,
   watch: measureWatchLatency,

@@ -60,6 +60,8 @@ export interface SnapshotPageOptions extends KeyRange {
    * shorter page always has its keys, so that the caller can tell where it ended.
    */
   readonly mayOmitKeys?: boolean | undefined;
+  /** If true, each `value` may be left empty. Creating a buffer is most of the cost of a pair. */
+  readonly mayOmitValues?: boolean | undefined;
 }
 
 /** A snapshot's page that is larger than this may end before it has `lengthMax` pairs. */

@@ -13,5 +13,6 @@ export * from './snapshot-stream.js';
 export * from './socket-lock.js';
 export * from './range-hash.js';
 export * from './key-hash.js';
+export * from './key-text.js';
 export * from './scratch.js';
 export * from './reply-transfers.js';

@@ -54,6 +54,8 @@ const slotInstanceBytes = 2 + 8;
 const escapeByte = 0x00;
 const escapedZeroByte = 0xff;
 const terminatorByte = 0x01;
+/** Copying this many bytes in a loop is faster than a native search for a zero byte. */
+const copiedSuffixBytesMax = 64;
 const noSubkey = Buffer.alloc(0);
 
 /** Returns the 8-byte prefix that all engine keys of a replica share. */
@@ -301,15 +303,18 @@ export function keyIndexRange(
 
 /**
  * Returns the rest of the user key after a prefix, without decoding the whole key. The second
- * argument is the start key of the `kindRange` for that prefix. Returns undefined if the rest
- * contains a zero byte. The key must not have a subkey.
+ * argument is the start key of the `kindRange` for that prefix. The key must not have a subkey.
  */
-export function extractKeySuffix(
-  key: Uint8Array,
-  { byteLength }: Uint8Array,
-): Uint8Array | undefined {
+export function extractKeySuffix(key: Uint8Array, { length: start }: Uint8Array): Buffer {
   const end = key.length - 2;
-  return key.indexOf(escapeByte, byteLength) === end ? key.subarray(byteLength, end) : undefined;
+  if (end - start > copiedSuffixBytesMax && key.indexOf(escapeByte, start) === end)
+    return asBuffer(key).subarray(start, end);
+  let length = end - start;
+  for (let at = start; at < end; at++) if (key[at] === escapeByte) length--;
+  const suffix = Buffer.allocUnsafe(length);
+  for (let at = start, n = 0; at < end; at += key[at] === escapeByte ? 2 : 1)
+    suffix[n++] = key[at] ?? 0;
+  return suffix;
 }
 
 function writeKeyHeader(

@@ -195,7 +195,9 @@ export class RocksSnapshot implements EngineSnapshot {
     const length = lengthMax + (reverse ? 1 : 0);
     const found = this.runRead(countPageKeys, () =>
       held === undefined
-        ? rowsToPairs(this.readLiveRows(options, length, 'both'))
+        ? rowsToPairs(
+            this.readLiveRows(options, length, options.mayOmitValues === true ? 'keys' : 'both'),
+          )
         : seekAndReadPage(held, reverse ? end : start, length),
     );
     // The pairs are sorted, so those outside the range are at the ends of the page.
@@ -211,10 +213,10 @@ export class RocksSnapshot implements EngineSnapshot {
     const rows = this.readLiveRows(page, page.lengthMax, 'values');
     const isShort = rows.length > 0 && rows.length < 2 * page.lengthMax;
     const keys = isShort ? this.readLiveRows(page, rows.length / 2, 'keys') : rows;
-    return Array.from({ length: keys.length / 2 }, (_, n) => ({
-      key: keys[2 * n] ?? noBytes,
-      value: rows[2 * n + 1] ?? noBytes,
-    }));
+    const pairs: Pair[] = [];
+    for (let n = 0; n < keys.length; n += 2)
+      pairs.push({ key: keys[n] ?? noBytes, value: rows[n + 1] ?? noBytes });
+    return pairs;
   }
 
   private readLiveRows(page: SnapshotPageOptions, length: number, parts: PairParts): Rows {

@@ -44,6 +44,7 @@ import type { HistoryRetention } from '../shard/watch/stored/history-retention.j
 import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-balancing.js';
 import { isMembershipReconciled, nextMembershipStep } from './membership-reconciler.js';
+import type { RankMemory } from '../shard/values/ranks/rank-cache.js';
 
 export interface LocalShardsOptions {
   readonly node: NodeId;
@@ -62,6 +63,8 @@ export interface LocalShardsOptions {
   readonly historyRing: HistoryRing;
   /** Keeps their older events on disk. */
   readonly retention?: HistoryRetention;
+  /** Limits the rank caches of all local shards together. */
+  readonly rankMemory?: RankMemory;
   /** Carries the transaction calls of all local shards. */
   readonly link?: TransactionLink;
   readonly roundLimits?: RoundLimits | undefined;
@@ -403,7 +406,14 @@ export class LocalShards {
       generation,
       createMachine: (prefix, logGeneration) => {
         const stored = this.options.retention?.openHistory(id, prefix, logGeneration);
-        machine = new ShardMachine(engine, prefix, clock, this.historyRing, stored);
+        machine = new ShardMachine(
+          engine,
+          prefix,
+          clock,
+          this.historyRing,
+          stored,
+          this.options.rankMemory,
+        );
         machine.onOwnership = (slot, state) => {
           const owner = ownerFromSlotState(id, state);
           if (owner !== undefined) onOwner(slot, owner);

@@ -85,6 +85,7 @@ export const features = {
   resumableListings: { level: 6, summary: 'A watch continues its listing on another node' },
   storedHistory: { level: 6, summary: 'Nodes keep the history of watches on disk' },
   largeResults: { level: 6, summary: 'The retry of a large transaction returns all its results' },
+  rankQueries: { level: 6, summary: 'Transactions across slots use the rank cache of sorted sets' },
   woundedVotes: {
     level: 6,
     summary: 'Two-phase commit tells a lost reservation from a conflict',

@@ -1,7 +1,7 @@
 /**
  * Divides `--memory-mib` among a node's caches and buffers. The engine, the caches that have an
  * option, and the process itself come first. The rest is cut into 14 equal shares, of which two and
- * a half are left for the one heavy job that a node runs at a time, and for garbage. With 2,048 MiB,
+ * a quarter are left for the one heavy job that a node runs at a time, and for garbage. With 2,048 MiB,
  * a share is 64 MiB.
  */
 import { MiB } from '../bytes.js';
@@ -44,6 +44,8 @@ export interface MemoryBudget {
   readonly watchOutputBytes: number;
   /** The one read of the watch history on disk that a node runs at a time. */
   readonly historyReadBytes: number;
+  /** The rank caches of large sorted sets. */
+  readonly rankCacheBytes: number;
   /** Committed log entries that stay in memory for the apply loop and for followers. */
   readonly entryCacheBytes: number;
   /** Log entries that are not yet committed and durable. */
@@ -97,6 +99,7 @@ export function divideMemory(options: MemoryOptions): MemoryBudget {
     grpcCallBytes: take(2.5),
     watchOutputBytes: take(1) / 2,
     historyReadBytes: take(0.5),
+    rankCacheBytes: Math.ceil(Math.min(sharedMib / shareCount, shareMibMax) / 4) * MiB,
     entryCacheBytes: take(1),
     proposalBytes: Math.max(take(1), options.uncommittedMib * MiB),
     peerOutputBytes: take(1),

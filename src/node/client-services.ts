@@ -285,7 +285,11 @@ export class ClientServices {
         feed.onMapVersion(version);
       },
       isDiskFull: (shard) => !shards.hasDiskCapacity(groupId(shard)),
-      readOnlyRunner: new ReadOnlyRunner({ link: components.transactionLink, clock }),
+      readOnlyRunner: new ReadOnlyRunner({
+        link: components.transactionLink,
+        clock,
+        getLevel: () => decodeClusterLevel(view.topology.level),
+      }),
     });
   }
 

@@ -37,6 +37,7 @@ import { NodeTransactionLink } from '../router/transactions/link.js';
 import { HistoryRing } from '../shard/watch/history-ring.js';
 import { HistoryRetention } from '../shard/watch/stored/history-retention.js';
 import { rpc } from '../wire/rpc.js';
+import { RankMemory } from '../shard/values/ranks/rank-cache.js';
 
 const diskFullWarning =
   'disk nearly full: other nodes take over the leadership of its shards, and a shard refuses writes once ' +
@@ -210,6 +211,7 @@ function createLocalShards(
     metadata,
     link: transactionLink,
     roundLimits: platform?.roundLimits,
+    rankMemory: new RankMemory(divideMemory(config).rankCacheBytes),
     historyRing: new HistoryRing(config.watchHistoryMib * MiB),
     retention,
     onOwner: (slot, owner) => {

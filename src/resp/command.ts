@@ -296,11 +296,14 @@ export type NodeHandler = (
  * Executes a command on the values of its keys, which share a slot. A handler that throws
  * CommandError or WrongTypeError must do so before it changes anything. If a concurrent write
  * changes one of the keys, the handler is called again with the current values.
+ *
+ * `version` is set if the reply goes to a client and not to a script, so that the handler may encode it.
  */
 export type SlotHandler = (
   args: readonly Buffer[],
   keyspace: TransactionKeyspace,
   job?: JobContext,
+  version?: RespVersion,
 ) => Reply | Promise<Reply>;
 
 /** What the node that executes a job provides to it. */

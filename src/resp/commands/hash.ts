@@ -19,6 +19,8 @@ import { createCommandBuilder } from './support/command-builder.js';
 import { createElementScanHandler } from './support/element-scan.js';
 import { LongDouble } from './support/long-double.js';
 import { sampleElements } from './support/random-sample.js';
+import type { NamedElement } from '../../shard/values/named-elements.js';
+import { buildPagedReply, computeReplyBytesMin, type PagedRead } from './support/paged-reply.js';
 
 const define = createCommandBuilder('hash');
 
@@ -151,22 +153,25 @@ const hstrlen: SlotHandler = async ([key, field = noBytes], keyspace) =>
 
 const hlen: SlotHandler = ([key], keyspace) => integer(findHashOrEmpty(keyspace, key).size);
 
-const hkeys: SlotHandler = async ([key], keyspace) =>
-  arrayReply(keyspace.work, await findHashOrEmpty(keyspace, key).entries(), ([name]) => bulk(name));
+/** Creates the handler of a command that reads all fields. */
+function createReadAllHandler(toReply: PagedRead<NamedElement>['toReply']): SlotHandler {
+  return ([key], keyspace, _job, version) => {
+    const hash = findHashOrEmpty(keyspace, key);
+    return buildPagedReply(keyspace.work, version, {
+      stored: hash.stored,
+      pages: hash.iterateElements('contents'),
+      toReply,
+      bytesMin: computeReplyBytesMin(hash),
+    });
+  };
+}
 
-const hvals: SlotHandler = async ([key], keyspace) =>
-  arrayReply(keyspace.work, await findHashOrEmpty(keyspace, key).entries(), ([, value]) =>
-    bulk(value),
-  );
-
-const hgetall: SlotHandler = async ([key], keyspace) => ({
+const hkeys = createReadAllHandler((page) => array(page.map(({ name }) => bulk(name))));
+const hvals = createReadAllHandler((page) => array(page.map(({ content }) => bulk(content))));
+const hgetall = createReadAllHandler((page) => ({
   kind: 'map',
-  entries: await keyspace.work.map(
-    await findHashOrEmpty(keyspace, key).entries(),
-    toFieldReplies,
-    cheapStepUnits,
-  ),
-});
+  entries: page.map(({ name, content }) => [bulk(name), bulk(content)]),
+}));
 
 const hscan = createElementScanHandler('hash', ({ content }) => content);
 

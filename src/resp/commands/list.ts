@@ -31,6 +31,7 @@ import {
 } from '../protocol/reply.js';
 import { arrayReply, bulksReply } from './support/array-replies.js';
 import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
+import { buildPagedReply, computeReplyBytesMin } from './support/paged-reply.js';
 
 const define = createCommandBuilder('list');
 
@@ -325,15 +326,18 @@ async function lset(
   return ok;
 }
 
-async function lrange(
-  [key = noBytes, first, last]: readonly Buffer[],
-  keyspace: TransactionKeyspace,
-): Promise<Reply> {
+const lrange: SlotHandler = ([key = noBytes, first, last], keyspace, _job, version) => {
   const wanted = [parseIntegerArg(first), parseIntegerArg(last)] as const;
   const list = keyspace.find(key, 'list');
   if (list === undefined) return array([]);
-  return bulksReply(keyspace.work, await list.slice(...clampRange(list.size, ...wanted)));
-}
+  const [from, to] = clampRange(list.size, ...wanted);
+  return buildPagedReply(keyspace.work, version, {
+    stored: list.stored,
+    pages: list.iterate(from, to),
+    toReply: (page) => array(page.map(bulk)),
+    bytesMin: computeReplyBytesMin(list, to - from),
+  });
+};
 
 async function ltrim(
   [key = noBytes, first, last]: readonly Buffer[],

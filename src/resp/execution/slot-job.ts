@@ -508,7 +508,7 @@ async function executeJobCommands(
       await expireDueFields(run.keyspace, extractKeys(step.command, step.argv));
     const counting = countKeyLookups(step.command, step.argv, run.keyspace);
     if (counting !== undefined) await counting;
-    const reply = await executeHandler(step, run);
+    const reply = await executeHandler(step, run, version);
     const expectedReply = expected[index];
     if (expectedReply !== undefined && !encodeReply(reply, version).equals(expectedReply)) break;
     const position = watchedAt[index] ?? '';
@@ -522,7 +522,11 @@ async function executeJobCommands(
       bytesMax,
       'read less in one transaction or command',
     );
-    const wireBytesMax = getReplyBytesMax(extractKeys(step.command, step.argv).length);
+    // A handler that encodes its own reply has charged each byte to the job's read limit.
+    const wireBytesMax =
+      reply.kind === 'encoded'
+        ? bytesMax
+        : getReplyBytesMax(extractKeys(step.command, step.argv).length);
     checkSize(
       'size of the reply in bytes',
       estimateReplyBytes(reply, wireElementBytes),
@@ -553,6 +557,7 @@ function getReplyBytesMax(keys: number): number {
 async function executeHandler(
   { command, execute, argv }: JobCommand,
   { keyspace, job }: JobRun,
+  version: RespVersion,
 ): Promise<Reply> {
   try {
     keyspace.useTimeOf?.(extractKeys(command, argv)[0], command.group === 'stream');
@@ -560,7 +565,7 @@ async function executeHandler(
       keyspace.raiseReadLimit();
       keyspace.rejectLeases(() => extractKeys(command, argv));
     }
-    return await execute(argv.slice(1), keyspace, job);
+    return await execute(argv.slice(1), keyspace, job, version);
   } catch (cause) {
     // A command that throws one of these errors has changed nothing, so the job's other commands
     // still take effect.

@@ -5,6 +5,8 @@ const [blockBytesMin, blockBytesMax] = [64, 64 * KiB];
 /** A larger value is copied only once, by `finish`. */
 const copiedBytesMax = KiB;
 const [carriageReturn, newline] = [0x0d, 0x0a];
+/** The headers of short strings are formatted only once. */
+const bulkHeaders = Array.from({ length: 256 }, (_, length) => `$${length}`);
 
 export class ReplyWriter {
   private readonly parts: Uint8Array[] = [];
@@ -12,6 +14,12 @@ export class ReplyWriter {
   /** The bytes [start, end) of `block` are written, but not yet in `parts`. */
   private start = 0;
   private end = 0;
+  /** The total size of `parts`. */
+  private partsBytes = 0;
+
+  get byteLength(): number {
+    return this.partsBytes + this.end - this.start;
+  }
 
   /** Writes ASCII text and a line ending. */
   writeLine(text: string): void {
@@ -22,9 +30,16 @@ export class ReplyWriter {
     block[this.end++] = newline;
   }
 
+  writeBulk(bytes: Uint8Array): void {
+    this.writeLine(bulkHeaders[bytes.length] ?? `$${bytes.length}`);
+    this.writeBytes(bytes);
+    this.writeLine('');
+  }
+
   writeBytes(bytes: Uint8Array): void {
     if (bytes.length > copiedBytesMax) {
       this.parts.push(this.takeWritten(), bytes);
+      this.partsBytes += bytes.length;
       return;
     }
     this.reserve(bytes.length);
@@ -51,6 +66,7 @@ export class ReplyWriter {
 
   private takeWritten(): Buffer {
     const written = this.block.subarray(this.start, this.end);
+    this.partsBytes += written.length;
     this.start = this.end;
     return written;
   }

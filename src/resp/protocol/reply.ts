@@ -36,6 +36,8 @@ export type Reply =
       readonly isNested?: true;
     };
 
+export type AggregateReply = Extract<Reply, { kind: 'array' | 'set' | 'map' | 'pairs' }>;
+
 export const ok: Reply = { kind: 'status', text: 'OK' };
 export const nil: Reply = { kind: 'nil' };
 export const error = (text: string): Reply => ({ kind: 'error', text });
@@ -53,7 +55,7 @@ export const bulk = (value: Uint8Array | string): Reply => ({
 });
 export const bulkOrNil = (value: Uint8Array | undefined): Reply =>
   value === undefined ? nil : bulk(value);
-export const array = (items: readonly Reply[]): Reply => ({ kind: 'array', items });
+export const array = (items: readonly Reply[]): AggregateReply => ({ kind: 'array', items });
 
 /**
  * Returns whether a reply is nil or a null array, even if another node has already encoded the
@@ -174,7 +176,18 @@ export async function encodeLargeReply(
   work: WorkMeter,
 ): Promise<Buffer> {
   const writer = new ReplyWriter();
-  const open: Iterator<Reply>[] = [[reply].values()];
+  await writeReplies(writer, [reply], version, work);
+  return work.concat(writer.listParts());
+}
+
+/** Writes replies of any size, and yields to the event loop as needed. */
+export async function writeReplies(
+  writer: ReplyWriter,
+  replies: Iterable<Reply>,
+  version: RespVersion,
+  work: WorkMeter,
+): Promise<void> {
+  const open = [replies[Symbol.iterator]()];
   for (let items = open.at(-1); items !== undefined; items = open.at(-1)) {
     const next = items.next();
     if (next.done === true) {
@@ -188,7 +201,6 @@ export async function encodeLargeReply(
       item.kind === 'bulk' ? cheapStepUnits + item.value.length / bytesPerUnit : 4 * cheapStepUnits;
     if (work.charge(units)) await work.pause();
   }
-  return work.concat(writer.listParts());
 }
 
 /** A small reply is copied, so that it does not retain the whole frame in which it arrived. */
@@ -245,28 +257,48 @@ function writeHead(
       writer.writeLine(isResp3 ? '_' : '*-1');
       return undefined;
     case 'bulk':
-      writer.writeLine(`$${reply.value.length}`);
-      writer.writeBytes(reply.value);
-      writer.writeLine('');
+      writer.writeBulk(reply.value);
       return undefined;
-    case 'array':
-    case 'set':
     case 'push':
-      writer.writeLine(`${isResp3 ? resp3Markers[reply.kind] : '*'}${reply.items.length}`);
+      writer.writeLine(`${isResp3 ? '>' : '*'}${reply.items.length}`);
       return reply.items;
     case 'several':
       return reply.replies;
+    case 'array':
+    case 'set':
     case 'pairs':
-    case 'map': {
-      const { length } = reply.entries;
-      const isNested = reply.kind === 'pairs' ? isResp3 : !isResp3 && reply.isNested === true;
-      writer.writeLine(isNested ? `*${length}` : isResp3 ? `%${length}` : `*${2 * length}`);
-      return listEntryItems(reply.entries, isNested);
-    }
+    case 'map':
+      writeAggregateHead(writer, reply, countItems(reply), version);
+      return listItems(reply, version);
   }
 }
 
-const resp3Markers = { array: '*', set: '~', push: '>' } as const;
+/** Returns the number of an aggregate's items, or of its entries if it consists of pairs. */
+function countItems(reply: AggregateReply): number {
+  return reply.kind === 'array' || reply.kind === 'set' ? reply.items.length : reply.entries.length;
+}
+
+/** Writes the header that an aggregate of this kind has with `length` items or entries. */
+export function writeAggregateHead(
+  writer: ReplyWriter,
+  reply: AggregateReply,
+  length: number,
+  version: RespVersion,
+): void {
+  if (reply.kind === 'array' || hasNestedPairs(reply, version)) writer.writeLine(`*${length}`);
+  else if (reply.kind === 'set') writer.writeLine(`${version === 3 ? '~' : '*'}${length}`);
+  else writer.writeLine(version === 3 ? `%${length}` : `*${2 * length}`);
+}
+
+/** Lists the replies that follow the header of an aggregate. */
+export function listItems(reply: AggregateReply, version: RespVersion): Iterable<Reply> {
+  if (reply.kind === 'array' || reply.kind === 'set') return reply.items;
+  return listEntryItems(reply.entries, hasNestedPairs(reply, version));
+}
+
+function hasNestedPairs(reply: AggregateReply, version: RespVersion): boolean {
+  return version === 3 ? reply.kind === 'pairs' : reply.kind === 'map' && reply.isNested === true;
+}
 
 function* listEntryItems(
   entries: readonly (readonly [Reply, Reply])[],

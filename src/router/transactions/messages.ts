@@ -6,7 +6,7 @@
  *   reply   = 0, the call's reply
  *           | 1, the error KV_WRONG_SHARD, map version u64, the owners of the keys that have moved
  */
-import { ByteReader, ByteWriter } from '../../bytes.js';
+import { asBuffer, ByteReader, ByteWriter } from '../../bytes.js';
 import type { SlotOwner } from '../../cluster/cluster-view.js';
 import type { KvError } from '../../errors.js';
 import * as partCodec from '../../shard/apply/transactions/part-codec.js';
@@ -20,6 +20,7 @@ import { decodeError, encodeError } from '../../wire/status.js';
 import { transactionPaths } from '../peer-forwarder.js';
 import { bool, branded, bytes, f64, list, nothing, oneOf, optional } from './formats.js';
 import { struct, text, u32, u64, union, type Format } from './formats.js';
+import type { Landmark, RankSearch, RankTarget } from '../../shard/values/ranks/rank-search.js';
 
 export type CallName = keyof call.TransactionCalls;
 export type RequestOf<N extends CallName> = Parameters<call.TransactionCalls[N]>[0];
@@ -72,6 +73,14 @@ const reserveReply = union<call.ReserveReply>({
   occupied: { keyIndexes: list(u32) },
 });
 
+const buffer: Format<Buffer> = { ...bytes, read: (reader) => asBuffer(bytes.read(reader)) };
+const landmark = struct<Landmark>({ id: buffer, rank: u64 });
+const search = struct<RankSearch>({
+  target: union<RankTarget>({ id: { id: buffer }, rank: { rank: u64 } }),
+  low: landmark,
+  high: landmark,
+});
+
 const query = union<call.SlotQuery>({
   record: { recordKind, key: bytes },
   page: {
@@ -84,12 +93,14 @@ const query = union<call.SlotQuery>({
     }),
   },
   history: { key: bytes, position: text, storedRevision: u64 },
+  rank: { collectionId: buffer, size: u64, search },
 });
 
 const answer = union<call.SlotAnswer>({
   record: { record: optional(bytes) },
   page: { pairs: list(struct({ key: bytes, value: bytes })) },
   history: { hadValue: bool },
+  rank: { search },
 });
 
 export const callDefinitions: {

@@ -82,6 +82,7 @@ import { EventHistory } from '../watch/event-history.js';
 import { HistoryRing } from '../watch/history-ring.js';
 import type { StoredHistory } from '../watch/stored/stored-history.js';
 import type { SlotFinder } from './commands/write-slot.js';
+import { RankCache, type RankMemory } from '../values/ranks/rank-cache.js';
 
 type MachineClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
 
@@ -125,6 +126,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   expiringKeys = new ExpiringKeys();
   readonly prefixBitmaps = new PrefixBitmaps();
   readonly keyIndex: KeyIndex;
+  readonly ranks: RankCache;
   /** The slots that prepared rounds have locked, as readers see them. */
   readonly locks: Locks;
   /** The committed rounds that some participant may not have finished, by `formatRoundId`. */
@@ -189,7 +191,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
     clock = stoppedClock,
     ring = new HistoryRing(0),
     stored?: StoredHistory,
+    rankMemory?: RankMemory,
   ) {
+    this.ranks = new RankCache(rankMemory);
     this.history = new EventHistory(ring, stored);
     this.clock = clock;
     this.runQueue = RunQueue.of(clock);
@@ -313,6 +317,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.loadCount++;
     this.layoutVersion++;
     this.prefixBitmaps.clear();
+    this.ranks.clear();
     this.slots.clear();
     this.bytes = 0;
     this.migratingSlots.clear();
@@ -392,6 +397,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       getStateBefore: (slot) => this.slots.get(slot),
       getPinsBefore: (home) => this.listPins(home),
       removals: this.removals,
+      ranks: this.ranks,
       events: this.history.beginBatch(),
       rounds: this.rounds,
       keyIndex: this.keyIndex,
@@ -499,6 +505,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.initialSlots = initialSlots;
     const moved: Slot[] = [];
     for (const [slot, state] of changed) {
+      if (dropped === 'any') this.ranks.dropSlot(slot);
       const known = this.slots.get(slot);
       this.bytes += state.bytes - (known?.bytes ?? 0);
       if (known !== undefined && tryUpdateCounters(known, state)) continue;
@@ -526,6 +533,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     if (ownership !== before.ownership || epoch !== before.epoch || pins !== before.pins) {
       this.layoutVersion++;
       this.prefixBitmaps.onSlotReplaced(slot);
+      this.ranks.dropSlot(slot);
     }
     this.slots.set(slot, state);
     const settled = ownership === SlotOwnership.owned || ownership === SlotOwnership.absent;

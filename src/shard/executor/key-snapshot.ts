@@ -135,7 +135,24 @@ export class KeySnapshot {
       const isInSlot = (key: Uint8Array): boolean =>
         slotOf(key) === hashSlot && findSlotOfKey(states, key) === slot;
       const appliedMs = machine.logTimeMs;
-      const source = { view, prefetchPage, prefix, slotInstance, yieldToLoop, appliedMs, isInSlot };
+      // A staged round may have written only some elements of a locked key, which would give the
+      // rank cache wrong counts (D422).
+      const { locks, ranks, live } = machine;
+      const isLocked =
+        locks.has(slot) && (loadsKeys || keys.some((key) => locks.coversKey(slot, key)));
+      const openLandmarks = isLocked
+        ? undefined
+        : ranks.openView(slot, live.slotState(slot).change);
+      const source = {
+        view,
+        openLandmarks,
+        prefetchPage,
+        prefix,
+        slotInstance,
+        yieldToLoop,
+        appliedMs,
+        isInSlot,
+      };
       return new KeySnapshot(now(), current, support, source);
     } catch (error) {
       view.close();
@@ -238,7 +255,7 @@ export function toKeyEntry(
   if (isExpanded !== true && type !== 'string')
     return { value: decodeCollection(type, bytes), expiresAtMs, revision };
   if (reader === undefined) throw new Error('a collection without a view of its elements');
-  return { value: openCollection(type, bytes, reader, time), expiresAtMs, revision };
+  return { value: openCollection(type, bytes, reader, time, revision), expiresAtMs, revision };
 }
 
 function valuesTooLargeError(): KvError {

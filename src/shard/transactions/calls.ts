@@ -12,6 +12,7 @@ import type {
 } from '../apply/transactions/part.js';
 import type { Stage } from '../apply/transactions/stage.js';
 import type { SlotPosition } from '../reads/slot-position.js';
+import type { RankSearch } from '../values/ranks/rank-search.js';
 
 // Re-exported for router/transactions/, which encodes these types but may not import raft/ or storage/.
 export { groupId, type GroupId } from '../../../raft/index.js';
@@ -117,24 +118,34 @@ export type SlotQuery =
       readonly key: Uint8Array;
       readonly position: string;
       readonly storedRevision: number;
-    };
+    }
+  | RankQuery;
+
+/** Asks for some steps of a search in a score index with `size` entries. Requires cluster level 6. */
+export interface RankQuery {
+  readonly kind: 'rank';
+  readonly collectionId: Buffer;
+  readonly size: number;
+  readonly search: RankSearch;
+}
 
 export type SlotAnswer =
   | { readonly kind: 'record'; readonly record: Uint8Array | undefined }
   /** As in `EngineSnapshot.page`, only a page of more than 256 KiB may end early. */
   | { readonly kind: 'page'; readonly pairs: readonly Pair[] }
-  | { readonly kind: 'history'; readonly hadValue: boolean };
+  | { readonly kind: 'history'; readonly hadValue: boolean }
+  | { readonly kind: 'rank'; readonly search: RankSearch };
 
 /** Returns false if a query concerns only a key of its job's read set, or that key's elements. */
 export function needsWholeSlot(query: SlotQuery): boolean {
-  if (query.kind === 'history') return false;
+  if (query.kind === 'history' || query.kind === 'rank') return false;
   const kind = query.kind === 'page' ? query.range.kind : query.recordKind;
   return kind !== KeyKind.element && kind !== KeyKind.score;
 }
 
 export function measureAnswer(answer: SlotAnswer): number {
   if (answer.kind === 'record') return answer.record?.length ?? 0;
-  if (answer.kind === 'history') return 0;
+  if (answer.kind !== 'page') return 0;
   return answer.pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
 }
 

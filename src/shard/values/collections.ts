@@ -54,6 +54,7 @@ export function openCollection(
   bytes: Uint8Array,
   reader: ElementOpener,
   time: FieldTime,
+  revision?: number,
 ): Collection | ExpandedString {
   const metadata = asBuffer(bytes);
   const [size, byteLength, firstOrRemoved = 0] = [0, 8, 16].map((at) =>
@@ -62,7 +63,7 @@ export function openCollection(
   const summary = readExpirySummary({ type, isExpanded: true, bytes });
   // A hash with expiries reads whole records, because their type tells which fields have one.
   const decodeContent = summary && asBuffer;
-  const elements = reader.openElements(metadata.subarray(0, collectionIdBytes), decodeContent);
+  const elements = reader.openElements(metadata.subarray(0, collectionIdBytes), decodeContent, revision);
   const decoded = {
     elements,
     size: size ?? 0,

@@ -19,6 +19,7 @@ import { encodeElementType, decodeElementType, type ElementType } from './collec
 export const collectionIdBytes = 12;
 /** The size of the metadata that all expanded collections have (see collections.ts). */
 export const metadataBytes = collectionIdBytes + 24;
+export const scoreBytes = 8;
 const formatVersion = 1;
 const headerBytes = 10;
 const hashBytes = 4;
@@ -107,10 +108,18 @@ export function encodeSortableScore(score: number): Buffer {
   return bytes;
 }
 
+const scoreScratch = new DataView(new ArrayBuffer(scoreBytes));
+
 export function decodeSortableScore(sortable: Uint8Array): number {
-  const bytes = Buffer.from(sortable.subarray(0, 8));
-  const isNegative = (bytes[0] ?? 0) < 0x80;
-  if (!isNegative) bytes[0] = (bytes[0] ?? 0) & 0x7f;
-  else for (let at = 0; at < 8; at++) bytes[at] = ~(bytes[at] ?? 0);
-  return bytes.readDoubleBE();
+  const isNegative = (sortable[0] ?? 0) < 0x80;
+  for (let at = 0; at < scoreBytes; at++) {
+    const flippedBits = isNegative ? 0xff : at === 0 ? 0x80 : 0;
+    scoreScratch.setUint8(at, (sortable[at] ?? 0) ^ flippedBits);
+  }
+  return scoreScratch.getFloat64(0);
+}
+
+/** Returns the lowest element id that is higher than `id`. */
+export function successorId(id: Buffer): Buffer {
+  return Buffer.concat([id], id.length + 1);
 }

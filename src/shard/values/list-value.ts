@@ -8,6 +8,7 @@ import type { CollectionValue, ElementChange, CollectionMetadata } from './colle
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import { entryOverheadBytes, type ElementId, type StoredElements } from './stored-elements.js';
 import { nonYieldingMeter, cheapStepUnits, tightLoopUnits } from './work-meter.js';
+import { pageLength, splitIntoPages } from './pages.js';
 
 /**
  * The first sequence number of a new list. It lies in the middle of the safe integers, so the list
@@ -15,7 +16,6 @@ import { nonYieldingMeter, cheapStepUnits, tightLoopUnits } from './work-meter.j
  */
 const initialSequence = 0x10_80_80_80_80_80_80;
 const idBytes = 7;
-const pageLength = 500;
 /** The number of elements to `skim` at a time. They are in memory together, and may be large. */
 export const skimLength = 100;
 /** More removals than this exceed one log entry, so it may be cheaper to rewrite what remains. */
@@ -109,12 +109,27 @@ export class ListValue implements CollectionValue {
     return this.read(from, to, 'skimPage');
   }
 
+  /** Works like `slice`, but yields pages, which do not count toward the job's read limit. */
+  async *iterate(from: number, to: number): AsyncGenerator<readonly Buffer[]> {
+    yield* splitIntoPages(this.head.slice(from, to));
+    for (const rest = { ...this.findKeptRange(from, to) }; rest.from < rest.to;) {
+      const page = await this.readPage(rest, 'skimPage');
+      rest.from += page.length;
+      yield page;
+    }
+    yield* splitIntoPages(this.sliceTail(from, to));
+  }
+
+  /** Returns the part of `tail` that covers the indexes [from, to) of the list. */
+  private sliceTail(from: number, to: number): readonly Buffer[] {
+    const start = this.size - this.tail.length;
+    return this.tail.slice(Math.max(0, from - start), Math.max(0, to - start));
+  }
+
   private async read(from: number, to: number, method: PageMethod): Promise<Buffer[]> {
     if (this.work.charge(Math.max(1, to - from) * cheapStepUnits)) await this.work.pause();
-    const { first, keptRange, head, tail } = this;
-    const [tailFrom, tailTo] = [from, to].map((index) => Math.max(0, first + index - keptRange.to));
     const stored = await this.readRange(this.findKeptRange(from, to), method);
-    return head.slice(from, to).concat(stored, tail.slice(tailFrom, tailTo));
+    return this.head.slice(from, to).concat(stored, this.sliceTail(from, to));
   }
 
   /**
@@ -288,12 +303,8 @@ export class ListValue implements CollectionValue {
   ): Promise<readonly Buffer[]> {
     this.stored?.requireRoom((to - from) * entryOverheadBytes);
     const elements: Buffer[] = [];
-    for (let next = from; next < to; next = from + elements.length) {
-      const page = await this.readPage({ from: next, to }, method);
-      elements.push(
-        ...page.map((content, at) => this.overwrittenElements.get(next + at) ?? content),
-      );
-    }
+    while (from + elements.length < to)
+      elements.push(...(await this.readPage({ from: from + elements.length, to }, method)));
     return elements;
   }
 
@@ -306,7 +317,7 @@ export class ListValue implements CollectionValue {
     if (to - from === 1) {
       await this.stored?.prepareGet(() => id);
       const content = this.stored?.get(id);
-      if (content !== undefined) return [content];
+      if (content !== undefined) return [this.overwrittenElements.get(from) ?? content];
     }
     const lengthMax = Math.min(to - from, pageLength);
     const range = { from: id, to: encodeElementId(from + lengthMax), lengthMax, mayOmitIds: true };
@@ -317,7 +328,8 @@ export class ListValue implements CollectionValue {
       page.at(-1)?.id.equals(encodeElementId(from + page.length - 1)) !== true
     )
       throw new Error(`the list has no record of each element from number ${from} on`);
-    return page.map(({ content }) => content);
+    if (this.overwrittenElements.size === 0) return page.map(({ content }) => content);
+    return page.map(({ content }, at) => this.overwrittenElements.get(from + at) ?? content);
   }
 }
 

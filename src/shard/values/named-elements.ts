@@ -22,6 +22,8 @@ import {
   type StoredElements,
 } from './stored-elements.js';
 import { bytesPerUnit, nonYieldingMeter, cheapStepUnits } from './work-meter.js';
+import { successorId } from './element-codec.js';
+import { pageLength, splitIntoPages } from './pages.js';
 
 /** A hash field with its value, a set member, or a sorted set member with its score. */
 export interface NamedElement {
@@ -41,9 +43,10 @@ export interface ElementScan {
 
 const hashBytes = 4;
 const hashSpaceSize = 2 ** 32;
-const pageLength = 500;
 /** The `WorkMeter` cost of finding and changing an element in memory. */
 const lookupUnits = 0.5;
+/** Looking up one stored element takes about as long as reading this many in order. */
+const elementsPerLookup = 6;
 /**
  * Hashes are unevenly spaced, so a random pick chooses among this many neighbours to reduce bias.
  */
@@ -114,7 +117,7 @@ export abstract class NamedElements {
 
   /** Returns whether the in-memory state overrides the stored record for this name. */
   protected hasChanged(name: Buffer): boolean {
-    return this.inMemoryElements.has(toMapKey(name));
+    return this.inMemoryElements.size > 0 && this.inMemoryElements.has(toMapKey(name));
   }
 
   /** Inserts or replaces an element and returns whether it is new. */
@@ -227,9 +230,51 @@ export abstract class NamedElements {
     return { ...element, name: Buffer.from(element.name), content: Buffer.from(element.content) };
   }
 
-  /** Returns a lower bound on the engine reads that a lookup of `count` different elements needs. */
-  countStoredReads(count = this.size): number {
-    return this.stored === undefined ? 0 : Math.max(0, count - this.inMemoryElements.size);
+  /**
+   * Yields all elements in pages, which do not count against the job's read limit. The collection must
+   * not change meanwhile. With `names`, the contents may be empty, so a hash could not tell expired fields.
+   */
+  async *iterateElements(needed: 'names' | 'contents'): AsyncGenerator<readonly NamedElement[]> {
+    yield* splitIntoPages(await this.listInMemory());
+    if (this.stored === undefined) return;
+    const range = { mayOmitContents: needed === 'names' };
+    for await (const page of iteratePages(skim(this.stored), range, pageLength))
+      yield this.filterUnchanged(page);
+  }
+
+  /**
+   * Returns for each name in a page whether this set or sorted set has it. All sets are stored in the
+   * same hash order, so the page of another one covers a narrow range, which is read at once.
+   */
+  async hasEach(names: readonly Buffer[]): Promise<readonly boolean[]> {
+    const storedNames = this.stored && (await this.findInHashRange(this.stored, names));
+    if (storedNames === undefined) this.expect(names);
+    const results: boolean[] = [];
+    for (const name of names)
+      if (storedNames === undefined || this.hasChanged(name)) {
+        await this.prepareFind(name);
+        results.push(this.find(name) !== undefined);
+      } else results.push(storedNames.has(toMapKey(name)));
+    return results;
+  }
+
+  /** Returns those of the names that are stored, or undefined if looking up each one is cheaper. */
+  private async findInHashRange(
+    stored: StoredElements,
+    names: readonly Buffer[],
+  ): Promise<ReadonlySet<string> | undefined> {
+    const hashes = await this.work.map(names, hashName, lookupUnits);
+    const [first, end] = [Math.min(...hashes), Math.max(...hashes) + 1];
+    const expectedLength = (this.size * (end - first)) / hashSpaceSize;
+    if (names.length <= elementsPerLookup || expectedLength > elementsPerLookup * names.length)
+      return undefined;
+    const to = end < hashSpaceSize ? encodeHashPrefix(end) : undefined;
+    const range = { from: encodeHashPrefix(first), to, mayOmitContents: true };
+    const [wanted, found] = [new Set(hashes), new Set<string>()];
+    for await (const page of iteratePages(skim(stored), range, pageLength))
+      for (const { id } of page)
+        if (wanted.has(id.readUInt32BE())) found.add(id.toString('latin1', hashBytes));
+    return found;
   }
 
   /** Whether the collection is small, and has lost enough elements to be worth a `rewrite`. */
@@ -372,13 +417,13 @@ function skim(stored: StoredElements): Pick<StoredElements, 'page'> {
 /** Iterates over a range of stored elements, page by page. */
 async function* iteratePages(
   stored: Pick<StoredElements, 'page'>,
-  { from, to }: Pick<ElementRange, 'from' | 'to'>,
+  range: Pick<ElementRange, 'from' | 'to' | 'mayOmitContents'>,
   lengthMax: number,
 ): AsyncGenerator<readonly StoredElement[]> {
-  let page = await stored.page({ from, to, lengthMax });
+  let page = await stored.page({ ...range, lengthMax });
   for (let last = page.at(-1); last !== undefined; last = page.at(-1)) {
     yield page;
-    page = await stored.page({ from: successorId(last.id), to, lengthMax });
+    page = await stored.page({ ...range, from: successorId(last.id), lengthMax });
   }
 }
 
@@ -401,8 +446,4 @@ export function nameToElementId(name: Uint8Array): ElementId {
 
 export function elementIdToName(id: ElementId): Buffer {
   return id.subarray(hashBytes);
-}
-
-export function successorId(id: ElementId): ElementId {
-  return Buffer.concat([id, Buffer.of(0)]);
 }

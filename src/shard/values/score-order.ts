@@ -1,5 +1,5 @@
 /** The order of a sorted set: members sort by score, and by their bytes if the scores are equal. */
-import { decodeSortableScore, encodeSortableScore } from './element-codec.js';
+import { decodeSortableScore, encodeSortableScore, scoreBytes } from './element-codec.js';
 import type { ElementId } from './stored-elements.js';
 
 export interface ScoredMember {
@@ -34,8 +34,6 @@ export interface Selection extends ScoreRange {
 
 export const lowestBound: RangeBound = { score: -Infinity, isAfter: false };
 export const highestBound: RangeBound = { score: Infinity, isAfter: true };
-
-const scoreBytes = 8;
 
 export function compareScoredMembers(left: ScoredMember, right: ScoredMember): number {
   if (left.score !== right.score) return left.score < right.score ? -1 : 1;

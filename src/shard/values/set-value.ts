@@ -46,6 +46,11 @@ export class SetValue extends NamedElements implements CollectionValue {
     return this.work.map(await this.listAll(), ({ name }) => name, cheapStepUnits);
   }
 
+  /** Works like `members`, but yields pages, which do not count against the job's read limit. */
+  async *iterate(): AsyncGenerator<readonly Buffer[]> {
+    for await (const page of this.iterateElements('names')) yield page.map(({ name }) => name);
+  }
+
   protected override measureElement({ name }: NamedElement): number {
     return packedBytes(name);
   }

@@ -15,15 +15,22 @@ import {
   type Selection,
 } from './score-order.js';
 import { SortedList } from './sorted-list.js';
-import { encodeScoreBound, memberOverheadBytes, StoredScores } from './stored-scores.js';
+import { encodeScoreBound, StoredScores } from './stored-scores.js';
 import { bytesPerUnit, cheapStepUnits } from './work-meter.js';
+import { scoreBytes } from './element-codec.js';
+import { pageLength, splitIntoPages } from './pages.js';
 
-const scoreBytes = 8;
+/** The estimated memory of a selected member, in addition to its bytes. */
+const memberOverheadBytes = 64;
 
 export class SortedSetValue extends NamedElements implements CollectionValue {
   readonly type = 'zset';
   /** The in-memory members, in sorted order. */
   private readonly sortedMembers = new SortedList<ScoredMember>();
+  /** The stored entries of the members that the job has set or removed, in sorted order. */
+  private readonly shadowedMembers = new SortedList<ScoredMember>();
+  /** Shadowed entries wait here until a rank is needed, so that other writes need not sort them. */
+  private readonly unsortedShadowed: NamedElement[] = [];
   /** The stored score index, or undefined if all members are in memory. */
   private scoreIndex: StoredScores | undefined;
 
@@ -31,15 +38,12 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     super(metadata);
     this.scoreIndex =
       metadata &&
-      new StoredScores(
-        metadata.elements,
-        {
-          has: (member) => this.hasChanged(member),
-          count: (range) => this.countInMemory(range),
-          select: (selection) => this.selectInMemory(selection),
-        },
-        metadata.scoreBounds,
-      );
+      new StoredScores(metadata, {
+        has: (member) => this.hasChanged(member),
+        count: (range) => countInRange(this.sortedMembers, range),
+        countShadowed: (range) => this.countShadowed(range),
+        select: (selection) => this.selectInMemory(selection),
+      });
   }
 
   static decode(bytes: Uint8Array): SortedSetValue {
@@ -110,7 +114,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   /** Counts the members in a range. */
   count({ from = lowestBound, to = highestBound }: ScoreRange): Awaitable<number> {
     if (isSameBound(from, lowestBound) && isSameBound(to, highestBound)) return this.size;
-    if (this.scoreIndex === undefined) return this.countInMemory({ from, to });
+    if (this.scoreIndex === undefined) return countInRange(this.sortedMembers, { from, to });
     return this.scoreIndex.count({ from, to });
   }
 
@@ -118,24 +122,40 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   async select(selection: Selection): Promise<readonly ScoredMember[]> {
     if (this.work.charge(cheapStepUnits)) await this.work.pause();
     if (this.scoreIndex === undefined) return this.selectInMemory(selection);
+    this.stored?.requireRoom(this.countSelectedMin(selection) * memberOverheadBytes);
+    const found: ScoredMember[] = [];
+    for await (const page of this.iterate(selection)) {
+      found.push(...page);
+      this.stored?.chargeRetained(
+        page.reduce((sum, { member }) => sum + member.length + memberOverheadBytes, 0),
+      );
+    }
+    return found;
+  }
+
+  /** Works like `select`, but yields pages, which do not count against the job's read limit. */
+  async *iterate(selection: Selection): AsyncGenerator<readonly ScoredMember[]> {
+    const { scoreIndex, work } = this;
+    if (scoreIndex === undefined) return yield* splitIntoPages(await this.select(selection));
     const { from, to, isReversed = false, offset = 0 } = selection;
     const left = Math.max(0, this.size - offset);
     const count = Math.min(left, selection.count ?? left);
-    const offsetFromEnd = left - count;
-    if (from === undefined && to === undefined)
-      this.stored?.requireRoom(count * memberOverheadBytes);
-    if (from !== undefined || to !== undefined || offset <= offsetFromEnd)
-      return this.scoreIndex.select({ ...selection, count }, this.work);
-    // The selection is closer to the opposite end, so scan from there and reverse the result.
-    const found = await this.scoreIndex.select(
-      {
-        isReversed: !isReversed,
-        offset: offsetFromEnd,
-        count,
-      },
-      this.work,
-    );
-    return found.toReversed();
+    if (from !== undefined || to !== undefined || left > Math.min(offset, pageLength))
+      return yield* scoreIndex.iterate({ ...selection, count }, work);
+    // The selection lies in the last page, so scan from the opposite end and reverse the result.
+    const opposite = { isReversed: !isReversed, offset: left - count, count };
+    const found: ScoredMember[] = [];
+    for await (const page of scoreIndex.iterate(opposite, work)) {
+      found.push(...page);
+      this.stored?.requireRoom(found.reduce((sum, { member }) => sum + member.length, 0));
+    }
+    yield found.reverse();
+  }
+
+  /** Returns the number of members in a selection by index, or 0 if only a read could tell. */
+  countSelectedMin({ from, to, offset = 0, count = Infinity }: Selection): number {
+    if (from !== undefined || to !== undefined) return 0;
+    return Math.min(count, Math.max(0, this.size - offset));
   }
 
   /**
@@ -143,12 +163,10 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
    * job may change.
    */
   async selectWithinBudget(selection: Selection): Promise<readonly ScoredMember[]> {
-    const { from, to, offset = 0 } = selection;
-    const wanted = Math.min(selection.count ?? Infinity, Math.max(0, this.size - offset));
-    if (from === undefined && to === undefined) requireWithinBudget('records', wanted);
+    requireWithinBudget('records', this.countSelectedMin(selection));
     const found = await this.select({
       ...selection,
-      count: Math.min(wanted, jobBudget.records + 1),
+      count: Math.min(selection.count ?? Infinity, jobBudget.records + 1),
     });
     requireWithinBudget('records', found.length);
     return found;
@@ -194,6 +212,17 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   private removeFromSorted(element: NamedElement): void {
     if (this.hasChanged(element.name))
       this.sortedMembers.remove(this.findIndex(boundBefore(toScoredMember(element))));
+    else this.unsortedShadowed.push(element);
+  }
+
+  private async countShadowed(range: ScoreRange): Promise<number> {
+    const { shadowedMembers, unsortedShadowed, work } = this;
+    for (let next = unsortedShadowed.pop(); next !== undefined; next = unsortedShadowed.pop()) {
+      const scored = toScoredMember(next);
+      shadowedMembers.insert(countBefore(shadowedMembers, boundBefore(scored)), scored);
+      if (work.charge()) await work.pause();
+    }
+    return countInRange(shadowedMembers, range);
   }
 
   private findScore(member: Buffer): number | undefined {
@@ -216,13 +245,20 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
       : this.sortedMembers.slice(start + offset, start + offset + length);
   }
 
-  private countInMemory({ from = lowestBound, to = highestBound }: ScoreRange): number {
-    return Math.max(0, this.findIndex(to) - this.findIndex(from));
-  }
-
   private findIndex(bound: RangeBound): number {
-    return this.sortedMembers.findIndex((each) => isBefore(each, bound));
+    return countBefore(this.sortedMembers, bound);
   }
+}
+
+function countBefore(members: SortedList<ScoredMember>, bound: RangeBound): number {
+  return members.findIndex((each) => isBefore(each, bound));
+}
+
+function countInRange(
+  members: SortedList<ScoredMember>,
+  { from = lowestBound, to = highestBound }: ScoreRange,
+): number {
+  return Math.max(0, countBefore(members, to) - countBefore(members, from));
 }
 
 const isSameBound = (one: RangeBound, other: RangeBound): boolean =>

@@ -4,7 +4,6 @@
  * stays in the collection object until it is logged.
  */
 import {
-  decodeSlotKey,
   KeyKind,
   kindRange,
   extractKeySuffix,
@@ -20,8 +19,10 @@ import { asBuffer, MiB, noBytes } from '../../bytes.js';
 import { jobBudget } from '../../config/job-budget.js';
 import { KvError } from '../../errors.js';
 import { mapAwaitable, type Awaitable } from './awaitable.js';
-import { collectionIdBytes, decodeElementContent } from './element-codec.js';
+import { decodeElementContent } from './element-codec.js';
 import { WorkMeter, bytesPerUnit } from './work-meter.js';
+import type { LandmarkOpener } from './ranks/rank-cache.js';
+import { advanceSearch, type RankSearch } from './ranks/rank-search.js';
 
 /** The bytes that one job may read from expanded collections, which bounds its memory use. */
 export const readBytesPerJobMax = 40 * MiB;
@@ -46,6 +47,8 @@ export interface ElementSource {
   /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
   readonly slotInstance: SlotInstance;
+  /** The rank cache as `view` sees it. Without it, ranks are counted from the ends of a set. */
+  readonly openLandmarks?: LandmarkOpener | undefined;
   /** Yields to the event loop. May reject with KvError if the request has timed out. */
   readonly yieldToLoop: () => Promise<void>;
 }
@@ -108,7 +111,8 @@ export type ContentDecoder = (record: Uint8Array) => Uint8Array;
 
 /** Opens the expanded collections of one slot. */
 export interface ElementOpener {
-  openElements(collectionId: Buffer, decodeContent?: ContentDecoder): StoredElements;
+  /** `revision` is that of the collection's key. */
+  openElements(collectionId: Buffer, decodeContent?: ContentDecoder, revision?: number): StoredElements;
 }
 
 /** Reads elements from a snapshot of this node's engine. */
@@ -120,8 +124,8 @@ export class ElementReader extends ElementBudget implements ElementOpener {
     this.source = source;
   }
 
-  openElements(collectionId: Buffer, decodeContent = decodeElementContent): StoredElements {
-    return new EngineElements(this, collectionId, decodeContent);
+  openElements(collectionId: Buffer, decodeContent = decodeElementContent, revision = 0): StoredElements {
+    return new EngineElements(this, collectionId, decodeContent, revision);
   }
 
   /** Yields to the event loop if that is due, and prefetches the page on a slow disk. */
@@ -150,11 +154,12 @@ export interface ElementRange {
   readonly lengthMax: number;
   /** If true, a full page (`lengthMax` elements) may leave each `id` empty, which saves reading it. */
   readonly mayOmitIds?: boolean;
+  /** If true, each `content` may be left empty, which saves reading it. */
+  readonly mayOmitContents?: boolean;
 }
 
 /** A page of a collection's elements or score index, in engine keys. */
 interface ElementPage extends SnapshotPageOptions {
-  readonly kind: typeof KeyKind.element | typeof KeyKind.score;
   /** The bytes with which all keys of this collection and kind begin. */
   readonly keyPrefix: Uint8Array;
 }
@@ -182,6 +187,8 @@ export interface StoredElements {
    * Many entries are only skipped, so the caller reports those it keeps with `chargeRetained`.
    */
   readScorePage(range: ElementRange): readonly StoredElement[];
+  /** Takes a bounded step of a search in the score index, which has `size` entries. */
+  advanceRankSearch(search: RankSearch, size: number): Promise<RankSearch>;
   /** Counts records that cost time but no memory, so that a later read yields to the event loop. */
   countSkipped(records: number): void;
   /** Charges bytes and records that stay in memory. Throws KvError if the budget is exceeded. */
@@ -193,13 +200,15 @@ export interface StoredElements {
 class EngineElements implements StoredElements {
   readonly collectionId: Buffer;
   private readonly reader: ElementReader;
+  private readonly revision: number;
   private readonly decodeContent: ContentDecoder;
   /** The page that `prepareScorePage` has read, because `readScorePage` cannot yield. */
   private prepared: { range: ElementRange; elements: readonly StoredElement[] } | undefined;
 
-  constructor(reader: ElementReader, collectionId: Buffer, decodeContent: ContentDecoder) {
+  constructor(reader: ElementReader, collectionId: Buffer, decodeContent: ContentDecoder, revision: number) {
     this.decodeContent = decodeContent;
     this.reader = reader;
+    this.revision = revision;
     this.collectionId = collectionId;
   }
 
@@ -252,6 +261,15 @@ class EngineElements implements StoredElements {
     return this.reader.preparePage(() => page)?.then(read) ?? read();
   }
 
+  advanceRankSearch(search: RankSearch, size: number): Promise<RankSearch> {
+    const { collectionId, revision, reader } = this;
+    return advanceSearch(
+      search,
+      this,
+      reader.source.openLandmarks?.({ collectionId, size, revision }),
+    );
+  }
+
   countSkipped(records: number): void {
     this.reader.countSkipped(records);
   }
@@ -270,8 +288,8 @@ class EngineElements implements StoredElements {
   }
 
   private locatePage(
-    kind: ElementPage['kind'],
-    { from, to, reverse = false, lengthMax, mayOmitIds }: ElementRange,
+    kind: typeof KeyKind.element | typeof KeyKind.score,
+    { from, to, reverse = false, lengthMax, mayOmitIds, mayOmitContents }: ElementRange,
   ): ElementPage {
     const { prefix, slotInstance } = this.reader.source;
     const prefixRange = (id: Uint8Array): ReturnType<typeof kindRange> =>
@@ -279,7 +297,16 @@ class EngineElements implements StoredElements {
     const all = prefixRange(new Uint8Array());
     const start = from === undefined ? all.start : prefixRange(from).start;
     const end = to === undefined ? all.end : prefixRange(to).start;
-    return { kind, keyPrefix: all.start, start, end, reverse, lengthMax, mayOmitKeys: mayOmitIds };
+    const mayOmitValues = kind === KeyKind.score || mayOmitContents;
+    return {
+      keyPrefix: all.start,
+      start,
+      end,
+      reverse,
+      lengthMax,
+      mayOmitKeys: mayOmitIds,
+      mayOmitValues,
+    };
   }
 
   private read(page: ElementPage, isRetained: boolean): Awaitable<readonly StoredElement[]> {
@@ -293,14 +320,13 @@ class EngineElements implements StoredElements {
     found: readonly Pair[],
     isRetained: boolean,
   ): readonly StoredElement[] {
-    const { kind, keyPrefix } = page;
+    const { keyPrefix, mayOmitValues = false } = page;
     let bytes = 0;
     const elements = found.map(({ key, value }) => {
-      // An omitted key is charged too, so that the limit does not depend on how the page was read.
-      bytes += (key.byteLength || page.start.byteLength) + value.byteLength;
-      const id = key.length === 0 ? noBytes : extractElementId(key, keyPrefix);
-      const content = kind === KeyKind.score ? noBytes : asBuffer(this.decodeContent(value));
-      return { id: asBuffer(id), content };
+      const id = key.length === 0 ? noBytes : extractKeySuffix(key, keyPrefix);
+      const content = mayOmitValues ? noBytes : asBuffer(this.decodeContent(value));
+      bytes += id.length + content.length;
+      return { id, content };
     });
     if (isRetained) this.reader.chargeRead(found.length, bytes);
     else this.reader.charge(found.length + bytes / bytesPerUnit);
@@ -311,7 +337,3 @@ class EngineElements implements StoredElements {
 const zeroByte = Buffer.of(0);
 
 const isEmptyRange = ({ start, end }: ElementPage): boolean => Buffer.compare(start, end) >= 0;
-
-function extractElementId(key: Uint8Array, keyPrefix: Uint8Array): Uint8Array {
-  return extractKeySuffix(key, keyPrefix) ?? decodeSlotKey(key).userKey.subarray(collectionIdBytes);
-}

@@ -7,7 +7,7 @@
  * the first and last id (its *score bounds*), and no read goes beyond them.
  */
 import { prefixUpperBound } from '../../../storage/index.js';
-import type { ScoreBounds } from './collection-value.js';
+import type { CollectionMetadata, ScoreBounds } from './collection-value.js';
 import {
   lowestBound,
   highestBound,
@@ -21,6 +21,8 @@ import {
 } from './score-order.js';
 import type { ElementId, ElementRange, StoredElements } from './stored-elements.js';
 import type { WorkMeter } from './work-meter.js';
+import { StoredRanks } from './ranks/stored-ranks.js';
+import { pageLength, splitIntoPages } from './pages.js';
 
 /** The members that the job has set or removed. */
 export interface ChangedScores {
@@ -28,6 +30,8 @@ export interface ChangedScores {
   readonly has: (member: Buffer) => boolean;
   /** Counts the changed members in a range that still exist. */
   readonly count: (range: ScoreRange) => number;
+  /** Counts the entries of the index in a range whose members the job has set or removed. */
+  readonly countShadowed: (range: ScoreRange) => Promise<number>;
   /** Returns the changed members in a range that still exist, in the requested order. */
   readonly select: (range: Selection) => readonly ScoredMember[];
 }
@@ -47,9 +51,8 @@ interface UnreadPage {
 }
 
 const pageLengthMin = 8;
-const pageLengthMax = 512;
-/** The estimated memory of a member until the reply is sent, in addition to its bytes. */
-export const memberOverheadBytes = 64;
+/** Reading past this many members is as fast as searching for a rank. */
+const shortOffsetMax = 64;
 /** A longer score bound is truncated, and then covers all ids with that prefix. */
 const boundBytesMax = 128;
 
@@ -62,19 +65,17 @@ export class StoredScores {
    */
   private readonly unchangedRange: { from: ElementId; to: ElementId };
   private readonly scoreBounds: ScoreBounds | undefined;
+  private readonly ranks: StoredRanks;
   private loadedBounds: Record<keyof ScoreBounds, ElementId | undefined> | undefined;
 
-  constructor(
-    elements: StoredElements,
-    changed: ChangedScores,
-    scoreBounds: ScoreBounds | undefined,
-  ) {
+  constructor({ elements, scoreBounds, size }: CollectionMetadata, changed: ChangedScores) {
     this.elements = elements;
     this.changedMembers = changed;
     this.scoreBounds = scoreBounds;
     this.unchangedRange = scoreBounds
       ? { from: scoreBounds.first, to: Buffer.from(prefixUpperBound(scoreBounds.last)) }
       : { from: encodeBound(lowestBound), to: encodeBound(highestBound) };
+    this.ranks = new StoredRanks(elements, this.unchangedRange, size);
   }
 
   /** Returns the first or last unchanged id of the index as a score bound, or undefined if none. */
@@ -111,32 +112,56 @@ export class StoredScores {
     return undefined;
   }
 
-  async select(selection: Selection, work: WorkMeter): Promise<readonly ScoredMember[]> {
-    const { from = lowestBound, to = highestBound, isReversed = false } = selection;
-    const { offset = 0, count = Infinity } = selection;
+  /** Yields the selected members page by page. They do not count against the job's read limit. */
+  async *iterate(selection: Selection, work: WorkMeter): AsyncGenerator<readonly ScoredMember[]> {
+    const { isReversed = false, count = Infinity } = selection;
+    if (count <= 0) return;
+    const {
+      from = lowestBound,
+      to = highestBound,
+      offset = 0,
+    } = await this.shortenOffset(selection);
     const end = offset + count;
-    const found: ScoredMember[] = [];
     let passed = 0;
     for await (const page of this.iterateMerged({ from, to, isReversed, length: end }, work)) {
-      const wanted = page.slice(Math.max(0, offset - passed), Math.max(0, end - passed));
-      for (const each of wanted) found.push(each);
-      this.elements.chargeRetained(
-        wanted.reduce((sum, { member }) => sum + member.length + memberOverheadBytes, 0),
-      );
+      yield* splitIntoPages(page.slice(Math.max(0, offset - passed), Math.max(0, end - passed)));
       passed += page.length;
-      if (passed >= end) break;
+      if (passed >= end) return;
     }
-    return found;
   }
 
   async count({ from = lowestBound, to = highestBound }: ScoreRange): Promise<number> {
-    let count = this.changedMembers.count({ from, to });
-    const scan = { from, to, isReversed: false, length: Infinity };
-    for (const { range, readPage } of this.iterateUnchanged(scan)) {
-      await this.elements.prepareScorePage(range);
-      count += readPage().length;
+    const { count } = await this.ranks.skip(
+      { from: encodeBound(from), to: encodeBound(to) },
+      Infinity,
+    );
+    const shadowed = await this.changedMembers.countShadowed({ from, to });
+    return count - shadowed + this.changedMembers.count({ from, to });
+  }
+
+  /**
+   * Moves the start of a selection past most of its offset. Only stored entries can be skipped by rank,
+   * so a step may go too far because of members that the job has added. It is then tried with fewer.
+   */
+  private async shortenOffset(selection: Selection): Promise<Selection> {
+    const { from = lowestBound, to = highestBound, isReversed = false } = selection;
+    const [near, far] = isReversed ? (['to', 'from'] as const) : (['from', 'to'] as const);
+    const rest = { from, to, offset: selection.offset ?? 0 };
+    for (let step = rest.offset; step > shortOffsetMax;) {
+      const ids = { from: encodeBound(rest.from), to: encodeBound(rest.to) };
+      const { count, edge } = await this.ranks.skip(ids, step, isReversed);
+      const bound = edge === undefined ? rest[far] : { ...decodeScoreId(edge), isAfter: false };
+      const skipped = { ...rest, [far]: bound };
+      const added = this.changedMembers.count(skipped);
+      const passed = count + added - (await this.changedMembers.countShadowed(skipped));
+      if (passed > rest.offset) {
+        step = Math.max(Math.min(rest.offset - added, count - 1), Math.floor(count / 2));
+        continue;
+      }
+      rest[near] = bound;
+      step = rest.offset = edge === undefined ? 0 : rest.offset - passed;
     }
-    return count;
+    return rest;
   }
 
   /**
@@ -200,7 +225,7 @@ export class StoredScores {
     };
     // An empty page ends the walk by setting the length to 0.
     while (length > 0) {
-      const lengthMax = Math.min(length, pageLengthMax);
+      const lengthMax = Math.min(length, pageLength);
       const pageRange = { ...range, reverse: isReversed, lengthMax };
       yield { range: pageRange, readPage: () => readPage(pageRange) };
     }

@@ -65,6 +65,26 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
     expect(await clients[0]?.mget(keys)).to.deep.equal(keys.map(() => '60'));
   });
 
+  it('ranks and lists a large sorted set on every node, while other clients write to it', async () => {
+    const [board, , , counter] = createKeys('board');
+    const members = range(10_000).map((n) => `player:${n}`);
+    const clients = fixture.cluster.ids.map((node) => connect(node));
+    await clients[0]?.zadd(board, ...members.flatMap((member, n) => [n, member]));
+    const work = clients.map(async (redis, client) => {
+      for (const n of range(10)) {
+        // Each transaction adds one member below all players, and counts it in another shard.
+        const added = redis.multi().incr(counter).zadd(board, -1, `new:${client}:${n}`);
+        const replies = await added.zrank(board, `player:${999 * n}`).exec();
+        const [count, , rank] = (replies ?? []).map(([error, reply]) => error ?? reply);
+        expect(rank).to.equal(999 * n + Number(count));
+        expect(await redis.zrevrank(board, `player:${777 * n}`)).to.equal(9999 - 777 * n);
+      }
+      expect(await redis.zrevrange(board, 0, 9999)).to.deep.equal(members.toReversed());
+    });
+    await Promise.all(work);
+    await clients[0]?.del(board, counter);
+  });
+
   it('keeps a script of the cluster port in its slot, and refuses KEYS there', async () => {
     const [own, other] = createKeys('cluster');
     const leader = await leaderOf(fixture.cluster);

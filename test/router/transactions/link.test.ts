@@ -96,6 +96,12 @@ type Sample = { [N in CallName]: readonly [N, RequestOf<N>, ReplyOf<N>] }[CallNa
 
 const range = { kind: KeyKind.element, start: key, end: undefined, reverse: true, lengthMax: 9 };
 const slotRead = { slot, change: 4, readSet: [{ key, revision: 3 }] };
+const search = {
+  target: { kind: 'id', id: Buffer.from('m') },
+  low: { id: Buffer.from('a'), rank: 0 },
+  high: { id: Buffer.from('z'), rank: 9 },
+} as const;
+const rankQuery = { kind: 'rank', collectionId: Buffer.alloc(12), size: 9, search } as const;
 const samples: readonly Sample[] = [
   ['reserve', { claim, keys: [key] }, { kind: 'busy', keyIndexes: [0], lockedBy: shard }],
   ['reserve', { claim: undefined, keys: [], withoutValues: true }, { kind: 'wounded' }],
@@ -109,6 +115,14 @@ const samples: readonly Sample[] = [
         { kind: 'record', record: undefined },
         { kind: 'history', hadValue: true },
       ],
+    },
+  ],
+  [
+    'read',
+    { claim, queries: [{ slot, change: 4, query: rankQuery }] },
+    {
+      kind: 'answered',
+      answers: [{ kind: 'rank', search: { ...search, target: { kind: 'rank', rank: 5 } } }],
     },
   ],
   ['prepare', { round, parts: [{ ...slotRead, changes: [] }] }, 'changed'],

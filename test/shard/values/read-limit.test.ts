@@ -85,6 +85,11 @@ describe('a command on a large collection', () => {
       expect(await run(line, 600_000)).to.contain('may use 250000 records');
     });
 
+  for (const line of ['SUNION set', 'SMEMBERS set', 'LRANGE list 1 -1', 'ZRANGE zset 1 -1'])
+    it(`is refused before its first read if its reply cannot fit: ${line}`, async () => {
+      expect(await run(line, 8_000_000)).to.contain('more than 41943040 bytes');
+    });
+
   it('may read all that it may write (D281)', async () => {
     const { records, bytes } = jobBudget;
     expect(await run('COPY set to', records, bytes)).to.equal('done');

@@ -68,14 +68,13 @@ const beginsWith = (key: Uint8Array, prefix: Uint8Array): boolean =>
   Buffer.compare(key.subarray(0, prefix.length), prefix) === 0;
 
 describe('the encoded keys of the storage engine (D25)', () => {
-  it('allow the part of a user key after a prefix to be extracted without decoding, unless that part has a zero byte', () => {
+  it('allow the part of a user key after a prefix to be extracted without decoding', () => {
     fc.assert(
       fc.property(trickyBytes, trickyBytes, (head, rest) => {
         const [prefix, place] = [replicaPrefix(groupId(1), replicaId(1)), { slot: 1, instance: 0 }];
         const key = slotKey(prefix, place, KeyKind.element, Buffer.concat([head, rest]));
         const found = extractKeySuffix(key, kindRange(prefix, place, KeyKind.element, head).start);
-        if (rest.includes(0)) expect(found).to.equal(undefined);
-        else expect(Buffer.from(found ?? [0])).to.deep.equal(Buffer.from(rest));
+        expect(found).to.deep.equal(Buffer.from(rest));
       }),
     );
   });

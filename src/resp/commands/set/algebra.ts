@@ -1,12 +1,12 @@
 /** The set commands that compute intersections, unions and differences. */
 import { noBytes } from '../../../bytes.js';
-import { jobBudget, requireWithinBudget } from '../../../config/job-budget.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
-import { ElementBudget, entryOverheadBytes } from '../../../shard/values/stored-elements.js';
+import { entryOverheadBytes, type StoredElements } from '../../../shard/values/stored-elements.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import {
   allKeys,
@@ -24,74 +24,57 @@ import {
 import { integer, type Reply } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { storeResult } from '../support/key-changes.js';
-import { setReply, findSetOrEmpty } from './members.js';
+import { findSetOrEmpty, toSetReply } from './members.js';
+import { buildPagedReply } from '../support/paged-reply.js';
+import { toMapKey } from '../../../shard/values/packed.js';
+import { countIntersection, filterMembers, iterateIntersection } from '../support/intersection.js';
 
 const define = createCommandBuilder('set');
 
-/** Computes a set, and may stop once it has `countMax` members. */
+/** Yields the members of the result page by page, and reads only as far as its caller does. */
 type SetOperation = (
   sets: readonly SetValue[],
   work: WorkMeter,
-  countMax: number,
-) => Promise<SetValue>;
+) => AsyncGenerator<readonly Buffer[]>;
 
-/** Throws KvError in advance if reading this many stored members would exceed the job's read limit. */
-function requireRoom(work: WorkMeter, reads: number): void {
-  if (work instanceof ElementBudget) work.requireRoom(reads * entryOverheadBytes);
-}
+const intersection: SetOperation = iterateIntersection;
 
-/** Keeps the members of the first set that are in all other sets or, if `mustContain` is false, in none. */
-function createFilter(mustContain: boolean): SetOperation {
-  return async ([first, ...others], work, countMax) => {
-    const result = newCollection('set', work);
-    const [second] = others;
-    if (first && second && second !== first && countMax > first.size)
-      requireRoom(work, first.countStoredReads() + second.countStoredReads(first.size));
-    const members = (await first?.members()) ?? [];
-    await work.forEach(others, (other) => other.expect(members));
-    for (const member of members) {
-      if (result.size >= countMax) break;
-      let isKept = true;
-      for (let n = 0; isKept && n < others.length; n++)
-        isKept = (await others[n]?.has(member)) === mustContain;
-      if (isKept) await result.add(member);
-    }
-    return result;
-  };
-}
+const difference: SetOperation = (sets) => filterMembers(sets, false);
 
-const intersection: SetOperation = async (sets, work, countMax) => {
-  const smallestFirst = await work.sort(sets, (one, other) => one.size - other.size);
-  return createFilter(true)(smallestFirst, work, countMax);
-};
-
-const union: SetOperation = async (sets, work, countMax) => {
-  const result = newCollection('set', work);
-  requireRoom(
-    work,
-    [...new Set(sets)].reduce((sum, set) => sum + set.countStoredReads(), 0),
-  );
-  for (const set of sets) {
+const union: SetOperation = async function* (sets, work) {
+  const seen = new Set<string>();
+  for (const set of sets) set.stored?.requireRoom(set.size * entryOverheadBytes);
+  for (const set of new Set(sets)) {
     if (work.charge()) await work.pause();
-    for (const member of await set.members()) {
-      await result.add(member);
-      if (result.size >= countMax) return result;
+    for await (const page of set.iterate()) {
+      const isNew = (member: Buffer): boolean => seen.size < seen.add(toMapKey(member)).size;
+      const added = await work.filter(page, isNew);
+      // The caller limits the bytes of the members, so only their entries in `seen` are charged here.
+      set.stored?.chargeRetained(0, added.length);
+      yield added;
     }
   }
-  return result;
 };
-
-const difference = createFilter(false);
 
 function findSets(keys: readonly Buffer[], keyspace: TransactionKeyspace): Awaitable<SetValue[]> {
   return keyspace.work.map(keys, (key) => findSetOrEmpty(keyspace, key));
 }
 
+/** Returns the records of any expanded set, through which the job's read limit is charged. */
+function findStored(sets: readonly SetValue[]): StoredElements | undefined {
+  return sets.find(({ stored }) => stored !== undefined)?.stored;
+}
+
 /** Creates the handler of SINTER, SUNION or SDIFF. */
 function createReplyHandler(operation: SetOperation): SlotHandler {
-  return async (sources, keyspace) => {
-    const result = await operation(await findSets(sources, keyspace), keyspace.work, Infinity);
-    return setReply(keyspace.work, await result.members());
+  return async (sources, keyspace, _job, version) => {
+    const sets = await findSets(sources, keyspace);
+    const pages = operation(sets, keyspace.work);
+    return buildPagedReply(keyspace.work, version, {
+      stored: findStored(sets),
+      pages,
+      toReply: toSetReply,
+    });
   };
 }
 
@@ -100,8 +83,16 @@ function createStoreHandler(operation: SetOperation, event: KeyspaceEvent): Slot
   return async ([target = noBytes, ...sources], keyspace) => {
     const sets = await findSets(sources, keyspace);
     if (operation === union) for (const { size } of sets) requireWithinBudget('records', size);
-    const result = await operation(sets, keyspace.work, jobBudget.records + 1);
-    requireWithinBudget('records', result.size);
+    const stored = findStored(sets);
+    const result = newCollection('set', keyspace.work);
+    for await (const page of operation(sets, keyspace.work)) {
+      for (const member of page) await result.add(member);
+      requireWithinBudget('records', result.size);
+      // A union has already charged the overhead of each member.
+      const entries = operation === union ? 0 : page.length;
+      const bytes = page.reduce((sum, { length }) => sum + length, 0);
+      stored?.chargeRetained(bytes, entries);
+    }
     storeResult(keyspace, target, result.size > 0 ? result : undefined, event);
     return integer(result.size);
   };
@@ -120,7 +111,7 @@ async function sintercard(args: readonly Buffer[], keyspace: TransactionKeyspace
   }
   const sets = await findSets(findKeysAfterCount(0)(args), keyspace);
   // LIMIT 0 means no limit.
-  return integer((await intersection(sets, keyspace.work, limit === 0 ? Infinity : limit)).size);
+  return integer(await countIntersection(sets, keyspace.work, limit === 0 ? Infinity : limit));
 }
 
 export const setAlgebraCommands: readonly SlotCommand[] = [

@@ -11,7 +11,8 @@ import { createCommandBuilder } from '../support/command-builder.js';
 import { createElementScanHandler } from '../support/element-scan.js';
 import { sampleElements, sampleDistinct, type SampleSource } from '../support/random-sample.js';
 import { setAlgebraCommands } from './algebra.js';
-import { setReply, findSetOrEmpty } from './members.js';
+import { setReply, findSetOrEmpty, toSetReply } from './members.js';
+import { buildPagedReply, computeReplyBytesMin } from '../support/paged-reply.js';
 
 const define = createCommandBuilder('set');
 
@@ -122,8 +123,15 @@ const sismember: SlotHandler = async (args, keyspace) =>
 const smismember: SlotHandler = async (args, keyspace) =>
   array(await checkMemberships(args, keyspace));
 
-const smembers: SlotHandler = async ([key], keyspace) =>
-  setReply(keyspace.work, await findSetOrEmpty(keyspace, key).members());
+const smembers: SlotHandler = ([key], keyspace, _job, version) => {
+  const set = findSetOrEmpty(keyspace, key);
+  return buildPagedReply(keyspace.work, version, {
+    stored: set.stored,
+    pages: set.iterate(),
+    toReply: toSetReply,
+    bytesMin: computeReplyBytesMin(set),
+  });
+};
 
 const sscan = createElementScanHandler('set');
 

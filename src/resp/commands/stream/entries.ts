@@ -16,7 +16,8 @@ import {
   toUpperCase,
 } from '../../protocol/arguments.js';
 import { array, integer, nil, nilArray, ok } from '../../protocol/reply.js';
-import { toEntryReplies, idReply, isSymbol, parseBound, parseId } from './support.js';
+import { entryReply, idReply, isSymbol, parseBound, parseId } from './support.js';
+import { buildPagedReply } from '../support/paged-reply.js';
 
 type Threshold =
   | { readonly kind: 'MAXLEN'; readonly length: number }
@@ -162,7 +163,7 @@ export const xlen: SlotHandler = ([key = noBytes], keyspace) =>
   integer(keyspace.find(key, 'stream')?.head.length ?? 0);
 
 export function createRangeHandler(reverse: boolean): SlotHandler {
-  return async ([key = noBytes, from, to, ...options], keyspace) => {
+  return async ([key = noBytes, from, to, ...options], keyspace, _job, version) => {
     const first = parseBound(reverse ? to : from, 'start');
     const last = parseBound(reverse ? from : to, 'end');
     let count = Infinity;
@@ -174,8 +175,11 @@ export function createRangeHandler(reverse: boolean): SlotHandler {
     const stream = keyspace.find(key, 'stream');
     if (stream === undefined) return array([]);
     if (count <= 0) return nilArray;
-    const entries = await stream.select({ first, last, reverse, count });
-    return array(await toEntryReplies(keyspace.work, entries));
+    return buildPagedReply(keyspace.work, version, {
+      stored: stream.stored,
+      pages: stream.iterate({ first, last, reverse, count }),
+      toReply: (page) => array(page.map(entryReply)),
+    });
   };
 }
 

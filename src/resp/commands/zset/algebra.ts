@@ -23,6 +23,7 @@ import {
 import { integer } from '../../protocol/reply.js';
 import { createCommandBuilder, type CommandOptions } from '../support/command-builder.js';
 import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
+import { countIntersection } from '../support/intersection.js';
 
 const define = createCommandBuilder('sorted-set');
 
@@ -268,8 +269,15 @@ function createStoreHandler(
 }
 
 const zintercard: SlotHandler = async (args, keyspace) => {
-  const operation = { name: 'zintercard', combine: computeIntersection, options: ['LIMIT'] };
-  return integer((await executeOperation(operation, args, keyspace)).members.length);
+  const { work } = keyspace;
+  const sets = await parseInputKeys('zintercard', args, keyspace);
+  const { countMax } = await parseOptions(
+    args.slice(sets.length + 1),
+    ['LIMIT'],
+    sets.length,
+    work,
+  );
+  return integer(await countIntersection(sets, work, countMax));
 };
 
 const scoringOptionNames = ['WEIGHTS', 'AGGREGATE'];

@@ -21,9 +21,10 @@ import {
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
-import { integer } from '../../protocol/reply.js';
+import { array, bulk, integer } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
-import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
+import { storeSortedSet, toMemberScorePair } from '../support/scored-members.js';
+import { buildPagedReply, computeReplyBytesMin } from '../support/paged-reply.js';
 
 const define = createCommandBuilder('sorted-set');
 
@@ -165,12 +166,26 @@ async function resolveLexRange(
 }
 
 function createRangeHandler(implied: RangeOptions): SlotHandler {
-  return async ([key = noBytes, first = noBytes, last = noBytes, ...rest], keyspace) => {
+  return async (
+    [key = noBytes, first = noBytes, last = noBytes, ...rest],
+    keyspace,
+    _job,
+    version,
+  ) => {
     const options = parseRangeOptions(rest, implied, false);
     const range = parseRange([first, last], options);
     const set = keyspace.find(key, 'zset');
-    const found = set === undefined ? [] : await set.select(await range(set));
-    return scoredMembersReply(keyspace.work, found, options.withScores === true);
+    if (set === undefined) return array([]);
+    const selection = await range(set);
+    return buildPagedReply(keyspace.work, version, {
+      stored: set.stored,
+      pages: set.iterate(selection),
+      toReply: (page) =>
+        options.withScores === true
+          ? { kind: 'pairs', entries: page.map(toMemberScorePair) }
+          : array(page.map(({ member }) => bulk(member))),
+      bytesMin: computeReplyBytesMin(set, set.countSelectedMin(selection)),
+    });
   };
 }
 

@@ -52,6 +52,8 @@ import {
   type SlotState,
 } from '../../migration/slot-state.js';
 import { joinChunks } from '../../values/string/chunk-codec.js';
+import type { CountDelta } from '../../values/ranks/landmark-table.js';
+import type { RankCache } from '../../values/ranks/rank-cache.js';
 
 /** The shard-wide state that is visible to readers. */
 export interface ShardSummary {
@@ -83,6 +85,7 @@ export interface WorkingStateOptions {
   /** Returns the pins of a hash slot before the batch. */
   readonly getPinsBefore: (home: Slot) => readonly Slot[];
   readonly removals: Pick<RecentRemovals, 'add'>;
+  readonly ranks: RankCache;
   readonly events: EventBatch | undefined;
   readonly rounds: StoredRounds;
   readonly keyIndex: KeyIndex;
@@ -147,6 +150,7 @@ export class WorkingState {
   private readonly getStateBefore: WorkingStateOptions['getStateBefore'];
   private readonly getPinsBefore: WorkingStateOptions['getPinsBefore'];
   private readonly removals: WorkingStateOptions['removals'];
+  private readonly ranks: RankCache;
   /** The pins that had no stored state before the batch. */
   private readonly newPins: Slot[] = [];
 
@@ -168,6 +172,7 @@ export class WorkingState {
     this.getStateBefore = getStateBefore;
     this.getPinsBefore = options.getPinsBefore;
     this.removals = options.removals;
+    this.ranks = options.ranks;
     this.events = options.events;
   }
 
@@ -364,21 +369,23 @@ export class WorkingState {
       this.keys++;
       tallyValue(this.tallyChanges, slot, key, stored, 1);
     }
-    const score = this.findScoreKey(slot, kind, key, stored);
-    if (score !== undefined) this.batch.put(score, noBytes);
+    if (kind === KeyKind.element) this.updateScoreIndex(slot, key, stored, 1);
     return sum;
   }
 
-  /** Returns the score index key of a sorted set element, or undefined for any other record. */
-  private findScoreKey(
+  /** Adds or removes the entry of an element in the score index, if it has one. */
+  private updateScoreIndex(
     slot: Slot,
-    kind: RecordKind,
     key: Uint8Array,
     stored: Uint8Array,
-  ): Uint8Array | undefined {
-    if (kind !== KeyKind.element) return undefined;
+    delta: CountDelta,
+  ): void {
     const name = encodeScoreKey(key, decodeElement(stored));
-    return name && slotKey(this.prefix, this.getSlotInstance(slot), KeyKind.score, name);
+    if (name === undefined) return;
+    const scoreKey = slotKey(this.prefix, this.getSlotInstance(slot), KeyKind.score, name);
+    if (delta > 0) this.batch.put(scoreKey, noBytes);
+    else this.batch.delete(scoreKey);
+    this.ranks.recordChange(slot, this.slot(slot).change, name, delta);
   }
 
   remove(slot: Slot, kind: RecordKind, key: Uint8Array): void {
@@ -406,8 +413,7 @@ export class WorkingState {
       state.checksum,
       checksum ?? computeRecordChecksum(kind, key, old),
     );
-    const score = this.findScoreKey(slot, kind, key, old);
-    if (score !== undefined) this.batch.delete(score);
+    if (kind === KeyKind.element) this.updateScoreIndex(slot, key, old, -1);
     if (kind !== KeyKind.value) return;
     state.keys--;
     this.keys--;

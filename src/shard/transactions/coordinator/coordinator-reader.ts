@@ -46,6 +46,7 @@ import {
   tooManySlotsError,
 } from './round-errors.js';
 import { RoundTimes } from './round-times.js';
+import { hasFeature } from '../../../config/level.js';
 
 /** Limits the values of a round's keys. */
 export const readBytesMax = 40 * MiB;
@@ -86,6 +87,8 @@ export interface CoordinatorReaderOptions {
   /** Returns true if nobody waits for the result any more, which `pause` then reports. */
   readonly isAbandoned?: () => boolean;
   readonly slotsMax?: number;
+  /** Returns the cluster level, which decides what other nodes may be asked. */
+  readonly level?: (() => number) | undefined;
   /** True if a job has already waited for the clocks of its shards to agree, which it does only once. */
   readonly acceptsSkew?: boolean;
 }
@@ -141,6 +144,10 @@ export class CoordinatorReader implements RoundReader {
     if (this.options.isAbandoned?.() === true)
       this.options.calls.interrupt({ kind: 'failed', error: callEndedError() });
     this.options.calls.throwIfInterrupted();
+  }
+
+  get hasRankQueries(): boolean {
+    return hasFeature(this.options.level?.() ?? 0, 'rankQueries');
   }
 
   get isFull(): boolean {

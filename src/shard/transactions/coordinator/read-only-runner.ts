@@ -18,6 +18,8 @@ import { CoordinatorReader } from './coordinator-reader.js';
 export interface ReadOnlyRunnerOptions {
   readonly link: Pick<TransactionLink, 'locate' | 'nearestOf'>;
   readonly clock: Clock;
+  /** Returns the cluster level. */
+  readonly getLevel?: () => number;
 }
 
 /**
@@ -62,6 +64,7 @@ export class ReadOnlyRunner implements RoundRunner {
       clock,
       calls,
       claim: undefined,
+      level: this.options.getLevel,
       locate: (key) => link.locate(key),
       reach: (shard) => link.nearestOf(shard),
       now: () => readWallTime(clock),

@@ -130,6 +130,7 @@ export class Round {
     this.reader = new CoordinatorReader({
       clock,
       now,
+      level,
       calls: this.calls,
       claim: batch.claim,
       meter: this.meter,

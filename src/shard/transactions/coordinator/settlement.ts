@@ -19,6 +19,7 @@ import type { Round, RoundOutcome } from './round.js';
 
 export interface SettlementOptions {
   readonly clock: Clock;
+  readonly level: () => number;
   readonly link: Pick<TransactionLink, 'locate' | 'leaderOf'>;
   readonly queues: Readonly<Record<RoundLane, JobQueue>>;
 }
@@ -153,7 +154,11 @@ export class Settlement {
   private async readWithoutRound(queue: JobQueue, entry: QueuedJob): Promise<void> {
     const { clock, link } = this.options;
     const leaders = { locate: link.locate, nearestOf: link.leaderOf };
-    const attempt = new ReadOnlyRunner({ clock, link: leaders }).attempt(entry.job, entry.executor);
+    const attempt = new ReadOnlyRunner({
+      clock,
+      link: leaders,
+      getLevel: this.options.level,
+    }).attempt(entry.job, entry.executor);
     // A job whose attempt fails stays queued, and its round reports any lasting error.
     const deliver = await attempt.catch(() => undefined);
     if (deliver === undefined || !queue.has(entry)) return;

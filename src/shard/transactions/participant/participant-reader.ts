@@ -5,7 +5,13 @@
  * number that the reply reports or the request names. For example, if a put is applied between two
  * queries of a script, the second one is answered with `changed`.
  */
-import { decodeSlotKey, kindRange, readPageInSteps, slotKey } from '../../../../storage/index.js';
+import {
+  decodeSlotKey,
+  KeyKind,
+  kindRange,
+  readPageInSteps,
+  slotKey,
+} from '../../../../storage/index.js';
 import { MiB } from '../../../bytes.js';
 import { hasFeature } from '../../../config/level.js';
 import { KvError } from '../../../errors.js';
@@ -24,16 +30,21 @@ import { notServedError, readError } from '../../base/shard-errors.js';
 import {
   measureAnswer,
   needsWholeSlot,
+  type RankQuery,
   type ReadRequest,
   type RecordRange,
   type ReservedSlot,
   type SlotAnswer,
 } from '../calls.js';
+import { findResult } from '../../values/ranks/rank-search.js';
+import { ElementReader } from '../../values/stored-elements.js';
 
 /** Limits the bytes of the records in one reply. It equals the read limit of one job. */
 const replyBytesMax = 40 * MiB;
 /** From cluster level 6, a reply ends after this many bytes of values, and the caller asks again. */
 const partialReplyBytes = MiB;
+/** A rank query ends after this many steps, and the caller asks again, so that no call times out. */
+const rankStepsMax = 16;
 
 type SlotVersion = Pick<SlotRead, 'slot' | 'change'>;
 type StoredRecord = Uint8Array | undefined;
@@ -140,7 +151,7 @@ export class ParticipantReader {
     let bytes = 0;
     for (const each of queries) {
       const answer = await this.answerOne(each);
-      if (!this.isCurrent(each)) return undefined;
+      if (answer === undefined || !this.isCurrent(each)) return undefined;
       const lock = this.machine.locks.get(each.slot);
       const isForeign =
         lock !== undefined && lock !== (claim && this.machine.locks.find(claim.round));
@@ -174,7 +185,11 @@ export class ParticipantReader {
     );
   }
 
-  private async answerOne({ slot, query }: ReadRequest['queries'][number]): Promise<SlotAnswer> {
+  private async answerOne({
+    slot,
+    change,
+    query,
+  }: ReadRequest['queries'][number]): Promise<SlotAnswer | undefined> {
     const { machine } = this;
     const state = machine.live.slotState(slot);
     switch (query.kind) {
@@ -186,11 +201,42 @@ export class ParticipantReader {
       }
       case 'page':
         return this.readPage(slot, query.range);
+      case 'rank':
+        // A search that began in another state would give the rank cache wrong counts (D422).
+        return this.isCurrent({ slot, change })
+          ? this.searchRank({ slot, change }, query)
+          : undefined;
       case 'history': {
         const { hadValueSince } = createSlotHistory(machine, slot, state);
         const hadValue = hadValueSince(query.position, query.key, query.storedRevision);
         return { kind: 'history', hadValue };
       }
+    }
+  }
+
+  private async searchRank({ slot, change }: SlotVersion, query: RankQuery): Promise<SlotAnswer> {
+    const { engine, prefix, live, ranks, loadCount } = this.machine;
+    this.requireSameState(loadCount);
+    const slotInstance = { slot, instance: live.slotState(slot).instance };
+    const view = engine.openSnapshot(
+      kindRange(prefix, slotInstance, KeyKind.score, query.collectionId),
+    );
+    try {
+      const pause = timeSlice(this.clock);
+      const elements = new ElementReader({
+        view,
+        prefix,
+        slotInstance,
+        prefetchPage: engine.prefetchPage?.bind(engine),
+        openLandmarks: ranks.openView(slot, change),
+        yieldToLoop: async () => pause(),
+      }).openElements(query.collectionId);
+      let { search } = query;
+      for (let steps = 0; steps < rankStepsMax && findResult(search) === undefined; steps++)
+        search = await elements.advanceRankSearch(search, query.size);
+      return { kind: 'rank', search };
+    } finally {
+      view.close();
     }
   }
 
@@ -204,7 +250,7 @@ export class ParticipantReader {
         ? kindRange(prefix, slotInstance, kind).end
         : slotKey(prefix, slotInstance, kind, range.end);
     if (Buffer.compare(start, end) >= 0) return { kind: 'page', pairs: [] };
-    const page = { start, end, reverse, lengthMax };
+    const page = { start, end, reverse, lengthMax, mayOmitValues: kind === KeyKind.score };
     await engine.prefetchPage?.(() => page);
     const view = engine.openSnapshot({ start, end });
     try {

@@ -18,6 +18,7 @@ import {
   type StoredElement,
   type StoredElements,
 } from '../../values/stored-elements.js';
+import { advanceSearch, rankPageLength, type RankSearch } from '../../values/ranks/rank-search.js';
 
 /** Limits the elements that are fetched together, by number and by their average size. */
 const [fetchedElementsMax, fetchedBytesMax] = [2000, MiB];
@@ -30,6 +31,8 @@ export interface RoundElementsOptions {
   /** The average size of the collection's elements. */
   readonly elementBytes: number;
   readonly decodeContent?: ContentDecoder | undefined;
+  /** True if the slot's node can search for ranks. Otherwise its score index is fetched and counted here. */
+  readonly hasRankQueries?: boolean;
 }
 
 export class RoundElements implements StoredElements {
@@ -38,6 +41,7 @@ export class RoundElements implements StoredElements {
   protected readonly budget: ElementBudget;
   private readonly elementBytes: number;
   private readonly decodeContent: ContentDecoder;
+  private readonly hasRankQueries: boolean;
   /** The contents of the fetched elements, by id. An element that does not exist has none. */
   private readonly fetched = new Map<string, Buffer | undefined>();
   private expectedIds: Iterator<ElementId> | undefined;
@@ -48,9 +52,10 @@ export class RoundElements implements StoredElements {
 
   constructor(
     collectionId: Buffer,
-    { slot, budget, elementBytes, decodeContent }: RoundElementsOptions,
+    { slot, budget, elementBytes, decodeContent, hasRankQueries = false }: RoundElementsOptions,
   ) {
     this.decodeContent = decodeContent ?? decodeElementContent;
+this.hasRankQueries = hasRankQueries;
     this.collectionId = collectionId;
     this.slot = slot;
     this.budget = budget;
@@ -140,6 +145,13 @@ export class RoundElements implements StoredElements {
   readScorePage(range: ElementRange): readonly StoredElement[] {
     if (this.scorePage?.range !== range) throw new Error('a page was read before it was fetched');
     return this.scorePage.elements;
+  }
+
+  async advanceRankSearch(search: RankSearch, size: number): Promise<RankSearch> {
+    await this.budget.yieldIfDue(rankPageLength);
+    if (!this.hasRankQueries) return advanceSearch(search, this);
+    const { collectionId } = this;
+    return (await this.slot.query({ kind: 'rank', collectionId, size, search })).search;
   }
 
   countSkipped(records: number): void {

@@ -105,7 +105,8 @@ export class RoundSource implements KeySource, ReadBudget {
       ): RoundElements => {
         const elementBytes = readAverageElementBytes(value.bytes);
         const Elements = value.type === 'stream' ? RoundStreamRecords : RoundElements;
-        return new Elements(collectionId, { slot, budget, elementBytes, decodeContent });
+        const { hasRankQueries = false } = this.reader;
+        return new Elements(collectionId, { slot, budget, elementBytes, decodeContent, hasRankQueries });
       };
       return toKeyEntry(value, { openElements }, slot.time);
     };

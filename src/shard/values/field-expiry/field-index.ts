@@ -1,7 +1,6 @@
 /** Reads the score index of a hash, which lists the stored fields that have an expiry, earliest first. */
 import { noBytes } from '../../../bytes.js';
-import { encodeSortableScore } from '../element-codec.js';
-import { successorId } from '../named-elements.js';
+import { encodeSortableScore, successorId } from '../element-codec.js';
 import type { ElementId, ElementRange, StoredElements } from '../stored-elements.js';
 
 const scoreBytes = 8;

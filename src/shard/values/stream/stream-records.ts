@@ -88,10 +88,19 @@ export class StreamRecords {
    * Yields the records of a range. They do not count against the job's read limit, so a caller that
    * keeps them must call `charge`. The caller may change the records that it has already received.
    */
-  async *scan(
+  async *scan(range: KeyRange, options?: ScanOptions): AsyncGenerator<StoredElement, void> {
+    for await (const page of this.scanPages(range, options))
+      for (const record of page) {
+        if (this.work.charge(1 + record.content.length / bytesPerUnit)) await this.work.pause();
+        yield record;
+      }
+  }
+
+  /** Works like `scan`, but yields each stored page together with any number of changed records. */
+  async *scanPages(
     range: KeyRange,
     { reverse = false, expected = Infinity }: ScanOptions = {},
-  ): AsyncGenerator<StoredElement, void> {
+  ): AsyncGenerator<Iterable<StoredElement>, void> {
     let { from, to } = range;
     let lengthMax = Math.max(1, Math.min(expected, firstPageLengthMax));
     while (from.compare(to) < 0) {
@@ -102,10 +111,7 @@ export class StreamRecords {
       const covered = reverse
         ? { from: edge ?? from, to }
         : { from, to: edge === undefined ? to : Buffer.concat([edge, zeroByte]) };
-      for (const record of this.mergeChanges(page, covered, reverse)) {
-        if (this.work.charge(1 + record.content.length / bytesPerUnit)) await this.work.pause();
-        yield record;
-      }
+      yield this.changes.size === 0 ? page : this.mergeChanges(page, covered, reverse);
       if (reverse) to = covered.from;
       else from = covered.to;
       lengthMax = Math.min(4 * lengthMax, pageLengthMax);

@@ -193,6 +193,26 @@ export class StreamValue implements CollectionValue {
     return entries;
   }
 
+  /** Yields up to `count` entries in pages, which do not count against the job's read limit. */
+  async *iterate(query: Omit<EntryQuery, 'bytesMax'>): AsyncGenerator<readonly StreamEntry[]> {
+    const { first = 0n, last = streamIdMax, reverse, count = Infinity } = query;
+    const range = this.findEntryRange(first, last);
+    let left = count;
+    for await (const records of this.records.scanPages(range, { reverse, expected: count })) {
+      const entries: StreamEntry[] = [];
+      for (const { id, content } of records) {
+        entries.push(this.decodeEntry(decodeId(id), content));
+        if (--left === 0) break;
+        // Entries may have many fields, so a page ends whenever the job is due to yield.
+        if (!this.work.charge()) continue;
+        yield entries.splice(0);
+        await this.work.yieldIfDue();
+      }
+      yield entries;
+      if (left === 0) return;
+    }
+  }
+
   async findEntry(id: StreamId): Promise<StreamEntry | undefined> {
     if (id < this.head.firstId) return undefined;
     const content = await this.records.get(this.toEntryKey(id));
@@ -290,10 +310,13 @@ export class StreamValue implements CollectionValue {
     last: StreamId,
     options?: ScanOptions,
   ): AsyncGenerator<StoredElement, void> {
+    return this.records.scan(this.findEntryRange(first, last), options);
+  }
+
+  private findEntryRange(first: StreamId, last: StreamId): KeyRange {
     const { length, firstId, lastId, generation } = this.head;
     const [from, to] = [first > firstId ? first : firstId, last < lastId ? last : lastId];
-    const range = length > 0 && from <= to ? toIdRange(entryPrefix(generation), from, to) : noRange;
-    return this.records.scan(range, options);
+    return length > 0 && from <= to ? toIdRange(entryPrefix(generation), from, to) : noRange;
   }
 
   private toEntryKey(id: StreamId): Buffer {

@@ -1,0 +1,141 @@
+/**
+ * The rank cache keeps landmarks for the large sorted sets whose ranks a replica was asked for; see
+ * rank-search.ts. It lives only in memory, so migrations, backups and older releases know nothing of it.
+ *
+ * Invariant (D421): a table has seen every change of its score index since it was created. Flushes,
+ * imports and snapshot installs write to the engine directly, so they drop the tables of their slots.
+ */
+import { asBuffer, MiB } from '../../../bytes.js';
+import type { Slot } from '../../../slots/slot.js';
+import { collectionIdBytes } from '../element-codec.js';
+import { toMapKey } from '../packed.js';
+import { LandmarkTable, type CountDelta } from './landmark-table.js';
+import { rankPageLength, type KnownLandmarks } from './rank-search.js';
+
+/** A smaller set gets no table, because a search reads at most two pages from each of its ends. */
+const setSizeMin = 4 * rankPageLength;
+
+/** Limits the rank caches of all replicas on a node, by evicting the least recently searched tables. */
+export class RankMemory {
+  bytes = 0;
+  private readonly bytesMax: number;
+  /** Maps each table to the function that evicts it. The least recently searched table comes first. */
+  private readonly tables = new Map<LandmarkTable, () => void>();
+
+  constructor(bytesMax = 16 * MiB) {
+    this.bytesMax = bytesMax;
+  }
+
+  /** Registers a table, or marks it as the most recently searched one. */
+  touch(table: LandmarkTable, onEvicted: () => void): void {
+    const isNew = !this.tables.delete(table);
+    this.tables.set(table, onEvicted);
+    if (isNew) this.charge(table.bytes);
+  }
+
+  /** Counts the growth of a table, and evicts tables while the limit is exceeded. */
+  charge(bytes: number): void {
+    this.bytes += bytes;
+    if (this.bytes <= this.bytesMax) return;
+    for (const table of this.tables.keys()) {
+      this.evict(table);
+      if (this.bytes <= this.bytesMax) return;
+    }
+  }
+
+  evict(table: LandmarkTable): void {
+    this.tables.get(table)?.();
+    if (this.tables.delete(table)) this.bytes -= table.bytes;
+  }
+}
+
+/** Describes a sorted set as a snapshot shows it. */
+export interface RankedSet {
+  readonly collectionId: Uint8Array;
+  readonly size: number;
+  /** The revision of the set's key, or 0 if the snapshot cannot be newer than its change number. */
+  readonly revision: number;
+}
+
+/** Returns the landmarks of a set in one snapshot, or undefined if the set is too small to have any. */
+export type LandmarkOpener = (set: RankedSet) => KnownLandmarks | undefined;
+
+interface SlotTables {
+  /** The number of the slot's latest change to any score index. It may not be in the engine yet. */
+  lastChange: number;
+  /** The tables by collection id. Most slots never have one. */
+  tables?: Map<string, LandmarkTable>;
+}
+
+export class RankCache {
+  private readonly memory: RankMemory;
+  private readonly slots = new Map<Slot, SlotTables>();
+
+  constructor(memory = new RankMemory()) {
+    this.memory = memory;
+  }
+
+  /** Called by `apply` for each key that it adds to or removes from a score index. */
+  recordChange(slot: Slot, change: number, scoreKey: Uint8Array, delta: CountDelta): void {
+    const state = this.getSlot(slot);
+    state.lastChange = change;
+    const key = asBuffer(scoreKey);
+    const table = state.tables?.get(key.toString('latin1', 0, collectionIdBytes));
+    if (table === undefined) return;
+    const { bytes } = table;
+    table.recordChange(change, key.subarray(collectionIdBytes), delta);
+    this.memory.charge(table.bytes - bytes);
+  }
+
+  /**
+   * Gives an engine snapshot access to the cache. Call this together with `openSnapshot`, and pass the
+   * slot's published change number.
+   */
+  openView(slot: Slot, publishedChange: number): LandmarkOpener {
+    const state = this.getSlot(slot);
+    return (set) => {
+      if (set.size < setSizeMin) return undefined;
+      // A batch is in the engine before it is published, and then only the key's revision reveals it.
+      const change = Math.max(publishedChange, set.revision);
+      const findTable = (): LandmarkTable | undefined =>
+        this.slots.get(slot) === state ? this.openTable(state, set) : undefined;
+      return {
+        findNear: (target) => findTable()?.findNear(target, change) ?? [],
+        add: (landmark) => {
+          const table = findTable();
+          if (table === undefined) return;
+          const { bytes } = table;
+          table.add(landmark, change);
+          this.memory.charge(table.bytes - bytes);
+        },
+      };
+    };
+  }
+
+  /** Drops the tables of a slot, and cuts off its open views. Call this only between apply batches. */
+  dropSlot(slot: Slot): void {
+    for (const table of this.slots.get(slot)?.tables?.values() ?? []) this.memory.evict(table);
+    this.slots.delete(slot);
+  }
+
+  clear(): void {
+    for (const slot of this.slots.keys()) this.dropSlot(slot);
+  }
+
+  private getSlot(slot: Slot): SlotTables {
+    let state = this.slots.get(slot);
+    if (state === undefined) this.slots.set(slot, (state = { lastChange: 0 }));
+    return state;
+  }
+
+  /** Finds or creates the table of a set. Returns undefined if there is no memory for it. */
+  private openTable(state: SlotTables, set: RankedSet): LandmarkTable | undefined {
+    const tables = (state.tables ??= new Map<string, LandmarkTable>());
+    const name = toMapKey(set.collectionId);
+    const table = tables.get(name) ?? new LandmarkTable(state.lastChange);
+    table.setSize = set.size;
+    tables.set(name, table);
+    this.memory.touch(table, () => tables.delete(name));
+    return tables.get(name);
+  }
+}

@@ -1,0 +1,133 @@
+/**
+ * Converts between the ids of a sorted set's score index and their ranks. The engine stores no counts,
+ * so a search counts entries, starting from the nearest *landmarks*: ids whose rank is known. Both ends
+ * of the index are landmarks, and the rank cache remembers those that earlier searches have passed.
+ *
+ * For example, the first ZRANK of the tenth best among 500,000 members reads one page from each end.
+ * In the middle, it reads the whole index, and later searches then read about one page.
+ */
+import { fullPageBytesMin } from '../../../../storage/index.js';
+import { scoreBytes, successorId } from '../element-codec.js';
+import type { ElementId, ElementRange, StoredElements } from '../stored-elements.js';
+
+/** A position in the score index. The id need not belong to a member. */
+export interface Landmark {
+  readonly id: ElementId;
+  /** The number of entries whose ids are lower. */
+  readonly rank: number;
+}
+
+/** A search looks for the rank of an id, or for an id with a given rank. */
+export type RankTarget =
+  | { readonly kind: 'id'; readonly id: ElementId }
+  | { readonly kind: 'rank'; readonly rank: number };
+
+/** The state of a search, whose target lies between the two landmarks. */
+export interface RankSearch {
+  readonly target: RankTarget;
+  readonly low: Landmark;
+  readonly high: Landmark;
+}
+
+/** The cached landmarks of one sorted set, with the ranks that they have in one snapshot. */
+export interface KnownLandmarks {
+  findNear(target: RankTarget): readonly Landmark[];
+  add(landmark: Landmark): void;
+}
+
+/** The result of counting one page of the score index. */
+export interface CountedPage {
+  readonly count: number;
+  /** The id that separates the counted entries from the rest of the range. */
+  readonly edge: ElementId;
+  /** True if the range is known to have no further entries. */
+  readonly isLast: boolean;
+}
+
+type ScorePages = Pick<StoredElements, 'prepareScorePage' | 'readScorePage'>;
+type ClosedRange = ElementRange & { readonly from: ElementId; readonly to: ElementId };
+
+/** A search reads this many entries at a time, and leaves a landmark after each page. */
+export const rankPageLength = 128;
+/** An engine key is at most this much longer than twice its id, which allows for escaped bytes. */
+const keyOverheadBytesMax = 64;
+
+/** Returns the landmark at the target, or undefined if the search has not reached it yet. */
+export function findResult({ target, low, high }: RankSearch): Landmark | undefined {
+  if (compareWithTarget(low, target) >= 0) return low;
+  return compareWithTarget(high, target) <= 0 ? high : undefined;
+}
+
+/** Moves the landmarks of a search closer to its target, by reading at most one page from each side. */
+export async function advanceSearch(
+  start: RankSearch,
+  index: ScorePages,
+  known?: KnownLandmarks,
+): Promise<RankSearch> {
+  let search = (known?.findNear(start.target) ?? []).reduce(narrowSearch, start);
+  for (const range of planPages(search)) {
+    if (findResult(search) !== undefined) break;
+    const ids = await readIds(index, range);
+    const { count, edge, isLast } = summarizePage(ids, range);
+    if (isLast && search.target.kind === 'rank')
+      throw new Error('the score index has fewer entries than its sorted set has members');
+    const isReversed = range.reverse === true;
+    const rank = isReversed ? search.high.rank - count : search.low.rank + count;
+    search = { ...search, [isReversed ? 'high' : 'low']: { id: edge, rank } };
+    const [previous, last] = ids.slice(-2);
+    if (count > rankPageLength / 2 && previous !== undefined && last !== undefined)
+      known?.add({ id: findSeparator(previous, last), rank: isReversed ? rank + 1 : rank - 1 });
+  }
+  return search;
+}
+
+/** Counts the entries in the first page of a range, or with `reverse` in the last. */
+export async function countPage(index: ScorePages, range: ClosedRange): Promise<CountedPage> {
+  return summarizePage(await readIds(index, range), range);
+}
+
+/** The distance to an id is unknown, so a search for its rank counts from both sides in turn. */
+function planPages({ target, low, high }: RankSearch): readonly ClosedRange[] {
+  if (target.kind === 'id')
+    return [
+      { from: low.id, to: target.id, lengthMax: rankPageLength },
+      { from: target.id, to: high.id, lengthMax: rankPageLength, reverse: true },
+    ];
+  const [below, above] = [target.rank - low.rank, high.rank - target.rank];
+  const lengthMax = Math.min(below, above, rankPageLength);
+  return [{ from: low.id, to: high.id, lengthMax, reverse: above < below }];
+}
+
+function narrowSearch(search: RankSearch, landmark: Landmark): RankSearch {
+  const { target, low, high } = search;
+  if (landmark.id.compare(low.id) <= 0 || landmark.id.compare(high.id) >= 0) return search;
+  return compareWithTarget(landmark, target) <= 0
+    ? { target, low: landmark, high }
+    : { target, low, high: landmark };
+}
+
+function compareWithTarget({ id, rank }: Landmark, target: RankTarget): number {
+  return target.kind === 'id' ? id.compare(target.id) : rank - target.rank;
+}
+
+async function readIds(index: ScorePages, range: ElementRange): Promise<readonly ElementId[]> {
+  await index.prepareScorePage(range);
+  return index.readScorePage(range).map(({ id }) => id);
+}
+
+function summarizePage(ids: readonly ElementId[], range: ClosedRange): CountedPage {
+  const { from, to, lengthMax, reverse = false } = range;
+  const [count, last] = [ids.length, ids.at(-1)];
+  // The engine may also cut a page short because of its size in bytes.
+  const bytesMax = ids.reduce((sum, id) => sum + 2 * id.length + keyOverheadBytesMax, 0);
+  if (last === undefined || (count < lengthMax && bytesMax <= fullPageBytesMin))
+    return { count, edge: reverse ? from : to, isLast: true };
+  return { count, edge: reverse ? last : successorId(last), isLast: false };
+}
+
+/** Returns the shortest id with a whole score that is above one of two ids, and not above the other. */
+function findSeparator(one: ElementId, other: ElementId): ElementId {
+  let common = 0;
+  while (common < one.length && one[common] === other[common]) common++;
+  return (one.compare(other) > 0 ? one : other).subarray(0, Math.max(scoreBytes, common + 1));
+}
