@@ -10,6 +10,46 @@ const lostReplyTests = tests('resp/execution/lost-replies');
 
 export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
+    name: 'monitor-outlives-revocation',
+    breaks: 'A monitor sees commands after its permission was revoked (D450)',
+    file: 'src/resp/connection/connection.ts',
+    find: 'if (this.mayMonitor) this.pushMessage',
+    replace: 'if (this.isMonitor) this.pushMessage',
+    checks: [tests('resp/connection/monitors', 'D450')],
+  },
+  {
+    name: 'set-condition-before-upgrade',
+    breaks: 'SET IFEQ works while an older node may omit its permission check (D451)',
+    file: 'src/resp/commands/string/conditions.ts',
+    find: 'features.valueConditions.level',
+    replace: 'features.redis.level',
+    checks: [tests('resp/commands/server', 'D451')],
+  },
+  {
+    name: 'redis-version-before-upgrade',
+    breaks: 'A node reports Redis 7.4 while other nodes lack its commands (D452)',
+    file: 'src/resp/commands/server/server-report.ts',
+    find: "'redis74'",
+    replace: "'redis'",
+    checks: [tests('resp/commands/server', 'D452')],
+  },
+  {
+    name: 'active-time-before-upgrade',
+    breaks: 'A consumer gets a record that an older node cannot restore (D453)',
+    file: 'src/resp/commands/stream/support.ts',
+    find: "'redis74'",
+    replace: "'redis'",
+    checks: [tests('resp/commands/server', 'D453')],
+  },
+  {
+    name: 'acked-trims-pending-entries',
+    breaks: 'A trim with ACKED removes entries that are still pending (D454)',
+    file: 'src/resp/commands/stream/references.ts',
+    find: 'firstPending <= lastRead ? firstPending : lastRead + 1n',
+    replace: 'lastRead + 1n',
+    checks: [tests('resp/commands/stream-consumers', 'D454')],
+  },
+  {
     name: 'receipt-not-checked',
     breaks: 'A forwarded Redis job takes effect again after its reply was lost (D140)',
     file: 'src/shard/apply/commands/command-applier.ts',

@@ -27,6 +27,7 @@ const permissionTexts: Readonly<Record<CommandPermission, string>> = {
   open: 'none',
   user: 'any user',
   operate: 'operate',
+  monitor: 'operate, and read on all keys',
   read: 'read',
   write: 'write',
   readWrite: 'read and write',
@@ -73,7 +74,8 @@ function renderCommandRow(command: Command): readonly string[] {
 export function renderRedisCommandsPage(): string {
   const sorted = [...commands.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
   return renderPage('Redis commands', [
-    `Quorate supports these ${commands.size} commands with the syntax of Redis 7.0. [Redis compatibility](../develop/redis.md) lists the\n` +
+    `Quorate supports these ${commands.size} commands with the syntax of Redis 7.4, or of the later Redis or Valkey that added them.\n` +
+      `[Redis compatibility](../develop/redis.md) lists the\n` +
       'differences and limits. XRESTORE exists only in Quorate, for `kv load` and `redis import`. Other commands return `ERR unknown command`.',
     'The permission applies to each key of the command, and only while [access control](../operate/security.md#users-and-permissions) is\n' +
       'enabled. With `--redis-plain-order slot`, a *multi-slot* command is atomic only per slot.',

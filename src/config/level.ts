@@ -125,6 +125,11 @@ export const features = {
     summary:
       'Values may have 4 MiB and Redis strings 32 MiB, and large bitmaps are stored in chunks',
   },
+  redis74: {
+    level: 6,
+    summary: 'The Redis ports report version 7.4, and stream consumers record their active time',
+  },
+  valueConditions: { level: 6, summary: 'SET accepts IFEQ and the related conditions' },
   stallNotices: { level: 6, summary: 'Followers wait longer for a leader that reports stalls' },
   largeCommits: {
     level: 6,

@@ -10,7 +10,7 @@ import { hashCommands } from './commands/hash.js';
 import { hyperLogLogCommands } from './commands/hyperloglog/hyperloglog.js';
 import { createIntrospectionCommand } from './commands/server/introspection.js';
 import { genericCommands } from './commands/generic/generic.js';
-import { waitCommand } from './commands/generic/wait.js';
+import { waitCommands } from './commands/generic/wait.js';
 import { listCommands } from './commands/list.js';
 import { pubSubCommands } from './commands/pubsub.js';
 import { sentinelCommands } from './commands/server/sentinel.js';
@@ -19,6 +19,7 @@ import { setCommands } from './commands/set/set.js';
 import { sortedSetCommands } from './commands/zset/zset.js';
 import { transactionCommands } from './commands/transactions.js';
 import { streamCommands } from './commands/stream/stream.js';
+import { msetexCommand } from './commands/string/msetex.js';
 import { stringCommands } from './commands/string/string.js';
 import { createScriptingCommands } from './commands/scripting.js';
 
@@ -43,8 +44,9 @@ export const commands: ReadonlyMap<string, Command> = new Map(
     ...sortedSetCommands,
     ...streamCommands,
     ...stringCommands,
+    msetexCommand,
     ...transactionCommands,
-    waitCommand,
+    ...waitCommands,
   ].map((command) => [command.name, command]),
 );
 

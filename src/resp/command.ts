@@ -31,6 +31,7 @@ import type { ReplicaWaits } from './execution/replica-waits.js';
 import type { ClientTracking, TrackedConnection } from './tracking/client-tracking.js';
 import type { Tracker } from './tracking/tracker.js';
 import type { Store } from './execution/store.js';
+import type { Monitor } from './connection/monitors.js';
 
 /** One section of the INFO reply, which maps field names to values. */
 export type InfoSection = Readonly<Record<string, string | number>>;
@@ -39,6 +40,8 @@ export type InfoSection = Readonly<Record<string, string | number>>;
 export interface TransactionState {
   /** The commands that are queued since MULTI, or undefined outside a transaction. */
   readonly queueSize: { readonly commands: number; readonly bytes: number } | undefined;
+  /** The number of watched keys. */
+  readonly watchedCount: number;
   /** Handles MULTI, which starts queueing commands. */
   begin(): Reply;
   discard(): Reply;
@@ -80,8 +83,9 @@ export interface ClientState {
 }
 
 /** A connection as the commands of other connections see it. */
-export interface ConnectedClient extends ClientState {
+export interface ConnectedClient extends ClientState, Monitor {
   readonly isBlocked: boolean;
+  readonly isMonitor: boolean;
   readonly buffers: ClientBuffers;
   /** Ends the blocking command. Resolves to true if the client received `reply`. */
   unblock(reply: Reply): Promise<boolean>;
@@ -195,6 +199,7 @@ export type CommandGroup =
  * - `open`: none, so the command also works before AUTH.
  * - `user`: the client must be authenticated.
  * - `operate`: the permission to operate the cluster.
+ * - `monitor`: both `operate` and `readAll`.
  * - `read`, `write`, `readWrite`: that permission on each of the command's keys. A write whose reply reveals stored data
  *   needs `readWrite`.
  * - `readAll`, `writeAll`: that permission on the whole keyspace.
@@ -209,6 +214,7 @@ export type CommandPermission =
   | 'open'
   | 'user'
   | 'operate'
+  | 'monitor'
   | 'read'
   | 'write'
   | 'readWrite'
@@ -255,7 +261,7 @@ interface CommandDefinition {
   readonly permission: CommandPermission;
   /** The subcommands of a container command, by their names in lower case. */
   readonly subcommands: ReadonlyMap<string, Subcommand> | undefined;
-  /** Returns true for an argument that may be a password, which the slow log must not keep. */
+  /** Returns true for an argument that may be a password, which the slow log and MONITOR must hide. */
   readonly isSecretArgument: ((argv: Argv, index: number) => boolean) | undefined;
   /** The subcommands, in lower case, that need a different permission than the command itself. */
   readonly subcommandPermissions: ReadonlyMap<string, CommandPermission> | undefined;
@@ -411,6 +417,8 @@ export interface StreamBlockingSpec {
   ): Promise<Argv>;
   /** `storedKeys` are the command's keys with the prefix of their database. */
   createReadinessCheck(argv: Argv, storedKeys: readonly Uint8Array[]): ReadinessCheck;
+  /** Replaces the handler in a job that may wait, where it must change nothing if it replies nil. */
+  readonly begin: SlotHandler;
   /** Replaces the handler once the command has been blocked, because a lost stream then counts differently. */
   readonly resume: SlotHandler;
 }

@@ -14,14 +14,15 @@ export const constantCommands: Readonly<Record<string, string>> = {
     'expire expireat expiretime persist pexpireat pexpiretime pttl ttl type object strlen hlen llen scard zcard xlen xsetid',
   'It changes one number.': 'decr decrby incr incrby incrbyfloat hincrby hincrbyfloat zincrby',
   'It copies at most one value, as GET and SET do.':
-    'getdel getex getrange getset psetex setex setnx substr getbit echo ping',
+    'getdel getex getrange getset psetex setex setnx substr getbit echo ping delex delifeq',
   'It finds one or two elements by name.':
     'hexists hget hsetnx hstrlen sismember smove zscore geodist',
   'It moves one element between the ends of lists.': 'lmove blmove rpoplpush brpoplpush',
-  'It changes a field of the connection.': 'asking auth hello quit readonly readwrite reset select',
+  'It changes a field of the connection.':
+    'asking auth hello monitor quit readonly readwrite reset select',
   'It reports state of the node, whose size no request determines.':
-    'acl client latency role sentinel slowlog time wait',
-  'It has a fixed reply.': 'function swapdb',
+    'acl client latency role sentinel slowlog time wait waitaof lastsave',
+  'It has a fixed reply.': 'bgsave function swapdb',
 };
 
 const define = (...templates: readonly string[]): readonly HeavyRequest[] =>
@@ -36,6 +37,7 @@ const overLimit = /may use|limit|more than|at most|too (many|large|long)/i;
 const manyKeys = [
   ...define(
     'MSETNX new:keys=v',
+    'MSETEX #keys keys=v XX KEEPTTL',
     'MGET keys',
     'EXISTS keys',
     'KEYS *',
@@ -237,6 +239,9 @@ const streams = define(
   // Deleted entries stay pending, which is all that the next request needs.
   'XDEL pending <ids>',
   'XGROUP DELCONSUMER drop:pending g c',
+  'XTRIM pending MAXLEN 0 ACKED',
+  'XACKDEL drop:pending g ACKED IDS <counted-ids>',
+  'XDELEX drop:pending DELREF IDS <counted-ids>',
 );
 
 const server = define(

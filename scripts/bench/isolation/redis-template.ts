@@ -42,6 +42,10 @@ const placeholders: Readonly<Record<string, Placeholder>> = {
   ids: repeatWords('triples', (n) => [`${n + 1}`]),
   // XCLAIM gets fewer ids, because it reaches a job's time limit before the limit on records.
   'some-ids': repeatWords('triples', (n) => [`${n + 1}`], 3),
+  'counted-ids': ({ sizes }) => {
+    const ids = generate(Math.ceil(sizes.triples / 3), (n) => `${n + 1}`);
+    return [`${ids.length}`, ...ids];
+  },
   zeros: repeatWords('keys', () => ['0']),
   channels: repeatWords('operations', (n) => [`{c}${n}`]),
   'bit-gets': repeatWords('triples', (n) => ['GET', 'u8', `#${n}`]),

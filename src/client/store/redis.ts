@@ -28,7 +28,7 @@ const argumentRule: ValidationRule = {
 
 /** The index in argv of a command's first key, where that is not 1. The client routes the command by this key. */
 const firstKeyIndexes: readonly (readonly [RegExp, number])[] = [
-  [/^(bitop|object|memory|xinfo|xgroup|[lz]mpop|[sz]intercard|zunion|zinter|zdiff)$/, 2],
+  [/^(bitop|object|memory|msetex|xinfo|xgroup|[lz]mpop|[sz]intercard|zunion|zinter|zdiff)$/, 2],
   [/^(eval.*|b[lz]mpop)$/, 3],
 ];
 

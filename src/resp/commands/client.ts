@@ -44,6 +44,7 @@ function listVisibleClients({ clients, client }: CommandContext): readonly Conne
 
 function formatFlags(client: ConnectedClient): string {
   const flags = {
+    O: client.isMonitor,
     P: client.subscriptions.isActive,
     x: client.transaction.queueSize !== undefined,
     b: client.isBlocked,
@@ -53,6 +54,7 @@ function formatFlags(client: ConnectedClient): string {
     c: client.isClosing,
     r: client.readsReplicas,
     e: client.details.isNoEvict,
+    T: client.details.isNoTouch,
   };
   const letters = Object.entries(flags).flatMap(([letter, isSet]) => (isSet ? [letter] : []));
   return letters.join('') || 'N';
@@ -77,6 +79,7 @@ function formatClient(client: ConnectedClient, nowMs: number): string {
     psub: subscriptions.count('pattern'),
     ssub: subscriptions.count('shard'),
     multi: commands,
+    watch: client.transaction.watchedCount,
     qbuf: buffers.inputBytes,
     'qbuf-free': 0,
     'argv-mem': 0,
@@ -157,6 +160,11 @@ function parseKillFilter(option: string, value: Buffer, context: CommandContext)
       return ({ socket }) => formatEndpoint(socket, 'local') === text;
     case 'USER':
       return parseUserFilter(text, context);
+    case 'MAXAGE': {
+      const seconds = parseIntegerArg(value, 'ERR maxage is not an integer or out of range');
+      if (seconds <= 0) throw new CommandError('ERR maxage should be greater than 0');
+      return ({ details }) => context.store.monotonicMs() - details.connectedAtMs >= seconds * 1000;
+    }
     case 'SKIPME':
       if (toUpperCase(value) === 'NO') return () => true;
       if (toUpperCase(value) === 'YES') return ({ id }) => id !== context.client.id;
@@ -261,7 +269,7 @@ export const clientCommand = defineContainer(
     kill: {
       arity: -3,
       help: [
-        '<ip:port> | (ID|TYPE|ADDR|LADDR|USER|SKIPME) <value> ...',
+        '<ip:port> | (ID|TYPE|ADDR|LADDR|USER|MAXAGE|SKIPME) <value> ...',
         'Close the connections of this node that match all filters.',
       ],
       execute: kill,
@@ -288,8 +296,10 @@ export const clientCommand = defineContainer(
     },
     'no-touch': {
       arity: 3,
-      help: ['(ON|OFF)', 'Do nothing, because keys have no access time.'],
-      execute: createSetter(([mode]) => parseChoice(mode, ['on', 'off'])),
+      help: ['(ON|OFF)', 'Set the flag T. Keys have no access time.'],
+      execute: createSetter(([mode], { details }) => {
+        details.isNoTouch = parseChoice(mode, ['on', 'off']) === 'on';
+      }),
     },
   },
   {

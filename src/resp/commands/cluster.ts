@@ -4,7 +4,7 @@ import { countSlots } from '../../slots/slot-spans.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { ClusterTopology, Master } from '../cluster/cluster-topology.js';
 import { CommandError, type CommandContext, type NodeCommand } from '../command.js';
-import { array, bulk, error, integer, ok, type Reply } from '../protocol/reply.js';
+import { array, bulk, error, fieldsReply, integer, ok, type Reply } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('cluster');
@@ -14,11 +14,6 @@ const define = createCommandBuilder('cluster');
  * returns.
  */
 const keysPerPage = 10_000;
-
-const mapReply = (fields: Readonly<Record<string, Reply>>): Reply => ({
-  kind: 'map',
-  entries: Object.entries(fields).map(([name, value]) => [bulk(name), value]),
-});
 
 /**
  * Returns the cluster topology. On a port without cluster mode, throws CommandError with Redis'
@@ -37,7 +32,7 @@ function clusterSlots(cluster: ClusterTopology): Reply {
       bulk(host),
       integer(port),
       bulk(cluster.getRedisNodeId(node)),
-      mapReply({}),
+      fieldsReply({}),
     ]);
     return master.slots.map(({ first, last }) => ({ first, last, server }));
   });
@@ -50,10 +45,10 @@ function clusterSlots(cluster: ClusterTopology): Reply {
 
 function clusterShards(cluster: ClusterTopology): Reply {
   const describeMaster = ({ host, port, node, slots: spans }: Master): Reply =>
-    mapReply({
+    fieldsReply({
       slots: array(spans.flatMap(({ first, last }) => [integer(first), integer(last)])),
       nodes: array([
-        mapReply({
+        fieldsReply({
           id: bulk(cluster.getRedisNodeId(node)),
           port: integer(port),
           ip: bulk(host),
@@ -79,6 +74,10 @@ function clusterNodes(cluster: ClusterTopology): Reply {
     return `${[nodeFields, 0, 0, node, 'connected', ...ranges].join(' ')}\n`;
   });
   return bulk(lines.join(''));
+}
+
+function clusterMyId(cluster: ClusterTopology): Reply {
+  return bulk(cluster.getRedisNodeId(cluster.ownNodeId));
 }
 
 function clusterInfo(cluster: ClusterTopology): Reply {
@@ -153,7 +152,9 @@ const subcommands: ReadonlyMap<string, Subcommand> = new Map<string, Subcommand>
   ['shards', { argCount: 0, execute: clusterShards }],
   ['nodes', { argCount: 0, execute: clusterNodes }],
   ['info', { argCount: 0, execute: clusterInfo }],
-  ['myid', { argCount: 0, execute: (cluster) => bulk(cluster.getRedisNodeId(cluster.ownNodeId)) }],
+  ['myid', { argCount: 0, execute: clusterMyId }],
+  // Each node appears as a shard without replicas, so its id also identifies that shard.
+  ['myshardid', { argCount: 0, execute: clusterMyId }],
   ['keyslot', { argCount: 1, execute: (_, [key]) => integer(slotOf(key ?? noBytes)) }],
   [
     'countkeysinslot',

@@ -8,13 +8,13 @@ import {
   type NodeHandler,
 } from '../command.js';
 import { clientCommand, parseClientName } from './client.js';
-import { redisVersion } from './server/server-report.js';
-import { array, bulk, error, integer, ok, type Reply } from '../protocol/reply.js';
+import { findRedisVersion } from './server/server-report.js';
+import { array, bulk, error, fieldsReply, integer, ok, type Reply } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('connection');
 
-function hello(args: readonly Buffer[], { client, cluster }: CommandContext): Reply {
+function hello(args: readonly Buffer[], { client, cluster, clusterLevel }: CommandContext): Reply {
   const [version, ...options] = args.map((arg) => arg.toString('latin1').toUpperCase());
   if (version !== undefined && version !== '2' && version !== '3')
     return error('NOPROTO unsupported protocol version');
@@ -31,17 +31,14 @@ function hello(args: readonly Buffer[], { client, cluster }: CommandContext): Re
   if (version !== undefined) client.version = version === '3' ? 3 : 2;
   const fields: Readonly<Record<string, Reply>> = {
     server: bulk('redis'),
-    version: bulk(redisVersion),
+    version: bulk(findRedisVersion(clusterLevel?.())),
     proto: integer(client.version),
     id: integer(client.id),
     mode: bulk(cluster === undefined ? 'standalone' : 'cluster'),
     role: bulk('master'),
     modules: array([]),
   };
-  return {
-    kind: 'map',
-    entries: Object.entries(fields).map(([name, value]) => [bulk(name), value]),
-  };
+  return fieldsReply(fields);
 }
 
 /** Client libraries recognise this exact message, and then continue without authentication. */
@@ -96,7 +93,8 @@ const quit: NodeHandler = (_, { client }) => {
   return ok;
 };
 
-const reset: NodeHandler = (_, { client, defaultDatabase = 0 }) => {
+const reset: NodeHandler = (_, { client, clients, defaultDatabase = 0 }) => {
+  clients.monitors.remove(client.id);
   client.database = defaultDatabase;
   client.transaction.reset();
   client.subscriptions.unsubscribeAll();
@@ -106,6 +104,7 @@ const reset: NodeHandler = (_, { client, defaultDatabase = 0 }) => {
   client.readsReplicas = false;
   client.replyMode.set('on');
   client.details.isNoEvict = false;
+  client.details.isNoTouch = false;
   client.login.logOut();
   return { kind: 'status', text: 'RESET' };
 };

@@ -3,6 +3,7 @@
  * connections here, and INFO takes its figures about them from here.
  */
 import type { Socket } from 'node:net';
+import { Monitors } from './monitors.js';
 
 /** The facts about a connection that exist only for CLIENT LIST. Times are monotonic. */
 export interface ClientDetails {
@@ -14,6 +15,8 @@ export interface ClientDetails {
   libraryVersion: string;
   /** True after CLIENT NO-EVICT ON. The flag is only reported, and exempts no client from a limit. */
   isNoEvict: boolean;
+  /** True after CLIENT NO-TOUCH ON. The flag is only reported, because keys have no access time. */
+  isNoTouch: boolean;
 }
 
 export function createClientDetails(nowMs: number): ClientDetails {
@@ -24,6 +27,7 @@ export function createClientDetails(nowMs: number): ClientDetails {
     libraryName: '',
     libraryVersion: '',
     isNoEvict: false,
+    isNoTouch: false,
   };
 }
 
@@ -41,12 +45,15 @@ interface RegisteredClient {
   readonly id: number;
   readonly socket: Socket;
   readonly isBlocked: boolean;
+  readonly subscriptions: { readonly isActive: boolean };
+  readonly transaction: { readonly watchedCount: number };
 }
 
 /** Scripts can invent error codes, so only this many are counted by name. */
 const errorCodesMax = 128;
 
 export class ClientRegistry<Client extends RegisteredClient> {
+  readonly monitors = new Monitors();
   private readonly clients = new Map<number, Client>();
   private lastId = 0;
   /** The totals since the last reset. The byte counts omit the open connections. */
@@ -60,6 +67,7 @@ export class ClientRegistry<Client extends RegisteredClient> {
     this.totals.connections++;
     socket.on('close', () => {
       this.clients.delete(client.id);
+      this.monitors.remove(client.id);
       this.totals.inputBytes += socket.bytesRead;
       this.totals.outputBytes += socket.bytesWritten;
     });
@@ -113,6 +121,8 @@ export class ClientRegistry<Client extends RegisteredClient> {
       Clients: {
         connected_clients: clients.length,
         blocked_clients: clients.filter(({ isBlocked }) => isBlocked).length,
+        pubsub_clients: clients.filter(({ subscriptions }) => subscriptions.isActive).length,
+        watching_clients: clients.filter(({ transaction }) => transaction.watchedCount > 0).length,
       },
       Stats: {
         total_connections_received: totals.connections,

@@ -37,7 +37,12 @@ import {
 import { dispatchCommand } from '../execution/dispatch.js';
 import { findDatabaseLevelError } from '../execution/database-level.js';
 import { keepsConnectionOrder } from '../execution/plain-port.js';
-import { createClientDetails, type ClientBuffers, type ClientDetails } from './client-registry.js';
+import {
+  createClientDetails,
+  formatEndpoint,
+  type ClientBuffers,
+  type ClientDetails,
+} from './client-registry.js';
 import { WaitingCommands } from './waiting-commands.js';
 import { queuedRepliesPerKey, subscriberBufferBytesMin, type ConnectionLimits } from './limits.js';
 import { Login } from './login.js';
@@ -51,6 +56,7 @@ import { listOrderedSlots, PerSlotCommandOrder } from './slot-order.js';
 import { Transaction } from './transaction.js';
 import { findArgumentCountError } from '../protocol/argument-count.js';
 import { findArgumentSizeError } from '../protocol/argument-size.js';
+import { monitorCommand } from '../commands/server/monitor.js';
 
 /**
  * An HTTP request parses as commands with these names. Such a command closes the connection, so
@@ -221,6 +227,29 @@ export class RespConnection implements ConnectedClient {
     this.scheduleFlush();
   }
 
+  get isMonitor(): boolean {
+    return this.context.clients.monitors.has(this.id);
+  }
+
+  /** The permission is checked for each line, so that no line follows a revocation (rule D450). */
+  pushMonitorLine(line: Buffer): void {
+    if (this.isEnding || this.isHalfClosed) return;
+    if (this.mayMonitor) this.pushMessage(line);
+    else this.socket.destroy();
+  }
+
+  private get mayMonitor(): boolean {
+    return findPermissionDenial(monitorCommand, [], this) === undefined;
+  }
+
+  private showToMonitors(command: Command, argv: Argv): void {
+    const { clients, wallMs } = this.context;
+    if (clients.monitors.isEmpty || command === monitorCommand) return;
+    const { id: clientId, database } = this;
+    const address = formatEndpoint(this.socket, 'remote');
+    clients.monitors.showCommand({ command, argv, clientId, address, database, wallMs: wallMs() });
+  }
+
   /** As in Redis, only a disconnect tells a subscriber that it has missed messages (rule D252). */
   onMessagesLost(agoMs: number): void {
     if (this.details.connectedAtMs <= this.context.store.monotonicMs() - agoMs)
@@ -261,8 +290,8 @@ export class RespConnection implements ConnectedClient {
   }
 
   /**
-   * Disconnects the client if it has lost the permission for one of its subscriptions or for its
-   * blocking command.
+   * Disconnects the client if it has lost the permission for one of its subscriptions, for its
+   * blocking command or for MONITOR.
    */
   recheckPermissions(): void {
     const subscriptions = this.subscriptions
@@ -274,6 +303,7 @@ export class RespConnection implements ConnectedClient {
         findPermissionDenial(entry.command, entry.argv, this) !== undefined,
     );
     if (isDenied) this.socket.destroy();
+    if (this.isMonitor && !this.mayMonitor) this.socket.destroy();
     this.tracking.recheckPermissions();
   }
 
@@ -377,6 +407,7 @@ export class RespConnection implements ConnectedClient {
         this.rejectCommand(name, denial);
         return;
       }
+      this.showToMonitors(command, argv);
       if (this.transaction.shouldIntercept(command)) this.passToTransaction(command, argv);
       else this.startCommand(command, argv, extractKeys(command, argv));
     }

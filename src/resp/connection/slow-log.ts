@@ -9,16 +9,12 @@ import type { Socket } from 'node:net';
 import type { ConfigParameters } from '../commands/server/config-parameters.js';
 import { formatEndpoint } from './client-registry.js';
 import type { Login } from './login.js';
+import { abbreviateCommand, type ShownCommand } from './command-text.js';
 
 /** An entry keeps as much of a command as in Redis, which is about 4 KiB at most. */
-const argumentsMax = 32;
-const argumentBytesMax = 128;
+const textLimits = { argumentsMax: 32, argumentBytesMax: 128 };
 
-export interface SlowCommand {
-  readonly command: {
-    readonly isSecretArgument: ((argv: readonly Buffer[], index: number) => boolean) | undefined;
-  };
-  readonly argv: readonly Buffer[];
+export interface SlowCommand extends ShownCommand {
   readonly client: { readonly socket: Socket; readonly name: string };
   /** The user that the client had when the command started. */
   readonly user: string | undefined;
@@ -57,7 +53,7 @@ export class SlowLog {
       user,
       unixSeconds: Math.floor(wallMs / 1000),
       durationUs: Math.round(durationMs * 1000),
-      words: abbreviateCommand(command, argv),
+      words: abbreviateCommand({ command, argv }, textLimits),
       address: formatEndpoint(client.socket, 'remote'),
       clientName: client.name,
     });
@@ -78,18 +74,4 @@ export class SlowLog {
   private trim(): void {
     while (this.entries.length > this.parameters.slowLogLengthMax) this.entries.shift();
   }
-}
-
-function abbreviateCommand(
-  { isSecretArgument }: SlowCommand['command'],
-  argv: readonly Buffer[],
-): readonly string[] {
-  const shown = argv.length > argumentsMax ? argv.slice(0, argumentsMax - 1) : argv;
-  const words = shown.map((arg, index) => {
-    if (isSecretArgument?.(argv, index) === true) return '(redacted)';
-    const text = arg.toString('latin1', 0, argumentBytesMax);
-    return arg.length > text.length ? `${text}... (${arg.length - text.length} more bytes)` : text;
-  });
-  const omitted = argv.length - shown.length;
-  return omitted > 0 ? [...words, `... (${omitted} more arguments)`] : words;
 }

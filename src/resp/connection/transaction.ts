@@ -120,7 +120,7 @@ export class Transaction implements TransactionState {
   private mustAbort = false;
   private readonly watches = new Set<WatchRecord>();
   /** The number of keys in `watches`. */
-  private watchedCount = 0;
+  watchedCount = 0;
   /**
    * The stored keys of the completed WATCH commands. A WATCH in flight is not included, because it may
    * still fail.

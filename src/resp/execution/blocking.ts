@@ -64,8 +64,9 @@ export async function executeBlockingCommand(
       const job = { commands: [resolved], version: client.version, database, wait };
       const [reply = nilArray] = await executeSlotJob(job, context);
       if (!isNil(reply)) return reply;
-      // A last attempt without a wait would count as a new command, and report a changed type.
-      const isOver = blocking.type === 'stream' && store.monotonicMs() - startedMs >= timeoutMs;
+      // For XREAD, a last attempt without a wait would count as a new command, and report a changed
+      // type. XREADGROUP needs that attempt, which records that its consumer was seen.
+      const isOver = flags.includes('readonly') && store.monotonicMs() - startedMs >= timeoutMs;
       if (hasTimedOut || isOver) return nilArray;
       hasFailed = false;
     } catch (cause) {

@@ -15,6 +15,7 @@ import {
   type CommandPermission,
 } from '../command.js';
 import { kvErrorToReply } from '../protocol/errors.js';
+import { valueConditions } from '../commands/string/conditions.js';
 
 /** Options that make the reply of a write depend on stored data, so that the user also needs read permission. */
 const revealingOptions: ReadonlySet<string> = new Set([
@@ -25,6 +26,7 @@ const revealingOptions: ReadonlySet<string> = new Set([
   'LT',
   'CH',
   'INCR',
+  ...valueConditions,
 ]);
 
 /** Returns the permission that the command needs with this subcommand and these options. */
@@ -39,7 +41,7 @@ function resolvePermission(command: Command, argv: Argv): CommandPermission {
 }
 
 function isRevealingOption(arg: Buffer): boolean {
-  return arg.length < 5 && revealingOptions.has(arg.toString('latin1').toUpperCase());
+  return arg.length <= 5 && revealingOptions.has(arg.toString('latin1').toUpperCase());
 }
 
 /**
@@ -59,6 +61,10 @@ export function checkPermission(
       return;
     case 'operate':
       access.require('operate');
+      return;
+    case 'monitor':
+      access.require('operate');
+      access.requireKey('read', noBytes);
       return;
     case 'readAll':
     case 'writeAll':

@@ -301,10 +301,11 @@ export function buildJobRequest(
           info: origin.host.info,
           outbox: new Outbox(origin.host.broker, origin.host.notifier, limits.redisRequestBytesMax),
         };
+        keyspace.clusterLevel = origin?.host.clusterLevel?.() ?? 0;
         const run = { keyspace, job, isBlind: false };
         const endReport =
           slotJob.wantChanges === true ? await beginChangeReport(keys, keyspace) : undefined;
-        const replies = await runJob(blocking?.findResumedSteps?.() ?? steps, run, slotJob, limits);
+        const replies = await runJob(blocking?.findWaitingSteps?.() ?? steps, run, slotJob, limits);
         wasBlind = run.isBlind;
         checkChangedKeys(keys, keyspace, limits);
         checkFieldExpiryLevel(keyspace, origin?.host.clusterLevel?.() ?? Infinity);
@@ -457,8 +458,8 @@ function checkSize(what: string, size: number, limit: number, remedy: string): v
 }
 
 interface JobBlocking extends BlockingOptions<readonly Reply[]> {
-  /** Returns the steps that replace the job's own once it has been blocked. */
-  readonly findResumedSteps?: () => readonly JobCommand[] | undefined;
+  /** Returns the steps that replace the job's own, which depend on whether it has been blocked. */
+  readonly findWaitingSteps?: () => readonly JobCommand[];
 }
 
 function buildBlockingOptions(
@@ -481,7 +482,7 @@ function buildBlockingOptions(
     ...options,
     keys,
     isReady: blocking.createReadinessCheck(argv, keys),
-    findResumedSteps: () => (hasBlocked ? [{ ...step, execute: blocking.resume }] : undefined),
+    findWaitingSteps: () => [{ ...step, execute: hasBlocked ? blocking.resume : blocking.begin }],
   };
 }
 

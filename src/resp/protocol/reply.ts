@@ -57,6 +57,12 @@ export const bulkOrNil = (value: Uint8Array | undefined): Reply =>
   value === undefined ? nil : bulk(value);
 export const array = (items: readonly Reply[]): AggregateReply => ({ kind: 'array', items });
 
+/** Builds a map from the names and values of an object's fields. */
+export const fieldsReply = (fields: Readonly<Record<string, Reply>>): Reply => ({
+  kind: 'map',
+  entries: Object.entries(fields).map(([name, value]) => [bulk(name), value]),
+});
+
 /**
  * Returns whether a reply is nil or a null array, even if another node has already encoded the
  * reply.
@@ -71,8 +77,28 @@ export function isAggregate({ kind }: Reply): boolean {
   return kind === 'array' || kind === 'set' || kind === 'map' || kind === 'pairs';
 }
 
-/** Formats a double as Redis does: with up to 17 significant digits, and without trailing zeros. */
-export function formatDouble(value: number, digitsMax = 17): string {
+/**
+ * Formats a double as Redis does since 7.2: with the fewest digits that identify it. Redis chooses
+ * the notation by other rules than JavaScript.
+ */
+export function formatDouble(value: number): string {
+  if (Number.isSafeInteger(value)) return String(value);
+  if (!Number.isFinite(value)) return formatWithPrecision(value, 1);
+  if (Number.isInteger(value) && Math.abs(value) <= 2 ** 62) return String(BigInt(value));
+  const scientific = value.toExponential();
+  const exponentAt = scientific.indexOf('e');
+  const exponent = Number(scientific.slice(exponentAt + 1));
+  const fractionDigits = Math.max(0, exponentAt - (value < 0 ? 3 : 2));
+  const decimalPlaces = fractionDigits - exponent;
+  if (decimalPlaces > 0)
+    return decimalPlaces < 7 || Math.abs(exponent) < 4 ? String(value) : scientific;
+  const trailingZeros = -decimalPlaces;
+  if (trailingZeros > 7) return scientific;
+  return scientific.slice(0, exponentAt).replace('.', '') + '0'.repeat(trailingZeros);
+}
+
+/** Formats a double like `%g` in C: rounded to `digitsMax` significant digits, without trailing zeros. */
+export function formatWithPrecision(value: number, digitsMax: number): string {
   if (!Number.isFinite(value)) return value > 0 ? 'inf' : value < 0 ? '-inf' : 'nan';
   if (Number.isSafeInteger(value) && Math.abs(value) < 10 ** digitsMax) return String(value + 0);
   // C chooses the notation after it has rounded.

@@ -158,8 +158,14 @@ function readOffsetArg(args: LuaArguments, position: number): number {
   return args.values[position - 1] === undefined ? 0 : toInt(args.number(position));
 }
 
+function measureCpuSeconds(): readonly LuaValue[] {
+  const { user, system } = process.cpuUsage();
+  return [(user + system) / 1e6];
+}
+
 export const libraryFunctions: Readonly<Record<string, LibraryFunction>> = {
   'redis.sha1hex': redisSha1hex,
+  'os.clock': measureCpuSeconds,
   'math.random': mathRandom,
   'math.randomseed': seedRandom,
   'bit.tobit': (args) => [readBitsArg(args, 1)],

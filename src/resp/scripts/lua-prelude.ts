@@ -6,12 +6,6 @@
  * A script cannot leave any state behind (D64). Apart from KEYS and ARGV, it can reach the globals
  * and the libraries only through read-only proxies.
  */
-import { redisVersion } from '../commands/server/server-report.js';
-
-const redisVersionNumber = redisVersion
-  .split('.')
-  .reduce((sum, part) => sum * 256 + Number(part), 0);
-
 export const sandboxPrelude = String.raw`
 local create, resume, status, getinfo = coroutine.create, coroutine.resume, coroutine.status, debug.getinfo
 local byte, gmatch, concat, unpack = string.byte, string.gmatch, table.concat, unpack
@@ -27,10 +21,9 @@ end
 
 local function wrongArguments() return { err = 'ERR wrong number or type of arguments' } end
 
-addFields(redis, {
+local redis = addFields(redis, {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
-  REDIS_VERSION = '${redisVersion}', REDIS_VERSION_NUM = ${redisVersionNumber},
   error_reply = function(text)
     if type(text) ~= 'string' then return wrongArguments() end
     text = text:gsub('^-', '')
@@ -126,6 +119,7 @@ end
 for name in gmatch('bit cjson cmsgpack coroutine math redis string struct table', '%S+') do
   globals[name] = makeProxy({}, _G[name])
 end
+globals.os = makeProxy({}, { clock = os.clock })
 getmetatable('').__metatable = makeProxy({}, { __index = globals.string })
 setmetatable(globals, { __index = function(_, name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
@@ -166,6 +160,12 @@ end
 
 function requests.start(id, chunkId, keys, arguments)
   return continue(id, { thread = create(chunks[chunkId]), keys = keys, arguments = arguments })
+end
+
+function requests.setVersion(version)
+  local number = 0
+  for part in gmatch(version, '%d+') do number = number * 256 + tonumber(part) end
+  redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = version, number
 end
 
 function requests.resume(id, ...) return continue(id, suspendedRuns[id], ...) end

@@ -2,7 +2,7 @@
  * The JavaScript representation of Lua values, which can be sent between threads, and Lua's
  * conversion rules.
  */
-import { formatDouble } from '../protocol/reply.js';
+import { formatWithPrecision } from '../protocol/reply.js';
 
 /**
  * A Lua value. Strings hold one character per byte, `undefined` is nil, and `null` is `cjson.null`.
@@ -62,7 +62,7 @@ export function getLuaTypeName(value: LuaValue): string {
 
 /** Formats a number like C's `%.14g`, as Lua does when it converts a number to a string. */
 export function formatNumber(value: number, digits = 14): string {
-  return Object.is(value, -0) ? '-0' : formatDouble(value, digits);
+  return Object.is(value, -0) ? '-0' : formatWithPrecision(value, digits);
 }
 
 const numberPattern = /([-+]?)(0x[\da-f]+|(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|inf(?:inity)?|nan)/iy;

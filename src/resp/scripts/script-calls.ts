@@ -11,7 +11,6 @@ import { getDatabasePrefix } from '../../slots/databases.js';
 import {
   CommandError,
   extractKeys,
-  findBlocking,
   matchesArity,
   type Argv,
   type Command,
@@ -47,10 +46,6 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
   const command = resolveCall(argv, scope, 'ERR Unknown Redis command called from script');
   if (!matchesArity(command, argv))
     throw new CommandError('ERR Wrong number of args calling Redis command from script');
-  if (findBlocking(command, argv)?.type === 'stream')
-    throw new CommandError(
-      `ERR ${String(argv[0])} command is not allowed with BLOCK option from scripts`,
-    );
   if (command.forbiddenInScripts)
     throw new CommandError('ERR This Redis command is not allowed from script');
   const execute = command.kind === 'slot' ? command.execute : command.executeInScript;

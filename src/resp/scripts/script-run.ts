@@ -8,6 +8,7 @@ import { runLua } from './lua.js';
 import { callCommand, mayCallCommand, type CallScope } from './script-calls.js';
 import { ReplyConverter } from './script-replies.js';
 import { cheapStepUnits } from '../../shard/values/work-meter.js';
+import { findRedisVersion } from '../commands/server/server-report.js';
 
 export interface ScriptExecution extends CallScope {
   /** The script's Lua source, without its shebang line. */
@@ -34,6 +35,7 @@ export async function runScript(execution: ScriptExecution): Promise<Reply> {
       keys: await work.map(keys, toLatin1String, cheapStepUnits),
       args: await work.map(args, toLatin1String, cheapStepUnits),
       seed: keyspace.random(),
+      redisVersion: findRedisVersion(keyspace.clusterLevel),
     },
     (name, values) => host.handleCall(name, values),
     pause,

@@ -111,6 +111,21 @@ describe('Redis monitoring and WAIT through a follower', function () {
     expect(await redis.info('errorstats')).to.equal(errorsBefore);
   });
 
+  it('shows ioredis a forwarded command with MONITOR, and answers as Redis 7.4', async () => {
+    const monitor = await redis.monitor();
+    try {
+      const shown = once(monitor, 'monitor');
+      const args = ['key1', 'a "b"', 'IFEQ', 'x'.repeat(1000)];
+      expect(await redis.call('set', args)).to.equal('OK');
+      expect((await shown)[1]).to.deep.equal(['set', ...args]);
+    } finally {
+      monitor.disconnect();
+    }
+    expect(await redis.call('WAITAOF', 1, 2, 0)).to.deep.equal([1, 2]);
+    expect(await redis.info('server')).to.include('redis_version:7.4.0');
+    expect(JSON.stringify(await redis.memory('STATS'))).to.match(/"total.allocated".\d{8}/);
+  });
+
   it('gives the true figures to redis-cli --stat, as redis-server does', async function () {
     if (spawnSync('redis-cli', ['--version']).error !== undefined) this.skip();
     // The program never ends, and fills its output buffer before it prints to a pipe.

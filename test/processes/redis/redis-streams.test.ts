@@ -63,7 +63,7 @@ describe('stream readers that are blocked on a follower', function () {
     await untilBlocked(redis, 1);
     await redis.xadd('other', '*', 'f', 'v');
     await redis.flushdb();
-    expect(await reply).to.match(/UNBLOCKED the stream key no longer exists/);
+    expect(await reply).to.match(/NOGROUP No such key 'flushed'/);
   });
 
   it('D132: get the next entry after the leader was killed', async () => {

@@ -41,13 +41,15 @@ export const sampleStreamQueries: readonly string[] = [
 ];
 
 /**
- * Removes from a reply what a copy may change: the sizes of Redis' radix tree, and the exact times
- * of deliveries. An old time is rounded.
+ * Removes from a reply what a copy may change: the sizes of Redis' radix tree, the active times of
+ * consumers, and the exact times of deliveries. An old time is rounded.
  */
 export function blurReply(reply: RedisValue): RedisValue {
   if (typeof reply === 'number' && reply >= 1e12 && reply < 9e12)
     return Math.abs(Date.now() - reply) < 3_600_000 ? 'recent' : Math.round(reply / 1e9);
   if (typeof reply !== 'object' || reply === null) return reply;
+  const activeTimeAt = reply.indexOf('active-time');
+  if (activeTimeAt >= 0) return blurReply(reply.toSpliced(activeTimeAt, 2));
   return reply.map((item, at) =>
     typeof reply[at - 1] === 'string' && String(reply[at - 1]).startsWith('radix')
       ? 0

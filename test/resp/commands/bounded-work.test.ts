@@ -11,7 +11,7 @@ const withoutOwnLoop = `
   incr decr incrby decrby incrbyfloat type object expire pexpire expireat pexpireat persist ttl pttl
   expiretime pexpiretime hget hexists hstrlen hlen hsetnx hincrby hincrbyfloat llen lindex lset lmove
   blmove rpoplpush brpoplpush scard sismember smove zincrby zscore zcard zrank zrevrank zcount geodist
-  xlen xsetid memory`;
+  xlen xsetid memory delex delifeq`;
 /** These run the code of COPY, or that of scripts, which have their own tests. */
 const delegating = 'rename renamenx move eval evalsha eval_ro evalsha_ro script';
 

@@ -134,7 +134,9 @@ describe('the Redis CLIENT command', () => {
     try {
       const [theirs = {}] = parseClients(await ask('CLIENT INFO'));
       const [ours = {}] = await list(operator, 'CLIENT INFO');
-      expect(Object.keys(ours)).to.deep.equal([...Object.keys(theirs), 'lib-name', 'lib-ver']);
+      // Redis 7.0 lacks three of the fields.
+      const fields = Object.keys(theirs).join().replace('multi,', 'multi,watch,');
+      expect(Object.keys(ours).join()).to.equal(`${fields},lib-name,lib-ver`);
       const mistakes = `client x,client getname x,client setname,client list x,client list type x,client list id x,
         client kill,client kill 1:1,client kill id 0,client kill id 1 x,client kill skipme x,client kill x y,
         client kill user x,client reply x,client no-evict x,client unblock x,client unblock 1 x,slowlog x,

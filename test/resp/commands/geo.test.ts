@@ -41,7 +41,7 @@ describe('geospatial commands', () => {
       ['GEOSEARCHSTORE to g FROMLONLAT 15 37 BYRADIUS 200 km', 2],
       ['GEOPOS to Palermo', [['13.36138933897018433', '38.11555639549629859']]],
       ['GEORADIUS g 15 37 100 km STOREDIST to', 1],
-      ['ZRANGE to 0 -1 WITHSCORES', ['Catania', '56.441257870158204']],
+      ['ZRANGE to 0 -1 WITHSCORES', ['Catania', '56.4412578701582']],
       ['GEORADIUS g 0 0 1 km STORE to', 0],
       ['EXISTS to', 0],
     ]));
@@ -97,6 +97,11 @@ describe('geospatial commands, compared with redis-server', () => {
           searchOption: ['ASC', 'DESC', 'COUNT 2', 'COUNT 0', 'COUNT x', 'WITHDIST', 'ANY', 'x'],
           storeOption: ['ASC', 'DESC', 'STORE set', 'STOREDIST set', 'STORE'],
         },
+        // Redis 7.0 prints a score with more digits.
+        mask: (reply, name) =>
+          name === 'ZSCORE'
+            ? reply.replace(/^(?:,|\$\d+\r\n)(.+)/, (_, score) => String(Number(score)))
+            : reply,
         unordered: ['GEOSEARCH', 'GEORADIUS', 'GEORADIUS_RO'],
       }));
 });

@@ -51,6 +51,8 @@ export const largeInputs = split(`
   xack pending g {#}; xpending pending g - + SIZE; xclaim pending g d 0 {#}
   xautoclaim pending g d 0 - COUNT SIZE; xinfo STREAM pending FULL COUNT 0
   xgroup DELCONSUMER pending g c; xrestore to ENTRY 1 {# v}
+  xdelex pending DELREF IDS SIZE {#}; xackdel pending g ACKED IDS SIZE {#}
+  xtrim pending MAXLEN 0 ACKED; xtrim pending MAXLEN 0 DELREF; msetex SIZE {k# v} NX EX 9
 `);
 
 const streamRecipe = 'xadd KEY # f v';

@@ -10,7 +10,7 @@ describe('MEMORY USAGE', () => {
     await redis.ask(`RPUSH list ${'v'.repeat(100)}`);
     expect(await redis.ask('MEMORY USAGE list')).to.be.within(small + 100, small + 110);
     expect(await redis.ask('MEMORY DOCTOR')).to.equal(
-      "-ERR unknown subcommand 'DOCTOR'. Try MEMORY USAGE.",
+      "-ERR unknown subcommand 'DOCTOR'. Try MEMORY USAGE or STATS.",
     );
     expect(await redis.ask('MEMORY USAGE')).to.match(/^-ERR wrong number .* 'memory\|usage'/);
   });

@@ -10,14 +10,16 @@ describe('the Redis OBJECT command', () => {
       ['SET a 12', 'int'],
       ['SET a 012', 'embstr'],
       [`SET a ${long}`, 'raw'],
-      ['RPUSH b 1', 'quicklist'],
+      ['RPUSH b 1', 'listpack'],
+      [`RPUSH b ${'v'.repeat(9000)}`, 'quicklist'],
       ['ZADD c 1 m', 'listpack'],
       [`ZADD c ${items}`, 'skiplist'],
       [`ZADD d 1 ${'m'.repeat(65)}`, 'skiplist'],
       ['HSET e f v', 'listpack'],
       [`HSET e f ${'v'.repeat(65)}`, 'hashtable'],
       ['SADD f 1 2', 'intset'],
-      ['SADD f m', 'hashtable'],
+      ['SADD f m', 'listpack'],
+      [`SADD f ${items}`, 'hashtable'],
     ] as const) {
       await redis.ask(command);
       expect(await redis.ask(`OBJECT ENCODING ${command.split(' ')[1]}`), command).to.equal(

@@ -1,18 +1,22 @@
 import { expectSameReplies } from '../support/random-commands.js';
-import { isInstalled, RealRedis } from '../support/real-redis.js';
+import { findServer, RealRedis } from '../support/real-redis.js';
 
 const partMax = '18446744073709551615';
 const times = (count: number, text: string): string[] => Array.from({ length: count }, () => text);
 
-/** Hides times and the size of Redis' radix tree. */
+/** Hides times, the size of Redis' radix tree, and what Redis 8 has added to the replies of 7.4. */
 function mask(reply: string, name: string): string {
-  // Redis 7.0 gives this wrong reason when a millisecond has no sequence number left.
+  // Redis gives this wrong reason when a millisecond has no sequence number left.
   if (reply.startsWith('-ERR Elements are too large'))
     return '-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n';
-  if (reply.startsWith('-')) return reply;
+  if (reply.startsWith('-')) return reply.replace(", '+',", '');
   if (name === 'XPENDING') return reply.replace(/:\d+(\r\n:\d+)/g, ':idle$1');
   if (name !== 'XINFO') return reply;
-  return reply.replace(/((?:radix-tree-\w+|idle)\r\n):\d+/g, '$1').replace(/:\d{13}\r\n/g, '');
+  return reply
+    .replace(/\$\d+\r\n(idmp|pids|iids|nacked)-\w+\r\n:\d+\r\n/g, '')
+    .replace(/([*%])\d+(\r\n\$\d\r\n(length|name)\r)/g, '$1$2')
+    .replace(/((?:radix-tree-\w+|idle|inactive)\r\n):\d+/g, '$1')
+    .replace(/:\d{13}\r\n/g, '');
 }
 
 const commands = [
@@ -23,6 +27,13 @@ const commands = [
   'XTRIM key MAXLEN length',
   'XTRIM key MINID id',
   ...times(2, 'XDEL key id id*'),
+  'XDELEX key policy* IDS ids policy*',
+  'XDELEX key policy IDS 2 id id',
+  'XACKDEL key group policy* IDS ids',
+  ...times(2, 'XACKDEL key group policy IDS 3 goodId goodId goodId'),
+  'XTRIM key MAXLEN length policy',
+  'XTRIM key policy MINID id',
+  'XADD key policy MAXLEN length ms-any field value',
   'XLEN key',
   'XRANGE key bound bound countOption*',
   'XREVRANGE key bound bound countOption*',
@@ -64,6 +75,8 @@ const words = {
     'RENAME b a',
     'LLEN a',
   ],
+  policy: ['KEEPREF', 'DELREF', 'ACKED', 'acked'],
+  ids: ['1 id', '2 id id', 'number id*'],
   field: ['f', 'g', ''],
   value: ['1', 'two'],
   'ms-any': ['1-*', '2-*', '2-*', '3-*', '3-*'],
@@ -124,12 +137,13 @@ const words = {
   infoOption: ['FULL', 'FULL COUNT number', 'COUNT'],
 };
 
-describe('commands on streams, compared with redis-server', () => {
+describe('commands on streams, compared with redis-server of conda-forge', () => {
   let real: RealRedis | undefined;
 
   before(async function () {
-    if (!isInstalled) this.skip();
-    real = await RealRedis.start();
+    const program = findServer('redis-8');
+    if (program === undefined) this.skip();
+    real = await RealRedis.start([], program);
   });
 
   after(() => {

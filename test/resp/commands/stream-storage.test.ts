@@ -119,6 +119,7 @@ describe('a stream', function () {
     await ask('XTRIM s MAXLEN 2500');
     await run([
       `XDEL s ${range(3501, 6000).join(' ')}`,
+      'XSETID s 6000 MAXDELETEDID 1',
       'XSETID s 1500',
       'XADD s 1501 f v',
       'XADD s 3000 f v',

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { expectReplies } from '../support/expect-replies.js';
 import { MemoryRedis } from '../support/memory-redis.js';
 import { expectSameReplies } from '../support/random-commands.js';
-import { isInstalled, RealRedis } from '../support/real-redis.js';
+import { findServer, RealRedis } from '../support/real-redis.js';
 
 /**
  * Arguments for random commands. Lexicographic ranges are used only on sets with equal scores, such
@@ -51,6 +51,9 @@ const commands = [
   'ZMSCORE any member member*',
   'ZCARD any',
   'ZRANK any member',
+  'ZRANK any member WITHSCORE',
+  'ZREVRANK any member withscore member*',
+  'ZRANK any member member',
   'ZREVRANK any member',
   'ZPOPMIN any place*',
   'ZPOPMAX key place',
@@ -122,6 +125,7 @@ describe('Redis commands on sorted sets', () => {
       ['ZRANGE z 0 -1', ['d', 'c', 'B', 'b', 'ba']],
       ['ZRANK z b', 3],
       ['ZREVRANK z b', 1],
+      ['ZRANK z absent WITHSCORE', null],
       ['ZREVRANGE z 1 2', ['b', 'B']],
     ]));
 
@@ -197,12 +201,13 @@ describe('Redis commands on sorted sets', () => {
     expect(found).to.have.length(100).and.to.have.members(pairs);
   });
 
-  describe('give the same bytes as redis-server', () => {
+  describe('give the same bytes as redis-server of conda-forge', () => {
     let real: RealRedis | undefined;
 
     before(async function () {
-      if (!isInstalled) this.skip();
-      real = await RealRedis.start();
+      const program = findServer('redis-8');
+      if (program === undefined) this.skip();
+      real = await RealRedis.start([], program);
     });
 
     after(() => {

@@ -199,7 +199,7 @@ describe('a blocking command over several slots', () => {
     await rounds.send('XADD a 1 f v');
     await rounds.send('DEL b');
     expect(consumers.map(String).slice(0, 2)).to.deep.equal(['b,1-0,f,v', 'a,1-0,f,v']);
-    expect(String(consumers[2])).to.match(/^-UNBLOCKED/);
+    expect(String(consumers[2])).to.match(/^-NOGROUP/);
   });
 
   it('renews its Await while it waits, and leaves none behind after its timeout', async () => {

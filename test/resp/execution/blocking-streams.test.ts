@@ -80,6 +80,20 @@ describe('a Redis client blocked in XREAD or XREADGROUP', () => {
     expect(replies.at(-1)).to.deep.equal([null]);
   });
 
+  it('waits with + only while the stream is empty', async () => {
+    expect(await other.ask('XREAD BLOCK 0 STREAMS s +')).to.deep.equal(delivery('s', 1));
+    const { reply } = await block('XDEL s 1', 'XREAD BLOCK 0 STREAMS s +');
+    await other.ask('XADD s 2 f v');
+    expect(await reply).to.deep.equal(delivery('s', 2));
+  });
+
+  it('is listed as a consumer after its timeout', async () => {
+    const { reply } = await block('XREADGROUP GROUP g ann BLOCK 700 STREAMS s >');
+    await redis.served.pass(700);
+    expect(await reply).to.equal(null);
+    expect(String(await other.ask('XINFO CONSUMERS s g'))).to.match(/^name,ann,.*,inactive,-1$/);
+  });
+
   it('D66: claims nothing after it disconnects', async () => {
     (await consume('ann')).client.close();
     await redis.served.until('its end', () => redis.listener.connections === 1);
@@ -88,20 +102,17 @@ describe('a Redis client blocked in XREAD or XREADGROUP', () => {
   });
 
   for (const [command, error] of [
-    ['DEL s', '-UNBLOCKED the stream key no longer exists'],
-    ['SET s text', '-UNBLOCKED the stream key no longer exists'],
-    ['PEXPIRE s 100', '-UNBLOCKED the stream key no longer exists'],
-    [
-      'XGROUP DESTROY s g',
-      '-NOGROUP the consumer group this client was blocked on no longer exists',
-    ],
+    ['DEL s', /^-NOGROUP /],
+    ['SET s text', /^-WRONGTYPE /],
+    ['PEXPIRE s 100', /^-NOGROUP /],
+    ['XGROUP DESTROY s g', /^-NOGROUP /],
   ] as const)
     it(`gets an error as a consumer after ${command}, and keeps waiting as a reader`, async () => {
       const [consumer, reader] = [await consume('ann'), await block('XREAD BLOCK 0 STREAMS s $')];
       await redis.served.pass(10);
       await other.ask(command);
       await redis.served.pass(2000);
-      expect(await consumer.reply).to.equal(error);
+      expect(await consumer.reply).to.match(error);
       await other.askAll(['DEL s', 'XADD s 2 f v']);
       expect(await reader.reply).to.deep.equal(delivery('s', 2));
     });

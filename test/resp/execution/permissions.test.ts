@@ -18,8 +18,9 @@ import { RedisClient } from '../../support/redis-client.js';
 const expected: Readonly<Record<CommandPermission, string>> = {
   open: 'auth hello quit reset',
   user: `acl asking client cluster command discard echo exec info latency multi ping readonly readwrite role script select sentinel slowlog
-    swapdb time wait unwatch unsubscribe punsubscribe sunsubscribe`,
-  operate: 'config function',
+    swapdb time wait waitaof lastsave unwatch unsubscribe punsubscribe sunsubscribe`,
+  operate: 'bgsave config function',
+  monitor: 'monitor',
   readAll: '',
   writeAll: 'flushall',
   readDatabase: 'dbsize randomkey',
@@ -36,13 +37,13 @@ const expected: Readonly<Record<CommandPermission, string>> = {
     zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank
     zscan zscore zunion xinfo xlen xpending xrange xread xrevrange`,
   write: `del hdel hmset hset lpush mset psetex rpush sadd set setex srem unlink zadd
-    xack xadd xdel xgroup xrestore xsetid xtrim`,
+    xack xackdel xadd xdel xdelex xgroup xrestore xsetid xtrim`,
   readWrite: `move append bitfield blmpop blpop brpop bzmpop bzpopmax bzpopmin decr decrby eval evalsha
     expire expireat geoadd getdel getex getset hincrby hincrbyfloat hsetnx incr incrby
     hexpire hpexpire hexpireat hpexpireat hpersist hgetdel hgetex hsetex
     incrbyfloat linsert lmpop lpop lpushx lrem lset ltrim msetnx persist pexpire pexpireat pfadd renamenx restore
     rpop rpushx setbit setnx setrange spop zincrby zmpop zpopmax zpopmin zrem zremrangebylex
-    zremrangebyrank zremrangebyscore xautoclaim xclaim xreadgroup`,
+    zremrangebyrank zremrangebyscore xautoclaim xclaim xreadgroup delex delifeq msetex`,
   store: `bitop geosearchstore pfmerge sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore`,
 };
 
@@ -149,6 +150,14 @@ describe('the permissions that Redis commands require', () => {
       'georadiusbymember r a 1 m store r2': 'all',
       'lmove w w2 left left': 'both all',
       'rename r w': 'all',
+    },
+    'include read permission for a comparison with the value (D451)': {
+      'set w v ifeq old': 'both all',
+      'set w v IFNE old': 'both all',
+    },
+    'cover every key of MSETEX': {
+      'msetex 2 w r w2 r ex 1': 'both all',
+      'msetex 2 w v r v': 'all',
     },
     'keep a user from removing the scripts of others': {
       'script FLUSH': 'all',

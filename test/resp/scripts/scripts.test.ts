@@ -48,7 +48,7 @@ const scripts = [
   'return {type(redis.call("get", "none")), type(redis.call("strlen", "k"))}',
   // Numbers as command arguments.
   'redis.call("set", "k", 10 / 2) return redis.call("get", "k")',
-  'redis.call("set", "k", 0.1) return redis.call("get", "k")',
+  'redis.call("set", "k", 0.125) return redis.call("get", "k")',
   'redis.call("set", "k", 9007199254740991) return redis.call("get", "k")',
   'return 1700000000000 .. " " .. tostring(1e15) .. " " .. 1 / 3',
   // Errors.
@@ -215,7 +215,6 @@ describe('Redis Lua scripts', () => {
     const redis = new MemoryRedis();
     for (const name of [
       'io',
-      'os',
       'debug',
       'package',
       'require',

@@ -1,5 +1,5 @@
 /** OBJECT, which reports the internal encoding that Redis would use for a value. */
-import { noBytes } from '../../../bytes.js';
+import { KiB, noBytes } from '../../../bytes.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { Value } from '../../../shard/values/value.js';
 import { parseLong, toUpperCase, arityError } from '../../protocol/arguments.js';
@@ -29,6 +29,7 @@ const helpLines = [
  * one element.
  */
 const [hashSizeMax, setSizeMax, sortedSetSizeMax, elementBytesMax] = [512, 512, 128, 64];
+const [listpackSetSizeMax, listpackListBytesMax] = [128, 8 * KiB];
 const embstrBytesMax = 44;
 
 const isInteger = (bytes: Buffer): boolean =>
@@ -46,7 +47,7 @@ async function findRedisEncoding(value: Value): Promise<string> {
     case 'stream':
       return 'stream';
     case 'list':
-      return 'quicklist';
+      return value.byteLength <= listpackListBytesMax ? 'listpack' : 'quicklist';
     case 'hash': {
       const isSmall =
         value.size <= hashSizeMax &&
@@ -57,8 +58,11 @@ async function findRedisEncoding(value: Value): Promise<string> {
       return value.expiringCount > 0 ? 'listpackex' : 'listpack';
     }
     case 'set': {
-      const isSmall = value.size <= setSizeMax && (await value.members()).every(isInteger);
-      return isSmall ? 'intset' : 'hashtable';
+      if (value.size > setSizeMax) return 'hashtable';
+      const members = await value.members();
+      if (members.every(isInteger)) return 'intset';
+      const isSmall = value.size <= listpackSetSizeMax && members.every(fitsInListpack);
+      return isSmall ? 'listpack' : 'hashtable';
     }
     case 'zset': {
       const isSmall =

@@ -1,7 +1,7 @@
-/** WAIT, which blocks until enough followers have the earlier writes of the connection. */
+/** WAIT and WAITAOF, which block until enough followers have the earlier writes of the connection. */
 import { CommandError, type NodeCommand, type NodeHandler } from '../../command.js';
-import { parseIntegerArg } from '../../protocol/arguments.js';
-import { integer, nilArray } from '../../protocol/reply.js';
+import { parseCountArg, parseIntegerArg } from '../../protocol/arguments.js';
+import { array, integer, nilArray } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const wait: NodeHandler = async ([replicas, timeout], { replicaWaits, client }) => {
@@ -15,8 +15,19 @@ const wait: NodeHandler = async ([replicas, timeout], { replicaWaits, client }) 
   return isInterrupted ? client.unblockReply : integer(count ?? 0);
 };
 
-export const waitCommand: NodeCommand = createCommandBuilder('generic').node('wait', 3, wait, {
-  permission: 'user',
-  blocks: true,
-  forbiddenInScripts: true,
-});
+/** Replicas sync a write before they acknowledge it, so WAITAOF counts the same followers as WAIT. */
+const waitaof: NodeHandler = async ([local, ...args], context) => {
+  if (![0, 1].includes(parseIntegerArg(local)))
+    throw new CommandError('ERR value is out of range, value must between 0 and 1');
+  parseCountArg(args[0], 0, 'ERR value is out of range, must be positive');
+  const followers = await wait(args, context);
+  return followers.kind === 'integer' ? array([integer(1), followers]) : followers;
+};
+
+const define = createCommandBuilder('generic');
+const waitOptions = { permission: 'user', blocks: true, forbiddenInScripts: true } as const;
+
+export const waitCommands: readonly NodeCommand[] = [
+  define.node('wait', 3, wait, waitOptions),
+  define.node('waitaof', 4, waitaof, waitOptions),
+];

@@ -16,6 +16,8 @@ const encodingParameters = {
   'list-max-listpack-size': '-2',
   'list-compress-depth': '0',
   'set-max-intset-entries': '512',
+  'set-max-listpack-entries': '128',
+  'set-max-listpack-value': '64',
   'stream-node-max-bytes': '4096',
   'stream-node-max-entries': '100',
   'zset-max-listpack-entries': '128',

@@ -23,7 +23,7 @@ export function createIntrospectionCommand(getTable: () => CommandTable): NodeCo
   return define.node('command', -1, (args) => handleCommandQuery(args, getTable()), {
     flags: [],
     permission: 'user',
-    subcommands: listSubcommands({ count: 2, list: -2, info: -2, getkeys: -4, docs: -2 }),
+    subcommands: listSubcommands({ count: 2, list: -2, info: -2, getkeys: -3, docs: -2 }),
   });
 }
 
@@ -105,9 +105,9 @@ function commandInfo(names: readonly Buffer[], table: CommandTable): Reply {
  * `movablekeys`.
  */
 function commandGetKeys(argv: Argv, table: CommandTable): Reply {
-  const [name, first] = argv;
-  if (first === undefined) throw arityError('command|getkeys');
-  const command = table.get(name?.toString('latin1').toLowerCase() ?? '');
+  const [name] = argv;
+  if (name === undefined) throw arityError('command|getkeys');
+  const command = table.get(name.toString('latin1').toLowerCase());
   if (command === undefined) return error('ERR Invalid command specified');
   if (!matchesArity(command, argv))
     return error('ERR Invalid number of arguments specified for command');

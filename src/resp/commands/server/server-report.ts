@@ -3,9 +3,15 @@ import type { CommandStats } from '../../../observe/command-counts.js';
 import type { CommandContext, InfoSection, SlotHandler } from '../../command.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
 import type { DatabaseSize } from '../../../slots/databases.js';
+import { hasFeature } from '../../../config/level.js';
 
-/** The Redis version that Quorate reports to clients, and whose behaviour it follows. */
-export const redisVersion = '7.0.15';
+/**
+ * Returns the Redis version that Quorate reports. Clients choose their commands by it, so it rises
+ * only once every node has the commands of Redis 7.4 (rule D452).
+ */
+export function findRedisVersion(clusterLevel = 0): string {
+  return hasFeature(clusterLevel, 'redis74') ? '7.4.0' : '7.0.15';
+}
 
 const allSectionsKeywords = ['all', 'everything'];
 /** INFO includes this long section only on request. */
@@ -20,10 +26,10 @@ function createSectionFilter(args: readonly Buffer[]): (section: string) => bool
 }
 
 /** Handles INFO in a script, which has no connection and cannot wait for other shards. */
-export const infoInScript: SlotHandler = (args, _, job) => {
+export const infoInScript: SlotHandler = (args, { clusterLevel }, job) => {
   const { Server, ...others } = job?.info() ?? {};
   const sections = {
-    Server: { redis_version: redisVersion, redis_mode: 'standalone', ...Server },
+    Server: { redis_version: findRedisVersion(clusterLevel), redis_mode: 'standalone', ...Server },
     ...others,
     Replication: { role: 'master', connected_slaves: 0 },
   };
@@ -73,7 +79,7 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
   const isCluster = cluster !== undefined;
   return {
     Server: {
-      redis_version: redisVersion,
+      redis_version: findRedisVersion(context.clusterLevel?.()),
       redis_mode: isCluster ? 'cluster' : 'standalone',
       ...Server,
       quorate_cluster_level: context.clusterLevel?.() ?? 0,

@@ -1,6 +1,11 @@
 /** The server commands, such as CONFIG, DBSIZE, FLUSHALL and TIME. */
 import { hasFeature } from '../../../config/level.js';
-import { unknownSubcommandError, toUpperCase, arityError } from '../../protocol/arguments.js';
+import {
+  unknownSubcommandError,
+  toUpperCase,
+  arityError,
+  syntaxError,
+} from '../../protocol/arguments.js';
 import {
   CommandError,
   type Command,
@@ -24,6 +29,8 @@ import { latencyCommand, slowLogCommand } from './slow-log.js';
 import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { checkPatternLength } from '../support/scan-options.js';
+import { aclCommand } from './acl.js';
+import { monitorCommand } from './monitor.js';
 
 const define = createCommandBuilder('server');
 
@@ -78,12 +85,18 @@ const flushall: NodeHandler = (args, context) => flush(args, context);
 
 const flushdb: NodeHandler = (args, context) => flush(args, context, context.client.database);
 
-function acl([subcommand]: readonly Buffer[], { client }: CommandContext): Reply {
-  if (toUpperCase(subcommand) === 'WHOAMI') return bulk(client.login.userName);
-  throw new CommandError(
-    'ERR unknown subcommand. Try ACL WHOAMI; `quorate auth` changes users and rights.',
-  );
-}
+/** Some clients check that the reply starts with the same three words as in Redis. */
+const bgsave: NodeHandler = (args) => {
+  if (args.length > 1 || args.some((arg) => toUpperCase(arg) !== 'SCHEDULE'))
+    throw new CommandError(syntaxError);
+  const text =
+    'Background saving started and had nothing to do: every acknowledged write is on disk. ' +
+    'For an RDB file, run `quorate redis export`';
+  return { kind: 'status', text };
+};
+
+/** Every acknowledged write is on disk, so the data is always saved as of now. */
+const lastsave: NodeHandler = (_, { wallMs }) => integer(Math.floor(wallMs() / 1000));
 
 function time(_: readonly Buffer[], { wallMs }: CommandContext): Reply {
   const now = wallMs();
@@ -102,12 +115,8 @@ const dbsize: NodeHandler = async (_, { countKeys, client }) =>
   integer(await countKeys(client.database));
 
 export const serverCommands: readonly Command[] = [
-  define.node('acl', -2, acl, {
-    permission: 'user',
-    forbiddenInScripts: true,
-    subcommands: listSubcommands({ whoami: 2 }),
-    isSecretArgument: (_, index) => index > 1,
-  }),
+  aclCommand,
+  define.node('bgsave', -1, bgsave, { forbiddenInScripts: true }),
   define.node('config', -2, config, {
     forbiddenInScripts: true,
     subcommands: new Map([
@@ -126,7 +135,9 @@ export const serverCommands: readonly Command[] = [
   define.node('flushdb', -1, flushdb, { flags: ['write'], permission: 'writeDatabase' }),
   define.node('info', -1, info, { permission: 'user', executeInScript: infoInScript }),
   define.node('time', 1, time, { permission: 'user', executeInScript: timeInScript }),
+  define.node('lastsave', 1, lastsave, { permission: 'user' }),
   latencyCommand,
   memoryCommand,
+  monitorCommand,
   slowLogCommand,
 ];

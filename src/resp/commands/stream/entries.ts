@@ -18,6 +18,12 @@ import {
 import { array, integer, nil, nilArray, ok } from '../../protocol/reply.js';
 import { entryReply, idReply, isSymbol, parseBound, parseId } from './support.js';
 import { buildPagedReply } from '../support/paged-reply.js';
+import {
+  isReferencePolicy,
+  removeReferences,
+  trimAcknowledged,
+  type ReferencePolicy,
+} from './references.js';
 
 type Threshold =
   | { readonly kind: 'MAXLEN'; readonly length: number }
@@ -30,6 +36,7 @@ interface AddOrTrimOptions {
   threshold?: Threshold;
   isApproximate: boolean;
   limit?: number;
+  policy?: ReferencePolicy;
   createsStream: boolean;
   id: IdChoice;
   /** The index of XADD's first field in the arguments. */
@@ -73,6 +80,7 @@ function parseOptions(args: readonly Buffer[], isAdd: boolean): AddOrTrimOptions
           : { kind: name, id: parseId(args[++at]) };
     } else if (name === 'LIMIT' && following > 0)
       options.limit = parseNonNegative(args[++at], name);
+    else if (options.policy === undefined && isReferencePolicy(name)) options.policy = name;
     else if (!isAdd) throw new CommandError(syntaxError);
     else if (name === 'NOMKSTREAM') options.createsStream = false;
     else {
@@ -100,7 +108,15 @@ async function trim(stream: StreamValue, options: AddOrTrimOptions): Promise<num
       ? Math.min(countMax, Math.max(0, stream.head.length - threshold.length))
       : await stream.countBelow(threshold.id, countMax);
   const count = isApproximate ? stream.roundToBlocks(excess) : excess;
-  if (count > 0) await stream.trim(count);
+  if (count === 0) return 0;
+  if (options.policy === 'ACKED')
+    return trimAcknowledged(
+      stream,
+      count,
+      threshold.kind === 'MINID' ? threshold.id - 1n : streamIdMax,
+    );
+  if (options.policy === 'DELREF') await removeReferences(stream, count);
+  await stream.trim(count);
   return count;
 }
 
@@ -201,6 +217,7 @@ export const xsetid: SlotHandler = async ([key = noBytes, idArg, ...options], ke
   }
   const stream = keyspace.find(key, 'stream');
   if (stream === undefined) throw new CommandError('ERR no such key');
+  if (lastId < stream.head.deletedIdMax) throw tooSmall('current max_deleted_entry_id');
   if (lastId < ((await stream.findTopId()) ?? 0n)) throw tooSmall('the target stream top item');
   if (entriesAdded !== undefined && entriesAdded < stream.head.length)
     throw new CommandError(

@@ -11,6 +11,7 @@ import {
   checkConsumer,
   checkLimit,
   isSymbol,
+  markConsumerSeen,
   parseId,
   parseIdOrExtreme,
   requireGroup,
@@ -47,6 +48,12 @@ function parseOptions(
   return options;
 }
 
+/** A group cannot have read more entries than were ever added. */
+function limitEntriesRead(entriesRead: bigint, stream: StreamValue | undefined): bigint {
+  const entriesAdded = stream?.head.entriesAdded ?? 0n;
+  return entriesRead < entriesAdded ? entriesRead : entriesAdded;
+}
+
 const create: SlotHandler = async (args, keyspace) => {
   const [key = noBytes, name = noBytes, idArg] = args;
   const { createsStream, entriesRead } = parseOptions('CREATE', args);
@@ -57,7 +64,9 @@ const create: SlotHandler = async (args, keyspace) => {
     throw new CommandError('BUSYGROUP Consumer Group name already exists');
   checkLimit('bytes in the name of a group or consumer', name.length);
   checkLimit('groups per stream', (known?.head.groupCount ?? 0) + 1);
-  await keyspace.getOrCreate(key, 'stream').createGroup(name, id, entriesRead);
+  await keyspace
+    .getOrCreate(key, 'stream')
+    .createGroup(name, id, limitEntriesRead(entriesRead, known));
   keyspace.notify('xgroup-create', key);
   return ok;
 };
@@ -69,7 +78,7 @@ const setId: SlotHandler = async (args, keyspace) => {
   const group = await requireGroup(stream, key, name);
   if (args.length > 5) throw subcommandSyntaxError('XGROUP', 'SETID');
   group.state.lastDeliveredId = isSymbol(idArg, '$') ? stream.head.lastId : parseIdOrExtreme(idArg);
-  group.state.entriesRead = entriesRead;
+  group.state.entriesRead = limitEntriesRead(entriesRead, stream);
   await group.save();
   keyspace.notify('xgroup-setid', key);
   return ok;
@@ -89,7 +98,7 @@ const createConsumer: SlotHandler = async (args, keyspace) => {
   const group = await requireGroup(requireStream(keyspace, key), key, groupName);
   if ((await group.findConsumer(name)) !== undefined) return integer(0);
   await checkConsumer(group, name);
-  await group.touchConsumer(name, keyspace.nowMs);
+  await markConsumerSeen(group, name, keyspace);
   keyspace.notify('xgroup-createconsumer', key);
   return integer(1);
 };

@@ -21,11 +21,13 @@ import {
   deliveredEntriesMax,
   entryReply,
   idReply,
+  markConsumerSeen,
   parseBound,
   parseId,
   requireStreamAndGroup,
   tryParseId,
 } from './support.js';
+import { hasFeature } from '../../../config/level.js';
 
 export const xack: SlotHandler = async ([key = noBytes, name = noBytes, ...ids], keyspace) => {
   const group = await keyspace.find(key, 'stream')?.findGroup(name);
@@ -175,6 +177,8 @@ export const xclaim: SlotHandler = async (args, keyspace) => {
     else if (pending === undefined ? options.isForced : getIdleMs(pending, nowMs) >= idleMsMin)
       await claim.take(id, pending?.deliveryCount ?? 1n);
   }
+  if (hasFeature(keyspace.clusterLevel, 'redis74'))
+    await markConsumerSeen(group, consumerName, keyspace);
   if (group.state.consumerCount > consumerCount) keyspace.notify('xgroup-createconsumer', key);
   return array(claim.replies);
 };
@@ -218,6 +222,8 @@ export const xautoclaim: SlotHandler = async (args, keyspace) => {
       deleted.push(idReply(id));
     } else if (getIdleMs(pending, nowMs) >= idleMsMin) await claim.take(id, pending.deliveryCount);
   }
+  if (hasFeature(keyspace.clusterLevel, 'redis74'))
+    await markConsumerSeen(group, consumerName, keyspace);
   if (group.state.consumerCount > consumerCount) keyspace.notify('xgroup-createconsumer', key);
   return array([idReply(cursor), array(claim.replies), array(deleted)]);
 };

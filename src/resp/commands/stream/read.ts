@@ -1,11 +1,15 @@
 /**
- * XREAD and XREADGROUP, which block if they have the option BLOCK. A read that finds nothing changes
- * nothing, so the leader can repeat it whenever one of its streams has new entries.
+ * XREAD and XREADGROUP, which block if they have the option BLOCK. A waiting read that finds nothing
+ * changes nothing, so the leader can repeat it whenever one of its streams has new entries.
  */
 import { noBytes } from '../../../bytes.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';
-import { measureEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
+import {
+  measureEntry,
+  StreamValue,
+  type EntryQuery,
+} from '../../../shard/values/stream/stream-value.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import {
   CommandError,
@@ -15,7 +19,7 @@ import {
 } from '../../command.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { decodeReply } from '../../protocol/reply-reader.js';
-import { array, bulk, error, nilArray, type Reply } from '../../protocol/reply.js';
+import { array, bulk, nilArray, type Reply } from '../../protocol/reply.js';
 import {
   checkConsumer,
   checkLimit,
@@ -24,11 +28,13 @@ import {
   entryReply,
   idReply,
   isSymbol,
+  markConsumerSeen,
   parseId,
   requireStreamAndGroup,
   toEntryReplies,
   tryParseId,
 } from './support.js';
+import { hasFeature } from '../../../config/level.js';
 
 interface ReadRequest {
   count: number;
@@ -70,7 +76,8 @@ function parseRequest(args: readonly Buffer[], hasGroup: boolean): ReadRequest {
     } else if (name === 'STREAMS' && following > 0) {
       if (following % 2 === 1)
         throw new CommandError(
-          "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+          `ERR Unbalanced '${hasGroup ? 'xreadgroup' : 'xread'}' list of streams: ` +
+            `for each stream key an ID or '${hasGroup ? '>' : '$'}' must be specified.`,
         );
       request.keys = args.slice(at + 1, -following / 2);
       request.ids = args.slice(-following / 2);
@@ -105,6 +112,12 @@ function toReply(entries: readonly (readonly [key: Reply, entries: Reply])[]): R
   return entries.length === 0 ? nilArray : { kind: 'map', entries, isNested: true };
 }
 
+/** Parses an id of XREAD. `+` selects the newest entry, and `$` none of the existing ones. */
+function parseEntryQuery(id: Buffer | undefined, count: number): EntryQuery | undefined {
+  if (isSymbol(id, '+')) return { reverse: true, count: 1 };
+  return isSymbol(id, '$') ? undefined : { first: parseId(id) + 1n, count };
+}
+
 async function readStreams(
   args: readonly Buffer[],
   work: WorkMeter,
@@ -117,14 +130,14 @@ async function readStreams(
       throw new CommandError(
         'ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.',
       );
-    return { key, stream, after: isSymbol(ids[at], '$') ? undefined : parseId(ids[at]) };
+    return { key, stream, query: parseEntryQuery(ids[at], count) };
   });
   const found: [Reply, Reply][] = [];
   let bytesMax = deliveredBytesMax;
-  for (const { key, stream, after } of sources) {
+  for (const { key, stream, query } of sources) {
     if (work.charge()) await work.pause();
-    if (stream === undefined || after === undefined || bytesMax <= 0) continue;
-    const entries = await stream.select({ first: after + 1n, count, bytesMax });
+    if (stream === undefined || query === undefined || bytesMax <= 0) continue;
+    const entries = await stream.select({ ...query, bytesMax });
     for (const entry of entries) bytesMax -= measureEntry(entry);
     if (entries.length > 0) found.push([bulk(key), array(await toEntryReplies(work, entries))]);
   }
@@ -147,6 +160,7 @@ interface GroupRead extends Pick<ReadRequest, 'count' | 'consumerName' | 'needsA
   readonly group: ConsumerGroup;
   readonly room: Room;
   readonly nowMs: number;
+  readonly clusterLevel: number;
 }
 
 /** Delivers entries that the group has not read yet. Returns undefined if there are none. */
@@ -158,7 +172,9 @@ async function deliverNew(read: GroupRead): Promise<readonly Reply[] | undefined
   if (entries.length === 0) return undefined;
   // Delete as much garbage as this read can create, so that garbage cannot accumulate.
   await stream.sweep(2 * entries.length);
-  await group.touchConsumer(consumerName, nowMs);
+  // As in Redis, a read with NOACK does not count as activity.
+  if (read.needsAck) await group.touchConsumer(consumerName, nowMs);
+  else await markConsumerSeen(group, consumerName, read);
   for (const entry of entries) {
     group.advanceTo(entry.id);
     room.entries--;
@@ -173,7 +189,7 @@ async function deliverNew(read: GroupRead): Promise<readonly Reply[] | undefined
 /** Delivers the consumer's pending entries again. A deleted entry has nil in place of its fields. */
 async function deliverPending(read: GroupRead, after: StreamId): Promise<readonly Reply[]> {
   const { stream, group, room, nowMs } = read;
-  const consumer = await group.touchConsumer(read.consumerName, nowMs);
+  const consumer = await markConsumerSeen(group, read.consumerName, read);
   // An empty list would tell the client that nothing is pending, so there is always room for one.
   const count = Math.min(read.count, room.bytes > 0 ? Math.max(1, room.entries) : 1);
   const replies: Reply[] = [];
@@ -192,50 +208,47 @@ async function deliverPending(read: GroupRead, after: StreamId): Promise<readonl
   return replies;
 }
 
-export const xreadgroup: SlotHandler = async (args, keyspace) => {
-  const request = parseRequest(args, true);
-  const { keys, ids, groupName = noBytes } = request;
-  const findSource = (key: Buffer): ReturnType<typeof requireStreamAndGroup> =>
-    requireStreamAndGroup(keyspace, key, groupName, ' in XREADGROUP with GROUP option');
-  for (const [at, key] of keys.entries()) {
-    const { group } = await findSource(key);
-    if (isSymbol(ids[at], '$'))
-      throw new CommandError(
-        'ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by ' +
-          'specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.',
-      );
-    if (!isSymbol(ids[at], '>')) parseId(ids[at]);
-    else if (request.needsAck)
-      checkLimit('pending entries per group', group.state.pendingCount + 1);
-    await checkConsumer(group, request.consumerName);
-  }
-  const found: [Reply, Reply][] = [];
-  const room = { entries: deliveredEntriesMax, bytes: deliveredBytesMax };
-  for (const [at, key] of keys.entries()) {
-    keyspace.useTimeOf?.(key, true);
-    // The group is looked up again, because the command may name a stream twice.
-    const read = { ...request, ...(await findSource(key)), room, nowMs: keyspace.nowMs };
-    const after = tryParseId(ids[at]);
-    const { consumerCount } = read.group.state;
-    const entries = await (after === undefined ? deliverNew(read) : deliverPending(read, after));
-    if (read.group.state.consumerCount > consumerCount)
-      keyspace.notify('xgroup-createconsumer', key);
-    if (entries !== undefined) found.push([bulk(key), array(entries)]);
-  }
-  return toReply(found);
-};
+/** `mayWait` is true in a job that blocks if it finds nothing, and whose changes would then be dropped. */
+const createGroupReader =
+  (mayWait: boolean): SlotHandler =>
+  async (args, keyspace) => {
+    const request = parseRequest(args, true);
+    const { keys, ids, groupName = noBytes } = request;
+    const findSource = (key: Buffer): ReturnType<typeof requireStreamAndGroup> =>
+      requireStreamAndGroup(keyspace, key, groupName, ' in XREADGROUP with GROUP option');
+    for (const [at, key] of keys.entries()) {
+      const { group } = await findSource(key);
+      const symbol = ['$', '+'].find((each) => isSymbol(ids[at], each));
+      if (symbol !== undefined)
+        throw new CommandError(
+          `ERR The ${symbol} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by ` +
+            `specifying a proper ID, or use the > ID to get new messages. The ${symbol} ID would just return an empty result set.`,
+        );
+      if (!isSymbol(ids[at], '>')) parseId(ids[at]);
+      else if (request.needsAck)
+        checkLimit('pending entries per group', group.state.pendingCount + 1);
+      await checkConsumer(group, request.consumerName);
+    }
+    const found: [Reply, Reply][] = [];
+    const room = { entries: deliveredEntriesMax, bytes: deliveredBytesMax };
+    for (const [at, key] of keys.entries()) {
+      keyspace.useTimeOf?.(key, true);
+      const { nowMs, clusterLevel } = keyspace;
+      // The group is looked up again, because the command may name a stream twice.
+      const read = { ...request, ...(await findSource(key)), room, nowMs, clusterLevel };
+      const after = tryParseId(ids[at]);
+      const { consumerCount } = read.group.state;
+      const entries = await (after === undefined ? deliverNew(read) : deliverPending(read, after));
+      if (entries === undefined && !mayWait && hasFeature(clusterLevel, 'redis74'))
+        await markConsumerSeen(read.group, read.consumerName, read);
+      if (read.group.state.consumerCount > consumerCount)
+        keyspace.notify('xgroup-createconsumer', key);
+      if (entries !== undefined) found.push([bulk(key), array(entries)]);
+    }
+    return toReply(found);
+  };
 
-/** Repeats a blocked XREADGROUP, which fails if one of its streams or groups is gone. */
-const resumeXreadgroup: SlotHandler = async (args, keyspace) => {
-  const { keys, groupName = noBytes } = parseRequest(args, true);
-  for (const key of keys) {
-    const value = keyspace.get(key);
-    if (!(value instanceof StreamValue)) return error('UNBLOCKED the stream key no longer exists');
-    if ((await value.findGroup(groupName)) === undefined)
-      return error('NOGROUP the consumer group this client was blocked on no longer exists');
-  }
-  return xreadgroup(args, keyspace);
-};
+export const xreadgroup = createGroupReader(false);
 
 /** Returns the id of the first entry in a reply of XREVRANGE, or 0 if it has none. */
 function readTopId(reply: Reply): Buffer {
@@ -247,7 +260,7 @@ function readTopId(reply: Reply): Buffer {
 const xrevrange = Buffer.from('XREVRANGE');
 const newestEntry = ['+', '-', 'COUNT', '1'].map((word) => Buffer.from(word));
 
-const streamBlocking: Omit<StreamBlockingSpec, 'resume'> = {
+const streamBlocking: Omit<StreamBlockingSpec, 'begin' | 'resume'> = {
   type: 'stream',
   findTimeoutMs: (argv) => tryParseRequest(argv)?.timeoutMs,
 
@@ -281,8 +294,13 @@ const streamBlocking: Omit<StreamBlockingSpec, 'resume'> = {
   },
 };
 
-export const xreadBlocking: StreamBlockingSpec = { ...streamBlocking, resume: resumeXread };
+export const xreadBlocking: StreamBlockingSpec = {
+  ...streamBlocking,
+  begin: xread,
+  resume: resumeXread,
+};
 export const xreadgroupBlocking: StreamBlockingSpec = {
   ...streamBlocking,
-  resume: resumeXreadgroup,
+  begin: createGroupReader(true),
+  resume: createGroupReader(true),
 };

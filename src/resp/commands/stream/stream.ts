@@ -5,6 +5,7 @@ import { createRangeHandler, xadd, xdel, xlen, xsetid, xtrim } from './entries.j
 import { xgroup } from './groups.js';
 import { xack, xautoclaim, xclaim, xpending } from './pending.js';
 import { findStreamKeys, xread, xreadBlocking, xreadgroup, xreadgroupBlocking } from './read.js';
+import { xackdel, xdelex } from './references.js';
 import { xinfo } from './xinfo.js';
 import { xrestore } from './xrestore.js';
 
@@ -20,6 +21,8 @@ export const streamCommands: readonly SlotCommand[] = [
   define.write('xadd', -5, xadd, { permission: 'write' }),
   define.write('xtrim', -4, xtrim, removal),
   define.write('xdel', -3, xdel, { ...removal, isBulk: true }),
+  define.write('xdelex', -5, xdelex, { ...removal, isBulk: true }),
+  define.write('xackdel', -6, xackdel, { ...removal, isBulk: true }),
   define.write('xsetid', -3, xsetid, { permission: 'write' }),
   define.write('xrestore', -4, xrestore, { permission: 'write' }),
   define.read('xlen', 2, xlen),

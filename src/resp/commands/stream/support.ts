@@ -14,6 +14,8 @@ import type { StreamEntry, StreamValue } from '../../../shard/values/stream/stre
 import { cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError } from '../../command.js';
 import { array, bulk, type Reply } from '../../protocol/reply.js';
+import { hasFeature } from '../../../config/level.js';
+import { neverActive, type Consumer } from '../../../shard/values/stream/stream-codec.js';
 
 /**
  * One XREADGROUP or XAUTOCLAIM hands out at most this many entries, so that its writes fit into one
@@ -41,6 +43,24 @@ export async function checkConsumer(group: ConsumerGroup, name: Buffer): Promise
   checkLimit('bytes in the name of a group or consumer', name.length);
   if ((await group.findConsumer(name)) === undefined)
     checkLimit('consumers per group', group.state.consumerCount + 1);
+}
+
+/** An idle consumer's time is stored at most this often, so that polling causes few commits. */
+const seenTimeStepMs = 1000;
+
+/**
+ * Records that a consumer was seen without getting new entries, and creates it if it is new. Below
+ * cluster level 6, its record has only one time, which older nodes can restore (rule D453).
+ */
+export async function markConsumerSeen(
+  group: ConsumerGroup,
+  name: Buffer,
+  { nowMs, clusterLevel }: Pick<TransactionKeyspace, 'nowMs' | 'clusterLevel'>,
+): Promise<Consumer> {
+  const known = await group.findConsumer(name);
+  if (known !== undefined && nowMs - known.seenMs < seenTimeStepMs) return known;
+  const activeMs = hasFeature(clusterLevel, 'redis74') ? (known?.activeMs ?? neverActive) : nowMs;
+  return group.touchConsumer(name, nowMs, activeMs);
 }
 
 /** Returns whether commands could have built a stream that came from RESTORE. */

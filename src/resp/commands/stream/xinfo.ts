@@ -6,7 +6,7 @@ import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotHandler } from '../../command.js';
 import { parseIntegerArg, toUpperCase } from '../../protocol/arguments.js';
-import { array, bulk, integer, nil, type Reply } from '../../protocol/reply.js';
+import { array, bulk, fieldsReply, integer, nil, type Reply } from '../../protocol/reply.js';
 import { buildContainer, type Container } from '../support/subcommands.js';
 import {
   entryReply,
@@ -15,19 +15,13 @@ import {
   subcommandSyntaxError,
   toEntryReplies,
 } from './support.js';
+import { neverActive } from '../../../shard/values/stream/stream-codec.js';
 
 type Fields = Readonly<Record<string, Reply>>;
 
 const defaultFullCount = 10;
 /** Quorate has no radix tree. It reports the size that one would have with this many entries per key. */
 const entriesPerRadixKey = 100;
-
-function toMap(fields: Fields): Reply {
-  return {
-    kind: 'map',
-    entries: Object.entries(fields).map(([name, value]) => [bulk(name), value]),
-  };
-}
 
 function requireStream(keyspace: TransactionKeyspace, key: Buffer): StreamValue {
   const stream = keyspace.find(key, 'stream');
@@ -69,9 +63,10 @@ async function describeGroupFully(
       array([idReply(each.id), integer(each.deliveredMs), integer(each.deliveryCount)]),
     );
     consumers.push(
-      toMap({
+      fieldsReply({
         name: bulk(consumer.name),
         'seen-time': integer(consumer.seenMs),
+        'active-time': integer(consumer.activeMs),
         'pel-count': integer(consumer.pendingCount),
         pending: array(owned),
       }),
@@ -82,7 +77,7 @@ async function describeGroupFully(
     ({ id, consumerName, deliveredMs, deliveryCount }) =>
       array([idReply(id), bulk(consumerName), integer(deliveredMs), integer(deliveryCount)]),
   );
-  return toMap({
+  return fieldsReply({
     name: bulk(group.name),
     ...describeProgress(group),
     'pel-count': integer(group.state.pendingCount),
@@ -98,7 +93,7 @@ const describeStream: SlotHandler = async ([key = noBytes, ...options], keyspace
       await stream.select({ count: 1 }),
       await stream.select({ count: 1, reverse: true }),
     ];
-    return toMap({
+    return fieldsReply({
       ...describeHead(stream),
       groups: integer(stream.head.groupCount),
       'first-entry': first === undefined ? nil : entryReply(first),
@@ -114,13 +109,13 @@ const describeStream: SlotHandler = async ([key = noBytes, ...options], keyspace
   const groups: Reply[] = [];
   for (const group of await stream.listGroups())
     groups.push(await describeGroupFully(group, count, keyspace.work));
-  return toMap({ ...describeHead(stream), entries: array(entries), groups: array(groups) });
+  return fieldsReply({ ...describeHead(stream), entries: array(entries), groups: array(groups) });
 };
 
 const describeGroups: SlotHandler = async ([key = noBytes], keyspace) =>
   array(
     await keyspace.work.map(await requireStream(keyspace, key).listGroups(), (group) =>
-      toMap({
+      fieldsReply({
         name: bulk(group.name),
         consumers: integer(group.state.consumerCount),
         pending: integer(group.state.pendingCount),
@@ -132,12 +127,15 @@ const describeGroups: SlotHandler = async ([key = noBytes], keyspace) =>
 const describeConsumers: SlotHandler = async ([key = noBytes, groupName = noBytes], keyspace) => {
   const group = await requireGroup(requireStream(keyspace, key), key, groupName);
   return array(
-    await keyspace.work.map(await group.listConsumers(), ({ name, pendingCount, seenMs }) =>
-      toMap({
-        name: bulk(name),
-        pending: integer(pendingCount),
-        idle: integer(Math.max(0, keyspace.nowMs - seenMs)),
-      }),
+    await keyspace.work.map(
+      await group.listConsumers(),
+      ({ name, pendingCount, seenMs, activeMs }) =>
+        fieldsReply({
+          name: bulk(name),
+          pending: integer(pendingCount),
+          idle: integer(Math.max(0, keyspace.nowMs - seenMs)),
+          inactive: integer(activeMs === neverActive ? -1 : Math.max(0, keyspace.nowMs - activeMs)),
+        }),
     ),
   );
 };

@@ -10,6 +10,8 @@ import { CommandError, type SlotHandler } from '../../command.js';
 import { parseCountArg, parseLongArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { ok } from '../../protocol/reply.js';
 import { checkConsumer, checkLimit, parseId, requireStreamAndGroup } from './support.js';
+import { hasFeature } from '../../../config/level.js';
+import { neverActive } from '../../../shard/values/stream/stream-codec.js';
 
 function parseCounter(arg: Buffer | undefined, min: bigint): bigint {
   const value = parseLongArg(arg);
@@ -62,13 +64,16 @@ const restoreGroup: SlotHandler = async (args, keyspace) => {
   return ok;
 };
 
-/** Handles `CONSUMER group name time-last-seen`. */
+/** Handles `CONSUMER group name time-last-seen [time-last-active]`. The last is -1 for never. */
 const restoreConsumer: SlotHandler = async (args, keyspace) => {
-  const [key = noBytes, groupName = noBytes, name = noBytes, timeArg] = args;
-  const seenMs = parseTime(timeArg, keyspace.nowMs);
+  const [key = noBytes, groupName = noBytes, name = noBytes, seen, active = seen] = args;
+  if (args.length < 4 || args.length > 5) throw new CommandError(syntaxError);
+  const { nowMs, clusterLevel } = keyspace;
+  const seenMs = parseTime(seen, nowMs);
+  const activeMs = String(active) === '-1' ? neverActive : parseTime(active, nowMs);
   const { group } = await requireStreamAndGroup(keyspace, key, groupName);
   await checkConsumer(group, name);
-  await group.touchConsumer(name, seenMs);
+  await group.touchConsumer(name, seenMs, hasFeature(clusterLevel, 'redis74') ? activeMs : seenMs);
   return ok;
 };
 
@@ -93,7 +98,7 @@ const pieces = new Map<string, readonly [execute: SlotHandler, length?: number]>
   ['ENTRY', [restoreEntry]],
   ['HEAD', [restoreHead, 3]],
   ['GROUP', [restoreGroup, 3]],
-  ['CONSUMER', [restoreConsumer, 3]],
+  ['CONSUMER', [restoreConsumer]],
   ['PENDING', [restorePending, 5]],
 ]);
 

@@ -19,15 +19,25 @@ import { readString, setKeepingExpiry, writeStringRange } from '../support/strin
 import { counterCommands } from './counters.js';
 import { lcsCommand } from './lcs.js';
 import { mapAwaitable, type Awaitable } from '../../../shard/values/awaitable.js';
+import {
+  conditionCommands,
+  meetsCondition,
+  requireConditionLevel,
+  valueConditions,
+} from './conditions.js';
 
 const define = createCommandBuilder('string');
 
 const expiryOptions: readonly string[] = ['EX', 'PX', 'EXAT', 'PXAT'] satisfies ExpiryFormat[];
 /** The options within each of these groups are mutually exclusive. */
 const exclusiveOptionGroups = [
-  ['NX', 'XX'],
+  ['NX', 'XX', ...valueConditions],
   ['KEEPTTL', 'PERSIST', ...expiryOptions],
 ];
+
+/** The options with which SET needs the old value. */
+const readingOptions = ['GET', ...valueConditions];
+const setOptions = ['NX', 'XX', 'KEEPTTL', ...readingOptions];
 
 const keyValuePairPositions = [1, -1, 2] as const;
 
@@ -36,7 +46,7 @@ const stringReply = (value: Buffer | undefined): Reply => (value === undefined ?
 /** Maps each given option to its argument, or to undefined if the option takes none. */
 type OptionArguments = ReadonlyMap<string, Buffer | undefined>;
 
-function parseOptions(args: readonly Buffer[], flags: readonly string[]): OptionArguments {
+export function parseOptions(args: readonly Buffer[], flags: readonly string[]): OptionArguments {
   const options = new Map<string, Buffer | undefined>();
   for (let index = 0; index < args.length; index++) {
     const name = toUpperCase(args[index]);
@@ -44,13 +54,15 @@ function parseOptions(args: readonly Buffer[], flags: readonly string[]): Option
     const others = exclusiveOptionGroups.find((group) => group.includes(name)) ?? [];
     const isExcluded = others.some((other) => other !== name && options.has(other));
     if (isExcluded || !(isTime || flags.includes(name))) throw new CommandError(syntaxError);
-    options.set(name, isTime ? args[++index] : undefined);
+    const hasArgument = isTime || valueConditions.includes(name);
+    if (hasArgument && index + 1 === args.length) throw new CommandError(syntaxError);
+    options.set(name, hasArgument ? args[++index] : undefined);
   }
   return options;
 }
 
 /** Returns the expiry time that the options specify, or undefined if they specify none. */
-function parseExpiryOption(
+export function parseExpiryOption(
   options: OptionArguments,
   command: string,
   { nowMs }: TransactionKeyspace,
@@ -65,20 +77,25 @@ function set(
   [key = noBytes, value = noBytes, ...args]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Awaitable<Reply> {
-  const options = parseOptions(args, ['NX', 'XX', 'GET', 'KEEPTTL']);
+  const options = parseOptions(args, setOptions);
   const expiresAtMs = parseExpiryOption(options, 'set', keyspace);
   const returnsOldValue = options.has('GET');
-  return mapAwaitable(returnsOldValue ? get([key], keyspace) : nil, (old) => {
-    const isConditionUnmet = options.has(keyspace.get(key) === undefined ? 'XX' : 'NX');
-    if (isConditionUnmet) return old;
-    if (options.has('KEEPTTL')) setKeepingExpiry(keyspace, key, value, 'set');
-    else setWithExpiry(keyspace, key, value, expiresAtMs);
-    return returnsOldValue ? old : ok;
-  });
+  const writeIf = (isConditionMet: boolean): Awaitable<Reply> =>
+    mapAwaitable(returnsOldValue ? get([key], keyspace) : nil, (old) => {
+      if (!isConditionMet) return old;
+      if (options.has('KEEPTTL')) setKeepingExpiry(keyspace, key, value, 'set');
+      else setWithExpiry(keyspace, key, value, expiresAtMs);
+      return returnsOldValue ? old : ok;
+    });
+  const condition = valueConditions.find((name) => options.has(name));
+  if (condition === undefined)
+    return writeIf(!options.has(keyspace.get(key) === undefined ? 'XX' : 'NX'));
+  requireConditionLevel(condition, keyspace.clusterLevel);
+  return meetsCondition(keyspace, key, condition, options.get(condition)).then(writeIf);
 }
 
 /** Stores a string with an expiry time. An expiry time in the past deletes the key. */
-function setWithExpiry(
+export function setWithExpiry(
   keyspace: TransactionKeyspace,
   key: Buffer,
   value: Buffer,
@@ -284,7 +301,8 @@ export const stringCommands: readonly SlotCommand[] = [
   define.write('set', -3, set, {
     permission: 'write',
     revealingOptionsIndex: 3,
-    ignoresValues: (argv) => !argv.slice(3).some((option) => toUpperCase(option) === 'GET'),
+    ignoresValues: (argv) =>
+      !argv.slice(3).some((option) => readingOptions.includes(toUpperCase(option))),
     toWriteOperations: toSetOperations,
   }),
   defineSetex('setex', 'EX'),
@@ -309,5 +327,6 @@ export const stringCommands: readonly SlotCommand[] = [
   define.write('append', 3, append),
   define.write('setrange', 4, setrange),
   lcsCommand,
+  ...conditionCommands,
   ...counterCommands,
 ];

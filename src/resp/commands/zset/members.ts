@@ -22,6 +22,7 @@ import {
   syntaxError,
   parseTimeoutArg,
   toUpperCase,
+  arityError,
 } from '../../protocol/arguments.js';
 import {
   array,
@@ -131,16 +132,18 @@ const zmscore: SlotHandler = async ([key = noBytes, ...members], keyspace) => {
 const zcard: SlotHandler = ([key = noBytes], keyspace) =>
   integer(keyspace.find(key, 'zset')?.size ?? 0);
 
-const zrank: SlotHandler = async ([key = noBytes, member = noBytes], keyspace) => {
-  const rank = await keyspace.find(key, 'zset')?.rank(member);
-  return rank === undefined ? nil : integer(rank);
-};
-
-const zrevrank: SlotHandler = async ([key = noBytes, member = noBytes], keyspace) => {
-  const set = keyspace.find(key, 'zset');
-  const rank = await set?.rank(member);
-  return set === undefined || rank === undefined ? nil : integer(set.size - 1 - rank);
-};
+const createRankHandler =
+  (name: 'zrank' | 'zrevrank'): SlotHandler =>
+  async ([key = noBytes, member = noBytes, option, extra], keyspace) => {
+    if (extra !== undefined) throw arityError(name);
+    const withScore = option !== undefined;
+    if (withScore && toUpperCase(option) !== 'WITHSCORE') throw new CommandError(syntaxError);
+    const set = keyspace.find(key, 'zset');
+    const rank = await set?.rank(member);
+    if (set === undefined || rank === undefined) return withScore ? nilArray : nil;
+    const reply = integer(name === 'zrank' ? rank : set.size - 1 - rank);
+    return withScore ? array([reply, await zscore([key, member], keyspace)]) : reply;
+  };
 
 type SortedSetEnd = 'MIN' | 'MAX';
 
@@ -276,8 +279,8 @@ export const memberCommands: readonly SlotCommand[] = [
   define.read('zscore', 3, zscore),
   define.read('zmscore', -3, zmscore, { isBulk: true }),
   define.read('zcard', 2, zcard),
-  define.read('zrank', 3, zrank),
-  define.read('zrevrank', 3, zrevrank),
+  define.read('zrank', -3, createRankHandler('zrank')),
+  define.read('zrevrank', -3, createRankHandler('zrevrank')),
   define.read('zrandmember', -2, zrandmember),
   define.read('zscan', -3, zscan),
   define.write('zpopmin', -2, createPopHandler('MIN'), { needsDiskSpace: false }),

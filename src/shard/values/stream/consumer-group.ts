@@ -70,7 +70,8 @@ export class ConsumerGroup {
   get lag(): bigint | undefined {
     const { head } = this.stream;
     const { entriesRead, lastDeliveredId } = this.state;
-    if (head.entriesAdded === 0n) return 0n;
+    if (head.entriesAdded === 0n || head.length === 0) return 0n;
+    if (lastDeliveredId < head.firstId && !hasGapsFrom(head, 0n)) return BigInt(head.length);
     const isExact = entriesRead !== unknownCount && !hasGapsFrom(head, lastDeliveredId);
     const read = isExact ? entriesRead : countAddedThrough(head, lastDeliveredId);
     return read === unknownCount ? undefined : BigInt.asIntN(64, head.entriesAdded - read);
@@ -79,7 +80,11 @@ export class ConsumerGroup {
   /** Moves the group past the next entry. The caller must `save` afterwards. */
   advanceTo(id: StreamId): void {
     const { state, stream } = this;
-    const isExact = state.entriesRead !== unknownCount && !hasGapsFrom(stream.head, id);
+    // The count stays exact only if no entry after the last delivered one was trimmed or deleted.
+    const isExact =
+      state.entriesRead !== unknownCount &&
+      state.lastDeliveredId >= stream.head.firstId &&
+      !hasGapsFrom(stream.head, state.lastDeliveredId);
     state.entriesRead = isExact ? state.entriesRead + 1n : countAddedThrough(stream.head, id);
     state.lastDeliveredId = id;
   }
@@ -102,17 +107,18 @@ export class ConsumerGroup {
     return consumers;
   }
 
-  /** Records that a consumer was seen, and creates it if it is new. */
-  async touchConsumer(name: Buffer, seenMs: number): Promise<Consumer> {
+  /** Records when a consumer was last seen and last active, and creates it if it is new. */
+  async touchConsumer(name: Buffer, seenMs: number, activeMs = seenMs): Promise<Consumer> {
     let consumer = await this.findConsumer(name);
     if (consumer === undefined) {
       const number = this.stream.head.lastNumber + 1;
       this.stream.update({ lastNumber: number });
-      consumer = { name, number, seenMs, pendingCount: 0, firstPendingId: 0n };
+      consumer = { name, number, seenMs, activeMs, pendingCount: 0, firstPendingId: 0n };
       this.state.consumerCount++;
       await this.save();
     }
     consumer.seenMs = seenMs;
+    consumer.activeMs = activeMs;
     await this.saveConsumer(consumer);
     return consumer;
   }

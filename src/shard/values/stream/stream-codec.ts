@@ -9,7 +9,8 @@
  *   1, generation, id                  the entry's fields and values (packed.ts)
  *   2, group name                      number, last delivered id, entries read, consumers,
  *                                      pending count, first pending id
- *   3, group, 1, consumer name         number, time last seen, pending count, first pending id
+ *   3, group, 1, consumer name         number, time last seen, pending count, first pending id,
+ *                                      and from level 6 the time last active (8 bytes), if it differs
  *   3, group, 2, id                    consumer, delivery time, delivery count, consumer name
  *   3, group, 3, consumer, id          empty; the index of a consumer's pending entries
  *
@@ -63,8 +64,13 @@ export interface GroupState extends PendingSummary {
 export interface Consumer extends PendingSummary {
   readonly name: Buffer;
   readonly number: number;
+  /** When the consumer last tried to read or claim entries. */
   seenMs: number;
+  /** When the consumer last got new entries, or `neverActive`. */
+  activeMs: number;
 }
+
+export const neverActive = -1;
 
 /** An entry that was delivered to a consumer and is not yet acknowledged. */
 export interface PendingEntry {
@@ -251,19 +257,18 @@ export function decodeGroup(content: Buffer): GroupState {
   };
 }
 
-export function encodeConsumer({ number, seenMs, pendingCount, firstPendingId }: Consumer): Buffer {
-  return join(number, seenMs, pendingCount, encodeId(firstPendingId));
+export function encodeConsumer(consumer: Consumer): Buffer {
+  const { number, seenMs, activeMs, pendingCount, firstPendingId } = consumer;
+  const activeTime = activeMs === seenMs ? [] : [encodeCounter(BigInt(activeMs))];
+  return join(number, seenMs, pendingCount, encodeId(firstPendingId), ...activeTime);
 }
 
 export function decodeConsumer(name: Buffer, content: Buffer): Consumer {
   const fields = new FieldReader(content);
-  return {
-    name,
-    number: fields.number(),
-    seenMs: fields.number(),
-    pendingCount: fields.number(),
-    firstPendingId: fields.id(),
-  };
+  const [number, seenMs, pendingCount] = [fields.number(), fields.number(), fields.number()];
+  const firstPendingId = fields.id();
+  const activeMs = fields.rest().length === 0 ? seenMs : Number(fields.counter());
+  return { name, number, seenMs, activeMs, pendingCount, firstPendingId };
 }
 
 export function encodePending(pending: PendingEntry): Buffer {

@@ -293,15 +293,16 @@ export class StreamValue implements CollectionValue {
   }
 
   /** Returns the id of the nth entry of a range, counted from 1, or from the end if negative. */
-  private async findNthId(
-    nth: number,
-    first = 0n,
-    last = streamIdMax,
-  ): Promise<StreamId | undefined> {
+  async findNthId(nth: number, first = 0n, last = streamIdMax): Promise<StreamId | undefined> {
     let left = Math.abs(nth);
     for await (const { id } of this.scanEntries(first, last, { reverse: nth < 0, expected: left }))
       if (--left === 0) return decodeId(id);
     return undefined;
+  }
+
+  /** Yields the ids of the entries through `last`. The caller may delete those that it has received. */
+  async *scanIds(last: StreamId): AsyncGenerator<StreamId, void> {
+    for await (const { id } of this.scanEntries(0n, last)) yield decodeId(id);
   }
 
   /** Scans only between the stream's first and last id, to skip garbage and the engine's tombstones. */
@@ -457,7 +458,7 @@ export class StreamValue implements CollectionValue {
       const { lastDeliveredId, entriesRead } = group.state;
       const target = await copy.createGroup(group.name, lastDeliveredId, entriesRead);
       for (const consumer of await group.listConsumers()) {
-        await target.touchConsumer(consumer.name, consumer.seenMs);
+        await target.touchConsumer(consumer.name, consumer.seenMs, consumer.activeMs);
         for await (const pending of group.scanPending({ consumer })) await target.assign(pending);
       }
     }

@@ -23,7 +23,11 @@ interface Counter {
 }
 
 const counters: readonly Counter[] = [
-  { name: 'red', add: ['INCR key'], read: 'GETRANGE key 0 -1' },
+  {
+    name: 'red',
+    add: ['DELIFEQ key x', 'DELEX key IFEQ x', 'MSETEX 1 key 0 NX', 'INCR key'],
+    read: 'GETRANGE key 0 -1',
+  },
   { name: 'hash', add: ['HSET key element 1', 'HLEN key'], read: 'HLEN key' },
   {
     // Each write leaves a short-lived field, whose expiry races with later writes and reads.
@@ -43,7 +47,12 @@ const counters: readonly Counter[] = [
   { name: 'zset', add: ['ZADD key 1 element', 'ZCOUNT key 0 1'], read: 'ZCARD key' },
   {
     name: 'stream',
-    add: ['XADD key * field element', 'XLEN key'],
+    add: [
+      'XADD key ACKED MINID 1 * field element',
+      'XDELEX key IDS 1 0-1',
+      'XACKDEL key g IDS 1 0-1',
+      'XLEN key',
+    ],
     read: 'XLEN key',
   },
 ];

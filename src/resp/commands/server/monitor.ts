@@ -1,0 +1,22 @@
+/** MONITOR, which streams the commands of this node's other clients to the connection. */
+import type { NodeCommand, NodeHandler } from '../../command.js';
+import { monitorsMax } from '../../connection/monitors.js';
+import { error, ok } from '../../protocol/reply.js';
+import { createCommandBuilder } from '../support/command-builder.js';
+
+const define = createCommandBuilder('server');
+
+const monitor: NodeHandler = (_, { client, clients }) => {
+  // A connection that has closed meanwhile is not found, and must not be added.
+  const connection = clients.find(client.id);
+  if (connection === undefined || clients.monitors.add(connection)) return ok;
+  return error(
+    `ERR this node is at its limit of ${monitorsMax} monitors: close one with CLIENT KILL`,
+  );
+};
+
+export const monitorCommand: NodeCommand = define.node('monitor', 1, monitor, {
+  flags: [],
+  permission: 'monitor',
+  forbiddenInScripts: true,
+});

@@ -1,0 +1,61 @@
+/**
+ * Compare-and-set and compare-and-delete on strings: the conditions of SET, and the commands DELEX
+ * of Redis 8 and DELIFEQ of Valkey 9. For example, `DELEX lock IFEQ mine` releases only one's own lock.
+ */
+import { noBytes } from '../../../bytes.js';
+import { checkClusterLevel, features } from '../../../config/level.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { arityError, toUpperCase } from '../../protocol/arguments.js';
+import { integer } from '../../protocol/reply.js';
+import { createCommandBuilder } from '../support/command-builder.js';
+import { deleteKey } from '../support/key-changes.js';
+import { loadString } from '../support/strings.js';
+
+const define = createCommandBuilder('string');
+
+/** The options that compare a key's value with their argument. */
+export const valueConditions: readonly string[] = ['IFEQ', 'IFNE'];
+
+/** An absent key equals nothing. Rejects with WrongTypeError if the key holds no string. */
+export async function meetsCondition(
+  keyspace: TransactionKeyspace,
+  key: Buffer,
+  condition: string,
+  operand = noBytes,
+): Promise<boolean> {
+  const value = keyspace.find(key, 'string');
+  const isEqual = value?.byteLength === operand.length && (await loadString(value)).equals(operand);
+  return isEqual === condition.endsWith('EQ');
+}
+
+/**
+ * Throws CommandError until all nodes know the conditions of SET. An older node would forward one
+ * without requiring read permission, which would let a writer guess values (rule D451).
+ */
+export function requireConditionLevel(condition: string, clusterLevel: number): void {
+  const needs = features.valueConditions.level;
+  const refusal = checkClusterLevel(`SET ${condition}`, { has: clusterLevel, needs });
+  if (refusal !== undefined) throw new CommandError(`ERR ${refusal.message}`);
+}
+
+const delex: SlotHandler = async ([key = noBytes, ...args], keyspace) => {
+  if (args.length !== 0 && args.length !== 2) throw arityError('delex');
+  const [type, condition] = [keyspace.getType(key), toUpperCase(args[0])];
+  if (type !== undefined && args.length > 0) {
+    if (type !== 'string')
+      throw new CommandError('ERR Key should be of string type if conditions are specified');
+    if (!valueConditions.includes(condition))
+      throw new CommandError('ERR Invalid condition. Use IFEQ or IFNE');
+    if (!(await meetsCondition(keyspace, key, condition, args[1]))) return integer(0);
+  }
+  return integer(Number(deleteKey(keyspace, key)));
+};
+
+const delifeq: SlotHandler = async ([key = noBytes, value], keyspace) =>
+  integer(Number((await meetsCondition(keyspace, key, 'IFEQ', value)) && deleteKey(keyspace, key)));
+
+export const conditionCommands: readonly SlotCommand[] = [
+  define.write('delex', -2, delex, { needsDiskSpace: false }),
+  define.write('delifeq', 3, delifeq, { needsDiskSpace: false }),
+];

@@ -1,0 +1,53 @@
+/** MSETEX, which sets several strings with one expiry time, as in `MSETEX 2 a 1 b 2 NX EX 60`. */
+import { noBytes } from '../../../bytes.js';
+import {
+  CommandError,
+  noKeys,
+  type Argv,
+  type SlotCommand,
+  type SlotHandler,
+} from '../../command.js';
+import { parseCountArg, parseLong, syntaxError } from '../../protocol/arguments.js';
+import { integer } from '../../protocol/reply.js';
+import { createCommandBuilder } from '../support/command-builder.js';
+import { setKeepingExpiry } from '../support/strings.js';
+import { parseExpiryOption, parseOptions, setWithExpiry } from './string.js';
+
+const define = createCommandBuilder('string');
+
+/** Options may be repeated, and this limit keeps their parser from holding the event loop. */
+const optionArgumentsMax = 100;
+
+/** If the count is invalid, the first key stands for all, and its leader replies with the error. */
+function findKeys(argv: Argv): readonly Buffer[] {
+  const count = Math.max(1, Number(parseLong(argv[1]?.toString('latin1') ?? '') ?? 1));
+  return argv.slice(2, 2 + 2 * count).filter((_, at) => at % 2 === 0);
+}
+
+const msetex: SlotHandler = async (args, keyspace) => {
+  const pairsEnd = 1 + 2 * parseCountArg(args[0], 1, 'ERR invalid numkeys value');
+  if (pairsEnd > args.length) throw new CommandError('ERR wrong number of key-value pairs');
+  if (args.length - pairsEnd > optionArgumentsMax) throw new CommandError(syntaxError);
+  const options = parseOptions(args.slice(pairsEnd), ['NX', 'XX', 'KEEPTTL']);
+  const expiresAtMs = parseExpiryOption(options, 'msetex', keyspace);
+  const { work } = keyspace;
+  for (let at = 1; at < pairsEnd; at += 2) {
+    if (work.charge()) await work.pause();
+    const isAbsent = keyspace.get(args[at] ?? noBytes) === undefined;
+    if (options.has(isAbsent ? 'XX' : 'NX')) return integer(0);
+  }
+  for (let at = 1; at < pairsEnd; at += 2) {
+    if (work.charge()) await work.pause();
+    const [key, value] = [args[at] ?? noBytes, args[at + 1] ?? noBytes];
+    if (options.has('KEEPTTL')) setKeepingExpiry(keyspace, key, value, 'set');
+    else setWithExpiry(keyspace, key, value, expiresAtMs);
+  }
+  return integer(1);
+};
+
+export const msetexCommand: SlotCommand = define.write('msetex', -4, msetex, {
+  keys: noKeys,
+  findKeys,
+  ignoresValues: true,
+  isBulk: true,
+});

@@ -1,0 +1,103 @@
+import { expect } from 'chai';
+import { rightsOf, TestControl } from '../../auth/sample-permissions.js';
+import { logIn } from '../support/admin-port.js';
+import { ShardRedis } from '../support/shard-redis.js';
+
+describe('a Redis port', () => {
+  let redis: ShardRedis;
+  afterEach(() => redis.close());
+
+  /** Returns the replies to the commands at cluster level 5, and then at level 6. */
+  async function askAroundUpgrade(...commands: readonly string[]): Promise<readonly string[]> {
+    let level = 5;
+    redis = await ShardRedis.open({ clusterLevel: () => level });
+    const client = redis.client();
+    const before = await client.askAll(commands);
+    level = 6;
+    return [before, await client.askAll(commands)].map(String);
+  }
+
+  it('reports version 7.4 only from cluster level 6 (D452)', async () => {
+    const script = 'EVAL return{redis.REDIS_VERSION,redis.REDIS_VERSION_NUM} 0';
+    const replies = await askAroundUpgrade('INFO server', 'HELLO', script);
+    expect(replies.map((text) => text.match(/7\.\d\.\d+|\d+$/g))).to.deep.equal([
+      ['7.0.15', '7.0.15', '7.0.15', String(0x07_00_0f)],
+      ['7.4.0', '7.4.0', '7.4.0', String(0x07_04_00)],
+    ]);
+  });
+
+  it('accepts SET IFEQ only from cluster level 6 (D451)', async () => {
+    const [before, after] = await askAroundUpgrade('SET k a', 'SET k b IFEQ a', 'GET k');
+    expect(before).to.match(/^OK,-ERR SET IFEQ needs cluster level 6.*,a$/);
+    expect(after).to.equal('OK,OK,b');
+  });
+
+  it("stores a consumer's active time only from cluster level 6 (D453)", async () => {
+    const replies = await askAroundUpgrade(
+      'DEL s',
+      'XGROUP CREATE s g 0 MKSTREAM',
+      'XGROUP CREATECONSUMER s g ann',
+      'XINFO CONSUMERS s g',
+    );
+    expect(replies.map((text) => text.split('inactive,')[1])).to.deep.equal(['0', '-1']);
+  });
+
+  it('gives scripts os.clock, but nothing else of that library, and ignores their BLOCK', async () => {
+    redis = await ShardRedis.open();
+    const read = "redis.call('xread','block',0,'streams','s','$')";
+    const reply = await redis.client().ask(`EVAL return{os.clock()>0,type(os.exit),${read}} 1 s`);
+    expect(reply).to.deep.equal([1, 'nil', null]);
+  });
+
+  it('reports that all data is saved', async () => {
+    redis = await ShardRedis.open({ wallMs: () => 5500 });
+    const commands = ['BGSAVE SCHEDULE', 'BGSAVE x', 'LASTSAVE', 'WAITAOF 1 0 0', 'WAITAOF 2 0 0'];
+    const [saved, ...others] = await redis.client().askAll(commands);
+    expect(saved).to.match(/^Background saving started and had nothing to do/);
+    expect(others).to.deep.equal([
+      '-ERR syntax error',
+      5,
+      [1, 0],
+      '-ERR value is out of range, value must between 0 and 1',
+    ]);
+  });
+
+  it('closes only the older connections for CLIENT KILL MAXAGE', async () => {
+    redis = await ShardRedis.open();
+    await redis.client().ask('PING');
+    await redis.served.pass(2000);
+    const commands = [
+      'CLIENT KILL MAXAGE 3',
+      'CLIENT KILL MAXAGE 2 SKIPME no',
+      'CLIENT NO-TOUCH on',
+      'CLIENT LIST',
+    ];
+    expect(String(await redis.client().askAll(commands))).to.match(/^0,1,OK,id=2 .* flags=T .*\n$/);
+  });
+
+  it('has only the default user while access control is off', async () => {
+    redis = await ShardRedis.open();
+    expect(await redis.client().ask('ACL LIST')).to.deep.equal([
+      'user default on nopass ~* &* +@all',
+    ]);
+  });
+
+  it('describes the users only to an operator', async () => {
+    const rights = rightsOf({
+      shop: { read: ['a', 'b *'], write: ['a', 'c'] },
+      operator: { operate: true },
+    });
+    redis = await ShardRedis.open({ accessControl: new TestControl({ rights }) });
+    const commands = ['ACL USERS', 'ACL LIST', 'ACL GETUSER operator', 'ACL GETUSER nobody'];
+    for (const reply of await (await logIn(redis, 'shop')).askAll(commands))
+      expect(reply).to.match(/^-NOPERM/);
+    const operator = await logIn(redis, 'operator');
+    expect((await operator.askAll(commands)).map(String)).to.deep.equal([
+      'operator,shop',
+      String.raw`user operator on +@all,user shop on ~a* %R~b\x20\** %W~c* &a* &b\x20\** &c* +@all -@admin`,
+      'flags,on,passwords,,commands,+@all,keys,,channels,,selectors,',
+      'null',
+    ]);
+    expect(await operator.ask('ACL SETUSER shop off')).to.match(/^-ERR .*quorate auth/);
+  });
+});
