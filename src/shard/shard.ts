@@ -369,7 +369,8 @@ export class Shard {
   async executeReadOnly<T>(job: Job<T>, call?: JobCall): Promise<T> {
     if (!this.machine.isInitialized) throw notBootstrappedError();
     this.recordJobLoad(job);
-    return this.readOnlyExecutor.execute(job, call);
+    const read = (): Promise<T> => this.readOnlyExecutor.execute(job, call);
+    return this.leading ? this.expirySweep.fieldSweep.retryAfterExpiry(read) : read();
   }
 
   /**

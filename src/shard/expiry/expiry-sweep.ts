@@ -125,7 +125,7 @@ export class ExpirySweep {
   /** The reason why the last proposal was rejected, kept to avoid logging it repeatedly. */
   private lastRejection = '';
   private readonly garbageCollector: GarbageCollector;
-  private readonly fieldSweep: FieldSweep;
+  readonly fieldSweep: FieldSweep;
   /** The slots whose expired records wait until a round has ended. */
   private readonly waitingSlots = new Set<Slot>();
   private closed = false;

@@ -11,7 +11,7 @@ import { KvError, messageOf } from '../../errors.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
 import type { CommitPosition, Job } from '../executor/job.js';
-import { expireDueFields, findHash } from '../values/field-expiry/expire-fields.js';
+import { expireDueFields, FieldsDueError, findHash } from '../values/field-expiry/expire-fields.js';
 import type { KeyspaceEvent } from '../values/keyspace-events.js';
 import { rewriteSparseCollections } from '../values/sparse-collections.js';
 
@@ -19,6 +19,8 @@ import { rewriteSparseCollections } from '../values/sparse-collections.js';
 const [jobsMax, jobsPerSlotMax] = [512, 64];
 /** The jobs of a slot share these limits, because a client's write may have to wait for all of them. */
 const [purgedFieldsMax, purgedBytesMax] = [500, 512 * KiB];
+/** A read of a larger hash may take long, so it should not run as a write, which holds up its slot. */
+const smallHashFieldsMax = 1000;
 
 export type SweepEventListener = (
   event: KeyspaceEvent,
@@ -68,6 +70,20 @@ export class FieldSweep {
     return jobs.started < jobsPerSlotMax;
   }
 
+  /**
+   * Runs a read on the leader. If it finds due fields in a large hash, a short job expires them, and the
+   * read runs once more. Any other FieldsDueError reaches the caller, which restarts the read as a write.
+   */
+  retryAfterExpiry<T>(read: () => Promise<T>): Promise<T> {
+    return read().catch(async (cause: unknown) => {
+      if (!(cause instanceof FieldsDueError) || cause.fieldCount <= smallHashFieldsMax) throw cause;
+      await this.options.submitJob(this.createJob(cause.storedKey)).catch((failure: unknown) => {
+        this.logFailure(failure);
+      });
+      return read();
+    });
+  }
+
   private async runJob(slot: Slot, key: Uint8Array, jobs: SlotJobs): Promise<void> {
     this.jobCount++;
     try {
@@ -83,8 +99,8 @@ export class FieldSweep {
     if (jobs.hasBacklog) this.onBacklog();
   }
 
-  /** Creates a job whose result tells whether expired fields remain. */
-  private createJob(key: Uint8Array, jobs: SlotJobs): Job<boolean> {
+  /** Creates a job whose result tells whether expired fields remain. It purges only as one of `jobs`. */
+  private createJob(key: Uint8Array, jobs?: SlotJobs): Job<boolean> {
     let events: KeyspaceEvent[] = [];
     return {
       keys: [key],
@@ -93,9 +109,11 @@ export class FieldSweep {
         keyspace.onEvent = (event) => events.push(event);
         await expireDueFields(keyspace, [key]);
         const hash = findHash(keyspace, key);
-        const share = 1 / jobs.started;
-        await hash?.purge({ fields: purgedFieldsMax * share, bytes: purgedBytesMax * share });
-        await rewriteSparseCollections(keyspace);
+        if (jobs !== undefined) {
+          const share = 1 / jobs.started;
+          await hash?.purge({ fields: purgedFieldsMax * share, bytes: purgedBytesMax * share });
+          await rewriteSparseCollections(keyspace);
+        }
         return hash !== undefined && hash.expiredCount > 0;
       },
       onCommitted: (position) => {

@@ -102,6 +102,9 @@ describe('the expiry of hash fields', () => {
       'HINCRBY h c2 5': 5,
       'HTTL h FIELDS 2 c2 c3': [-1, -2],
     });
+    expect(sweepEvents, 'the events of the job that ran before the first read').to.deep.equal([
+      'hexpired',
+    ]);
     expect(await countUnpurged()).to.be.above(1000);
     await sweepAll();
     expect(await countUnpurged()).to.equal(0);

@@ -12,11 +12,17 @@ const commandPurgeLimits = { fields: 16, bytes: 4 * KiB };
 
 /** Stops a read-only job that has found due fields, so that `JobRouter` restarts it as a write (D440). */
 export class FieldsDueError extends KvError {
-  constructor() {
+  readonly storedKey: Uint8Array;
+  /** The number of the hash's stored fields. */
+  readonly fieldCount: number;
+
+  constructor(storedKey: Uint8Array, fieldCount: number) {
     super('the expiry of hash fields must be logged before the hash is read', {
       code: 'KV_INTERNAL',
       outcome: 'notApplied',
     });
+    this.storedKey = storedKey;
+    this.fieldCount = fieldCount;
   }
 }
 
@@ -32,7 +38,8 @@ export async function expireDueFields(
     if (keyspace.work.charge(cheapStepUnits)) await keyspace.work.pause();
     const hash = findHash(keyspace, key);
     if (hash?.hasDueFields !== true) continue;
-    if (keyspace.isReadOnly) throw new FieldsDueError();
+    if (keyspace.isReadOnly)
+      throw new FieldsDueError(keyspace.toStoredKey(key), hash.size + hash.expiredCount);
     await hash.expireDueFields();
     const hasSmallFields = hash.visibleBytes <= hash.size * commandPurgeLimits.bytes;
     if (hasSmallFields) await hash.purge(commandPurgeLimits);
