@@ -15,16 +15,46 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'kindRange(prefix, slotInstance, KeyKind.score).end',
     checks: [largeCollectionTests],
   },
-{
-name:'rank-of-newer-state',breaks:'A job gets a rank that includes later writes (D420)',file:'src/shard/values/ranks/landmark-table.ts',find:'sum += entry.delta',replace:'sum += 0',checks:[tests('shard/values/rank-cache','D420')]},
-{
-name:'rank-of-unpublished-batch',breaks:'The rank cache undoes a write that the snapshot has (D420)',file:'src/shard/values/ranks/rank-cache.ts',find:'Math.max(publishedChange, set.revision)',replace:'publishedChange',checks:[tests('shard/values/rank-cache','D420')]},
-{
-name:'ranks-survive-snapshot',breaks:'The rank cache keeps its counts when a snapshot is installed (D421)',file:'src/shard/apply/shard-machine.ts',find:'this.ranks.clear();',replace:'',checks:[tests('shard/values/rank-cache','D421')]},
-{
-name:'ranks-from-locked-key',breaks:'A half-written sorted set leaves wrong counts in the rank cache (D422)',file:'src/shard/executor/key-snapshot.ts',find:'openLandmarks = isLocked',replace:'openLandmarks = isLocked && slot < 0',checks:[tests('shard/values/rank-cache','D422')]},
-{
-name:'paged-reply-uncharged',breaks:'A long reply grows beyond the read limit (D423)',file:'src/resp/commands/support/paged-reply.ts',find:'body.byteLength - byteLength',replace:'0 * byteLength',checks:[tests('resp/commands/paged-replies','D423')]},
+  {
+    name: 'rank-of-newer-state',
+    breaks: 'A job gets a rank that includes later writes (D420)',
+    file: 'src/shard/values/ranks/landmark-table.ts',
+    find: 'rank - later.measureShift(id)',
+    replace: 'rank',
+    checks: [tests('shard/values/rank-cache', 'D420')],
+  },
+  {
+    name: 'rank-of-unpublished-batch',
+    breaks: 'The rank cache undoes a write that the snapshot has (D420)',
+    file: 'src/shard/values/ranks/rank-cache.ts',
+    find: 'Math.max(publishedChange, set.revision)',
+    replace: 'publishedChange',
+    checks: [tests('shard/values/rank-cache', 'D420')],
+  },
+  {
+    name: 'ranks-survive-snapshot',
+    breaks: 'The rank cache keeps its counts when a snapshot is installed (D421)',
+    file: 'src/shard/apply/shard-machine.ts',
+    find: 'this.ranks.clear();',
+    replace: '',
+    checks: [tests('shard/values/rank-cache', 'D421')],
+  },
+  {
+    name: 'ranks-from-locked-key',
+    breaks: 'A half-written sorted set leaves wrong counts in the rank cache (D422)',
+    file: 'src/shard/executor/key-snapshot.ts',
+    find: 'openLandmarks = isLocked',
+    replace: 'openLandmarks = isLocked && slot < 0',
+    checks: [tests('shard/values/rank-cache', 'D422')],
+  },
+  {
+    name: 'paged-reply-uncharged',
+    breaks: 'A long reply grows beyond the read limit (D423)',
+    file: 'src/resp/commands/support/paged-reply.ts',
+    find: 'body.byteLength - byteLength',
+    replace: '0 * byteLength',
+    checks: [tests('resp/commands/paged-replies', 'D423')],
+  },
   {
     name: 'stream-below-its-level',
     breaks: 'A stream is logged while older releases may still run (D130)',

@@ -165,7 +165,8 @@ const sets = [
     'SINTERCARD 2 set set2 LIMIT #triples',
     'SDIFF set none',
   ),
-  ...defineRefused(overLimit, 'SUNION set set2', 'SINTER set set2', 'SDIFF set set2'),
+  ...defineRefused(overLimit, 'SUNION set set2'),
+  ...define('SINTER set set2', 'SDIFF set set2'),
   ...define(
     'SREM drop:set2 <members>',
     'SINTERSTORE new:set2 set set',

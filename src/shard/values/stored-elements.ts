@@ -22,7 +22,7 @@ import { mapAwaitable, type Awaitable } from './awaitable.js';
 import { decodeElementContent } from './element-codec.js';
 import { WorkMeter, bytesPerUnit } from './work-meter.js';
 import type { LandmarkOpener } from './ranks/rank-cache.js';
-import { advanceSearch, type RankSearch } from './ranks/rank-search.js';
+import { advanceSearch, type KnownLandmarks, type RankSearch } from './ranks/rank-search.js';
 
 /** The bytes that one job may read from expanded collections, which bounds its memory use. */
 export const readBytesPerJobMax = 40 * MiB;
@@ -112,7 +112,11 @@ export type ContentDecoder = (record: Uint8Array) => Uint8Array;
 /** Opens the expanded collections of one slot. */
 export interface ElementOpener {
   /** `revision` is that of the collection's key. */
-  openElements(collectionId: Buffer, decodeContent?: ContentDecoder, revision?: number): StoredElements;
+  openElements(
+    collectionId: Buffer,
+    decodeContent?: ContentDecoder,
+    revision?: number,
+  ): StoredElements;
 }
 
 /** Reads elements from a snapshot of this node's engine. */
@@ -124,7 +128,11 @@ export class ElementReader extends ElementBudget implements ElementOpener {
     this.source = source;
   }
 
-  openElements(collectionId: Buffer, decodeContent = decodeElementContent, revision = 0): StoredElements {
+  openElements(
+    collectionId: Buffer,
+    decodeContent = decodeElementContent,
+    revision = 0,
+  ): StoredElements {
     return new EngineElements(this, collectionId, decodeContent, revision);
   }
 
@@ -202,10 +210,17 @@ class EngineElements implements StoredElements {
   private readonly reader: ElementReader;
   private readonly revision: number;
   private readonly decodeContent: ContentDecoder;
+  /** The job's view of the rank cache, which its first search opens. */
+  private landmarks: KnownLandmarks | undefined;
   /** The page that `prepareScorePage` has read, because `readScorePage` cannot yield. */
   private prepared: { range: ElementRange; elements: readonly StoredElement[] } | undefined;
 
-  constructor(reader: ElementReader, collectionId: Buffer, decodeContent: ContentDecoder, revision: number) {
+  constructor(
+    reader: ElementReader,
+    collectionId: Buffer,
+    decodeContent: ContentDecoder,
+    revision: number,
+  ) {
     this.decodeContent = decodeContent;
     this.reader = reader;
     this.revision = revision;
@@ -263,11 +278,8 @@ class EngineElements implements StoredElements {
 
   advanceRankSearch(search: RankSearch, size: number): Promise<RankSearch> {
     const { collectionId, revision, reader } = this;
-    return advanceSearch(
-      search,
-      this,
-      reader.source.openLandmarks?.({ collectionId, size, revision }),
-    );
+    this.landmarks ??= reader.source.openLandmarks?.({ collectionId, size, revision });
+    return advanceSearch(search, this, this.landmarks);
   }
 
   countSkipped(records: number): void {

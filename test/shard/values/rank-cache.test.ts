@@ -24,9 +24,12 @@ import { keyOn, World } from '../transactions/world.js';
 const key = keyOn(2, 'board');
 const slot = slotOf(bytes(key));
 
-const listNumbers = (from: number, length: number): number[] => Array.from({ length }, (_, n) => from + n);
+const listNumbers = (from: number, length: number): number[] =>
+  Array.from({ length }, (_, n) => from + n);
 const formatAdd = (from: number, length: number, name = key): string =>
-  `zadd ${name} ${listNumbers(from, length).map((n) => `${n} m${n}`).join(' ')}`;
+  `zadd ${name} ${listNumbers(from, length)
+    .map((n) => `${n} m${n}`)
+    .join(' ')}`;
 
 function lead(replica: Replica): ServedShard {
   const served = new ServedShard(replica);
@@ -35,7 +38,13 @@ function lead(replica: Replica): ServedShard {
 }
 
 function leadWith(memory: RankMemory): ServedShard {
-  return lead(Replica.fresh(undefined, 1, (...at) => new WholeShard(...at, undefined, undefined, undefined, memory)));
+  return lead(
+    Replica.fresh(
+      undefined,
+      1,
+      (...at) => new WholeShard(...at, undefined, undefined, undefined, memory),
+    ),
+  );
 }
 
 /** Opens the sorted set as a job would, on a snapshot that stays open. */
@@ -60,7 +69,12 @@ interface ModelledJob {
 }
 
 const positions = fc.noBias(fc.nat(1000));
-const queries = fc.record({ first: positions, last: positions, offset: positions, isReversed: fc.boolean() });
+const queries = fc.record({
+  first: positions,
+  last: positions,
+  offset: positions,
+  isReversed: fc.boolean(),
+});
 type Query = typeof queries extends fc.Arbitrary<infer T> ? T : never;
 
 /** A step gives consecutive members one score or removes them, in the log or within the newest job. */
@@ -74,7 +88,9 @@ const steps = fc.record({
 
 async function expectModel({ set, scores }: ModelledJob, query: Query): Promise<void> {
   const { first, last, offset, isReversed } = query;
-  const all = Array.from(scores, ([name, score]) => ({ member: Buffer.from(name), score })).sort(compareScoredMembers);
+  const all = Array.from(scores, ([name, score]) => ({ member: Buffer.from(name), score })).sort(
+    compareScoredMembers,
+  );
   const pick = (members: ScoredMember[], skipped: number): ScoredMember[] =>
     (isReversed ? members.toReversed() : members).slice(skipped, skipped + 3);
   const [low, high] = [all[first >> 1], all[last]];
@@ -106,9 +122,13 @@ describe('the rank cache', function () {
             if (score === null) scores.delete(name);
             else scores.set(name, score);
             const member = Buffer.from(name);
-            if (where === 'job') await (score === null ? job.set.delete(member) : job.set.set(member, score));
+            if (where === 'job')
+              await (score === null ? job.set.delete(member) : job.set.set(member, score));
           }
-          const words = score === null ? ['zrem', key, ...names] : ['zadd', key, ...names.flatMap((name) => [score, name])];
+          const words =
+            score === null
+              ? ['zrem', key, ...names]
+              : ['zadd', key, ...names.flatMap((name) => [score, name])];
           if (where === 'log') await run(served, words.join(' '));
           jobs.push(job);
           for (const each of jobs.slice(-3)) await expectModel(each, query);
@@ -153,11 +173,31 @@ describe('the rank cache', function () {
     await expectCheap('zrank KEY m1400', ':1400');
   });
 
+  it('keeps serving a job through more changes than its log holds', async () => {
+    const served = ServedShard.leading();
+    await run(served, formatAdd(0, 800));
+    const takeCount = countPagePairs(served.replica.engine);
+    const set = await openSet(served.replica.machine);
+    await set.rank(Buffer.from('m400'));
+    for (const from of [-150, -300, -450]) {
+      await run(served, formatAdd(from, 150));
+      takeCount();
+      expect(await set.rank(Buffer.from('m400'))).to.equal(400);
+      expect(takeCount()).to.be.below(128);
+    }
+  });
+
   it('is exact for members with a long common prefix', async () => {
     const served = ServedShard.leading();
     const format = (n: number): string => `${'\0'.repeat(1014)}${1000 + n}`;
-    await run(served, `zadd ${key} ${listNumbers(0, 600).map((n) => `0 ${format(n)}`).join(' ')}`);
-    for (const n of [300, 130]) expect(await run(served, `zlexcount ${key} - (${format(n)}`)).to.equal(`:${n}`);
+    await run(
+      served,
+      `zadd ${key} ${listNumbers(0, 600)
+        .map((n) => `0 ${format(n)}`)
+        .join(' ')}`,
+    );
+    for (const n of [300, 130])
+      expect(await run(served, `zlexcount ${key} - (${format(n)}`)).to.equal(`:${n}`);
   });
 
   it('stays within its memory, and is exact after an eviction', async () => {
@@ -203,7 +243,11 @@ describe('the rank cache', function () {
     const { engine, prefix, machine } = await leader.copyTo(new MemoryEngine(), 2);
     expect(await findRank(machine, 'm300')).to.equal(300);
     await run(served, formatAdd(-5, 5));
-    await importSnapshot(engine, { prefix, range: machine.range }, await exportSnapshot(leader.engine, leader.machine.range));
+    await importSnapshot(
+      engine,
+      { prefix, range: machine.range },
+      await exportSnapshot(leader.engine, leader.machine.range),
+    );
     await machine.load();
     expect(await findRank(machine, 'm300')).to.equal(305);
   });
@@ -217,7 +261,11 @@ describe('ranks in rounds', function () {
   let redis: WorldRedis;
 
   beforeEach(async () => {
-    world = await World.start({ ...defaultRoundLimits, entryRecordsMax: 200, pieceRecordsMax: 100 });
+    world = await World.start({
+      ...defaultRoundLimits,
+      entryRecordsMax: 200,
+      pieceRecordsMax: 100,
+    });
     redis = new WorldRedis(world);
     await redis.run(formatAdd(0, 800));
   });
@@ -229,7 +277,12 @@ describe('ranks in rounds', function () {
       await redis.run(increment, `zrank ${key} m400`);
       const takeCount = countPagePairs(world.leader(2).machine.engine);
       const script = ['eval', `return redis.call('zrevrank', '${key}', 'm5')`, 0];
-      const replies = await redis.run(increment, `zincrby ${key} 400.5 m5`, script, `zrange ${key} 405 405`);
+      const replies = await redis.run(
+        increment,
+        `zincrby ${key} 400.5 m5`,
+        script,
+        `zrange ${key} 405 405`,
+      );
       expect(replies).to.deep.equal([2, '405.5', 394, ['m5']]);
       // Below level 6, the participant may be too old to answer from its cache.
       expect(takeCount() < 400).to.equal(level === 6);
@@ -260,9 +313,16 @@ describe('ranks in rounds', function () {
     await findRank(machine, 'm1');
     await redis.run(`zadd ${key} 0.5 new`);
     const locate = (score: number): Landmark => ({ id: encodeSortableScore(score), rank: score });
-    const search = { target: { kind: 'rank', rank: 400 }, low: locate(0), high: locate(800) } as const;
+    const search = {
+      target: { kind: 'rank', rank: 400 },
+      low: locate(0),
+      high: locate(800),
+    } as const;
     const query = { kind: 'rank', collectionId, size: 800, search } as const;
-    const reading = shard.transactions.read({ claim: undefined, queries: [{ slot, change, query }] });
+    const reading = shard.transactions.read({
+      claim: undefined,
+      queries: [{ slot, change, query }],
+    });
     expect(await world.resolve(reading)).to.deep.equal({ kind: 'changed' });
     expect(await findRank(machine, 'm300')).to.equal(301);
   });

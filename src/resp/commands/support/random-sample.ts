@@ -90,7 +90,7 @@ function shouldReadAll<T>(
 ): boolean {
   if (size <= smallCollectionLength || count > size / 4) return true;
   if (count <= smallCollectionLength || count * elementsPerPick < size) return false;
-  // The overhead is doubled to cover the engine key of each element.
+  // The overhead is doubled to leave room for the rest of the job.
   return work instanceof ElementBudget && work.hasRoom(byteLength + 2 * size * entryOverheadBytes);
 }
 

@@ -52,7 +52,7 @@ import {
   type SlotState,
 } from '../../migration/slot-state.js';
 import { joinChunks } from '../../values/string/chunk-codec.js';
-import type { CountDelta } from '../../values/ranks/landmark-table.js';
+import type { CountDelta } from '../../values/ranks/change-log.js';
 import type { RankCache } from '../../values/ranks/rank-cache.js';
 
 /** The shard-wide state that is visible to readers. */

@@ -1,6 +1,6 @@
 /**
  * The cached landmarks of one sorted set. The table follows every change of the score index, and keeps
- * the recent changes in an undo log, so that jobs with older snapshots can both read and extend it.
+ * the recent changes in a log, so that jobs with older snapshots can both read and extend it.
  *
  * Invariant (D420): a job gets the ranks of its own snapshot. For example, if change 8 adds a member
  * below a landmark of rank 128, the table stores 129, and a snapshot of change 7 still gets 128.
@@ -8,47 +8,43 @@
 import { countKeysBelow, fromKeyText } from '../../../../storage/index.js';
 import { clamp } from '../../../config/memory-budget.js';
 import type { ElementId } from '../stored-elements.js';
+import { ChangeLog, type CountDelta, type LaterChanges } from './change-log.js';
 import { rankPageLength, type Landmark, type RankTarget } from './rank-search.js';
 
 /** Longer landmarks are not kept, so this many bytes of any id decide on which side of one it lies. */
 const idBytesMax = 1024;
 /** A larger set gets longer intervals instead of more landmarks, because a lookup adds up all counts. */
 const landmarksMax = 32_768;
-/** The undo log is longer in a larger set, whose first search holds its snapshot for longer. */
-const [undoLengthMin, undoLengthMax, membersPerUndoEntry] = [256, 16_384, 16];
+/** A larger set gets a longer change log, because a job that outlives it has more entries to count. */
+const [logLengthMin, logLengthMax, membersPerLogEntry] = [256, 8192, 32];
 /** These are the estimated sizes in memory, in addition to the bytes of the ids. */
-const [tableBytes, landmarkBytes, undoEntryBytes] = [1024, 48, 88];
-
-/** An entry was added to the score index (1) or removed from it (-1). */
-export type CountDelta = 1 | -1;
-
-interface UndoEntry {
-  readonly change: number;
-  readonly id: string;
-  readonly delta: CountDelta;
-}
+const [tableBytes, landmarkBytes] = [1024, 48];
 
 export class LandmarkTable {
-  /** The estimated size of the table in memory. */
-  bytes = tableBytes;
+  readonly log: ChangeLog;
   /** The number of members that the latest search saw. It affects only the size of the table. */
   setSize = 0;
   /** The ids of the landmarks in ascending order, as latin1 strings. */
   private readonly ids: string[] = [];
   /** For each landmark, this holds the number of entries between the previous landmark and it. */
   private readonly counts: number[] = [];
-  private readonly undoLog: UndoEntry[] = [];
-  /** The undo log has every change with a higher number, so the table cannot serve older snapshots. */
-  private oldestChange: number;
+  private idBytes = 0;
 
+  /** The table serves only snapshots that have the change with the number `oldestChange`. */
   constructor(oldestChange: number) {
-    this.oldestChange = oldestChange;
+    this.log = new ChangeLog(oldestChange);
+  }
+
+  /** The estimated size of the table in memory. */
+  get bytes(): number {
+    return tableBytes + this.ids.length * landmarkBytes + this.idBytes + this.log.bytes;
   }
 
   /** Counts an entry that the slot's change with this number has added or removed. */
   recordChange(change: number, entryId: ElementId, delta: CountDelta): void {
     const id = truncateId(entryId);
-    this.addToUndoLog({ change, id, delta });
+    const logLength = clamp(this.setSize / membersPerLogEntry, logLengthMin, logLengthMax);
+    this.log.append({ change, id, delta }, logLength);
     const at = this.findInterval(id);
     this.addToCount(at, delta);
     const count = this.counts[at];
@@ -56,12 +52,12 @@ export class LandmarkTable {
     // A short interval is merged into the next one, so that a queue leaves no landmarks behind.
     this.addToCount(at + 1, count);
     this.counts.splice(at, 1);
-    for (const removed of this.ids.splice(at, 1)) this.bytes -= landmarkBytes + removed.length;
+    for (const removed of this.ids.splice(at, 1)) this.idBytes -= removed.length;
   }
 
-  /** Returns up to two landmarks near the target, with the ranks that they had after `change`. */
-  findNear(target: RankTarget, change: number): readonly Landmark[] {
-    if (change < this.oldestChange) return [];
+  /** Returns up to two landmarks near the target, with the ranks that they had before the `later` changes. */
+  findNear(target: RankTarget, later: LaterChanges): readonly Landmark[] {
+    if (!later.catchUp()) return [];
     const at =
       target.kind === 'id'
         ? this.findInterval(truncateId(target.id))
@@ -70,47 +66,25 @@ export class LandmarkTable {
     let rank = this.sumCounts(first);
     return this.ids.slice(first, at + 1).map((id, n) => {
       rank += this.counts[first + n] ?? 0;
-      return { id: fromKeyText(id), rank: rank - this.sumLaterDeltas(id, change) };
+      return { id: fromKeyText(id), rank: rank - later.measureShift(id) };
     });
   }
 
-  /** Adds a landmark with the rank that it had after `change`, unless another one is close to it. */
-  add(landmark: Landmark, change: number): void {
-    if (landmark.id.length > idBytesMax || change < this.oldestChange) return;
+  /** Adds a landmark with the rank that it had before the `later` changes, unless another is close. */
+  add(landmark: Landmark, later: LaterChanges): void {
+    if (landmark.id.length > idBytesMax || !later.catchUp()) return;
     const id = truncateId(landmark.id);
     const at = this.findInterval(id);
-    const count = landmark.rank + this.sumLaterDeltas(id, change) - this.sumCounts(at);
+    const count = landmark.rank + later.measureShift(id) - this.sumCounts(at);
     if (Math.min(count, (this.counts[at] ?? Infinity) - count) < this.intervalLengthMin) return;
     this.addToCount(at, -count);
     this.ids.splice(at, 0, id);
     this.counts.splice(at, 0, count);
-    this.bytes += landmarkBytes + id.length;
+    this.idBytes += id.length;
   }
 
   private get intervalLengthMin(): number {
     return Math.max(rankPageLength / 2, this.setSize / landmarksMax);
-  }
-
-  private addToUndoLog(entry: UndoEntry): void {
-    const { undoLog } = this;
-    this.bytes += undoEntryBytes + entry.id.length;
-    const lengthMax = clamp(this.setSize / membersPerUndoEntry, undoLengthMin, undoLengthMax);
-    if (undoLog.push(entry) <= lengthMax) return;
-    for (const dropped of undoLog.splice(0, undoLog.length >>> 2)) {
-      this.oldestChange = dropped.change;
-      this.bytes -= undoEntryBytes + dropped.id.length;
-    }
-  }
-
-  /** Returns by how much the rank of an id has risen since `change`. */
-  private sumLaterDeltas(id: string, change: number): number {
-    let sum = 0;
-    for (let at = this.undoLog.length - 1; at >= 0; at--) {
-      const entry = this.undoLog[at];
-      if (entry === undefined || entry.change <= change) break;
-      if (entry.id < id) sum += entry.delta;
-    }
-    return sum;
   }
 
   /** Returns the index of the first landmark above an id. */

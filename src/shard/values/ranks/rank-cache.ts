@@ -9,7 +9,8 @@ import { asBuffer, MiB } from '../../../bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { collectionIdBytes } from '../element-codec.js';
 import { toMapKey } from '../packed.js';
-import { LandmarkTable, type CountDelta } from './landmark-table.js';
+import { LaterChanges, type CountDelta } from './change-log.js';
+import { LandmarkTable } from './landmark-table.js';
 import { rankPageLength, type KnownLandmarks } from './rank-search.js';
 
 /** A smaller set gets no table, because a search reads at most two pages from each of its ends. */
@@ -97,17 +98,22 @@ export class RankCache {
       if (set.size < setSizeMin) return undefined;
       // A batch is in the engine before it is published, and then only the key's revision reveals it.
       const change = Math.max(publishedChange, set.revision);
-      const findTable = (): LandmarkTable | undefined =>
-        this.slots.get(slot) === state ? this.openTable(state, set) : undefined;
+      let later: LaterChanges | undefined;
+      const useTable = <T>(
+        use: (table: LandmarkTable, later: LaterChanges) => T,
+      ): T | undefined => {
+        const table = this.slots.get(slot) === state ? this.openTable(state, set) : undefined;
+        if (table === undefined) return undefined;
+        // The table may have been evicted and created again since the previous call.
+        if (later?.log !== table.log) later = new LaterChanges(table.log, change);
+        const { bytes } = table;
+        const result = use(table, later);
+        this.memory.charge(table.bytes - bytes);
+        return result;
+      };
       return {
-        findNear: (target) => findTable()?.findNear(target, change) ?? [],
-        add: (landmark) => {
-          const table = findTable();
-          if (table === undefined) return;
-          const { bytes } = table;
-          table.add(landmark, change);
-          this.memory.charge(table.bytes - bytes);
-        },
+        findNear: (target) => useTable((table, changes) => table.findNear(target, changes)) ?? [],
+        add: (landmark) => useTable((table, changes) => table.add(landmark, changes)),
       };
     };
   }
