@@ -17,7 +17,7 @@ const layers: readonly (readonly string[])[] = [
     'proto',
   ],
   ['raft', 'src/slots', 'src/observe', 'src/config'],
-  ['src/auth', 'src/overview'],
+  ['src/auth', 'src/overview', 'src/rdb'],
   ['storage', 'src/wire', 'src/api/http2'],
   ['src/transport'],
   ['src/group'],
@@ -120,6 +120,9 @@ const importRules: readonly ImportRule[] = [
     may: [
       'src/command-errors.ts',
       'src/backup/dump-item.ts',
+      'src/bytes.ts',
+      'src/rdb',
+      'src/resp/protocol/glob.ts',
       'src/errors.ts',
       'src/parallel.ts',
       'src/overview',

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { appendChecksum } from '../../rdb/sample-data.js';
 import { MemoryRedis } from '../support/memory-redis.js';
 
 const dumped = async (redis: MemoryRedis, key: string): Promise<Buffer> => {
@@ -21,6 +22,30 @@ describe('DUMP and RESTORE', () => {
       expect(String(await redis.send([...words, payload]))).to.match(/^-BUSYKEY /);
     }
     expect(await redis.ask('DUMP none')).to.equal(null);
+  });
+
+  it('accept a payload of Redis only if commands could have built its value', async () => {
+    const redis = new MemoryRedis();
+    const restore = async (value: string, version = '\x0c'): Promise<string> => {
+      const words = ['RESTORE', 'k', '0'].map((word) => Buffer.from(word));
+      return String(
+        await redis.send([...words, appendChecksum(value, version, '\0'), Buffer.from('REPLACE')]),
+      );
+    };
+    expect(await restore('\x01\x02\x01a\xc0\x07')).to.equal('+OK\r\n');
+    expect(await restore('\x00\x01a', '\x30')).to.match(/^-ERR DUMP payload version/);
+    for (const [value, cause] of [
+      ['\x02\x00', /Bad data format: the collection is empty/],
+      ['\x02\x02\x01a\x01a', /repeats an element/],
+      ['\x01\x80\x7f\xff\xff\xff\x01a', /truncated/],
+      [`\x05\x01\x01a${'\xff'.repeat(8)}`, /not a number/],
+      [
+        '\x07\x81\xbd\xe7-\xa2\xbb\x1e\xb4\x00\x00',
+        /cannot store this value: module type vectorset/,
+      ],
+    ] as const)
+      expect(await restore(value)).to.match(cause);
+    expect(await redis.ask('LRANGE k 0 -1')).to.deep.equal(['a', '7']);
   });
 
   it('reject a corrupted or truncated payload', async () => {

@@ -1,7 +1,7 @@
 /**
- * DUMP and RESTORE, which serialise a value in a format that only Quorate reads.
+ * DUMP and RESTORE. DUMP writes a format that only Quorate reads, and RESTORE also accepts that of Redis.
  *
- * A payload consists of the type name, a space, the value in its record encoding, and a CRC-32 of
+ * Quorate's payload consists of the type name, a space, the value in its record encoding, and a CRC-32 of
  * all preceding bytes.
  */
 import { crc32 } from 'node:zlib';
@@ -13,6 +13,7 @@ import { CommandError, type SlotCommand, type SlotHandler } from '../../command.
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { bulk, nil, ok, type Reply } from '../../protocol/reply.js';
 import { isValidStream } from '../stream/support.js';
+import { decodeRedisPayload } from './redis-payload.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { expiringHashType, packCollection, unpackCollection } from './dump-codec.js';
 import { HashValue } from '../../../shard/values/hash-value.js';
@@ -21,9 +22,9 @@ import { loadString } from '../support/strings.js';
 const define = createCommandBuilder('generic');
 
 const checksumBytes = 4;
+const typeNameBytesMax = 32;
 const spaceByte = 0x20;
 const corruptPayloadError = 'ERR DUMP payload version or checksum are wrong';
-const redisPayloadError = `${corruptPayloadError}: Quorate cannot read what Redis has dumped; copy keys with quorate redis import`;
 
 async function encodePayload(value: Value, work: WorkMeter): Promise<Buffer> {
   const content = isString(value) ? await loadString(value) : await packCollection(value);
@@ -36,32 +37,26 @@ async function encodePayload(value: Value, work: WorkMeter): Promise<Buffer> {
   return Buffer.concat([body, checksum]);
 }
 
-/**
- * Guesses whether Redis produced the payload. Redis' payloads end with a small 2-byte RDB version
- * and an 8-byte checksum.
- */
-function isFromRedis(payload: Buffer): boolean {
-  const version = payload.byteLength > 10 ? payload.readUInt16LE(payload.byteLength - 10) : 0;
-  return version > 0 && version < 0x100;
-}
-
 /** Decodes and validates a DUMP payload. Rejects with CommandError if the payload is invalid. */
-async function decodePayload(payload: Buffer, work: WorkMeter): Promise<Value> {
+async function decodePayload(payload: Buffer, keyspace: TransactionKeyspace): Promise<Value> {
   const body = payload.subarray(0, -checksumBytes);
   const hasValidChecksum =
     payload.byteLength > checksumBytes && payload.readUInt32BE(body.byteLength) === crc32(body);
   const end = body.indexOf(spaceByte);
-  const type = body.toString('latin1', 0, Math.max(0, end));
+  const type = body.toString('latin1', 0, Math.min(end, typeNameBytesMax));
   const content = body.subarray(end + 1);
-  if (!hasValidChecksum)
-    throw new CommandError(isFromRedis(payload) ? redisPayloadError : corruptPayloadError);
+  if (!hasValidChecksum) {
+    const value = await decodeRedisPayload(payload, keyspace);
+    if (value === undefined) throw new CommandError(corruptPayloadError);
+    return value;
+  }
   if (type === 'string') return Buffer.from(content);
   const isHash = type === 'hash' || type === expiringHashType;
   if (!isHash && type !== 'list' && type !== 'set' && type !== 'zset' && type !== 'stream')
     throw new CommandError(corruptPayloadError);
   try {
     // A payload can be forged, so it must equal the dump of the collection that it describes.
-    const value = await unpackCollection(type, content, work);
+    const value = await unpackCollection(type, content, keyspace.work);
     const isCanonical = (await packCollection(value)).equals(content);
     if (isCanonical && (value.type === 'stream' ? await isValidStream(value) : value.size > 0))
       return value;
@@ -84,7 +79,7 @@ async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): 
   if (ttlMs < 0) throw new CommandError('ERR Invalid TTL value, must be >= 0');
   if (!optionNames.has('REPLACE') && keyspace.get(key) !== undefined)
     throw new CommandError('BUSYKEY Target key name already exists.');
-  const value = await decodePayload(payload, keyspace.work);
+  const value = await decodePayload(payload, keyspace);
   if (value instanceof HashValue && value.expiringCount > 0)
     for (const [name, , expiresAtMs] of await value.entries())
       if (expiresAtMs > 0 && expiresAtMs <= keyspace.nowMs) await value.delete(name);

@@ -1,0 +1,170 @@
+/**
+ * Decodes a stream into the rows of XRESTORE: its entries, then each group with its consumers and pending
+ * entries, and last its head. The entries are stored in listpacks, each after the id that they are relative to:
+ *
+ *   listpack   live-count deleted-count field-count field... 0  entry...
+ *   entry      flags ms-difference sequence-difference (value... | field-count (field value)...) item-count
+ *
+ * Each *revision* of the encoding adds to the previous one: 2 the counters for a group's lag, 3 the time
+ * when a consumer was last active, 4 the records of idempotent producers, and 5 the entries released by XNACK.
+ */
+import { noBytes } from '../bytes.js';
+import { EntryFlag, RdbError, toBytes, type Element } from './format.js';
+import { readListpack, takeBytes, takeInteger, type PackedItems } from './packed-lists.js';
+import type { ScalarReader } from './scalar-reader.js';
+
+/** A binary id has two big-endian integers, so binary ids sort like the ids themselves. */
+const idBytes = 16;
+/** An entry is decoded without yielding, so its size needs a limit. XADD accepts far fewer fields. */
+const entryFieldsMax = 50_000;
+
+const buildRow = (...words: Parameters<typeof toBytes>[0][]): Element => words.map(toBytes);
+
+function requireIntact(isIntact: boolean, part: string): void {
+  if (!isIntact) throw new RdbError(`${part} of a stream are damaged`);
+}
+
+export async function* readStream(reader: ScalarReader, revision: number): AsyncGenerator<Element> {
+  let entryCount = 0;
+  for (let left = await reader.readCount(); left > 0; left--) {
+    const [baseId, listpack] = [await reader.readString(), await reader.readString()];
+    await reader.hooks.chargeBytes(0);
+    if (reader.unsupported !== undefined) continue;
+    for (const { row, isDeleted } of readEntries(baseId, readListpack(listpack))) {
+      if (isDeleted) await reader.hooks.chargeBytes(row.length * idBytes);
+      else {
+        entryCount++;
+        yield row;
+      }
+    }
+  }
+  const [length, lastId] = [await reader.readCount(), await readId(reader)];
+  requireIntact(length === entryCount || reader.unsupported !== undefined, 'the entries');
+  // The first id follows from the entries.
+  if (revision >= 2) await readId(reader);
+  const deletedIdMax = revision >= 2 ? await readId(reader) : '0-0';
+  const entriesAdded = revision >= 2 ? await reader.readInteger() : length;
+  for (let left = await reader.readCount(); left > 0; left--) yield* readGroup(reader, revision);
+  if (revision >= 4) await skipProducers(reader);
+  yield buildRow('HEAD', lastId, entriesAdded, deletedIdMax);
+}
+
+async function readId(reader: ScalarReader): Promise<string> {
+  return `${await reader.readInteger()}-${await reader.readInteger()}`;
+}
+
+function* readEntries(
+  baseId: Buffer,
+  items: PackedItems,
+): Generator<{ readonly row: Element; readonly isDeleted: boolean }> {
+  requireIntact(baseId.length === idBytes, 'the ids');
+  const takeFields = (stringsPerField: number): Buffer[] => {
+    const count = Number(takeInteger(items));
+    if (count < 1 || count > entryFieldsMax)
+      throw new RdbError(`a stream entry has ${count} fields, and not 1 to ${entryFieldsMax}`);
+    return Array.from({ length: count * stringsPerField }, () => takeBytes(items));
+  };
+  const takeIdPart = (offset: number): bigint =>
+    BigInt.asUintN(64, baseId.readBigUInt64BE(offset) + takeInteger(items));
+  const count = takeInteger(items) + takeInteger(items);
+  const commonFields = takeFields(1);
+  takeInteger(items);
+  for (let left = count; left > 0n; left--) {
+    const flags = Number(takeInteger(items));
+    const head = buildRow('ENTRY', `${takeIdPart(0)}-${takeIdPart(8)}`);
+    const fields =
+      flags & EntryFlag.sameFields
+        ? commonFields.flatMap((field) => [field, takeBytes(items)])
+        : takeFields(2);
+    takeInteger(items);
+    yield { row: head.concat(fields), isDeleted: (flags & EntryFlag.deleted) !== 0 };
+  }
+  requireIntact(items.next().done === true, 'the entries');
+}
+
+async function* readGroup(reader: ScalarReader, revision: number): AsyncGenerator<Element> {
+  const { input } = reader;
+  const [group, deliveredId] = [await reader.readString(), await readId(reader)];
+  const entriesRead = revision >= 2 ? BigInt.asIntN(64, BigInt(await reader.readInteger())) : -1;
+  yield buildRow('GROUP', group, deliveredId, entriesRead);
+  const pending = new PendingTable();
+  await reader.readEach(async () => {
+    pending.add(
+      await input.readBytes(idBytes),
+      await reader.readTime(),
+      await reader.readInteger(),
+    );
+  });
+  const readOwnedIds = (consumer: Buffer): Promise<void> =>
+    reader.readEach(async () => {
+      pending.assign(await input.readBytes(idBytes), consumer);
+    });
+  for (let left = await reader.readCount(); left > 0; left--) {
+    const [consumer, seenMs] = [Buffer.from(await reader.readString()), await reader.readTime()];
+    const activeMs = revision >= 3 ? [await reader.readTime()] : [];
+    yield buildRow('CONSUMER', group, consumer, seenMs, ...activeMs);
+    await readOwnedIds(consumer);
+  }
+  // Redis lists a released entry under a consumer whose name is empty, from which others claim it.
+  if (revision >= 5) await readOwnedIds(noBytes);
+  yield* pending.listRows(group);
+}
+
+/** Skips the settings, records and counters with which XADD IDMP recognises a repeated entry. */
+async function skipProducers(reader: ScalarReader): Promise<void> {
+  await reader.skipIntegers(2);
+  await reader.readEach(async () => {
+    reader.hooks.onOmission('the records of XADD IDMP');
+    await reader.readString();
+    await reader.readEach(async () => [await reader.readString(), await readId(reader)]);
+  });
+  await reader.skipIntegers(2);
+}
+
+/** A record of a PendingTable has the id, the delivery time and the delivery count. */
+const [timeOffset, countOffset, recordBytes] = [16, 24, 32];
+
+/**
+ * Holds a group's pending entries, which are stored before the consumers that own them. A group can
+ * have millions, so they are records in one buffer, in the order of their ids.
+ */
+class PendingTable {
+  private records = noBytes;
+  private readonly owners: (Buffer | undefined)[] = [];
+
+  add(id: Buffer, deliveredMs: number, deliveryCount: number | bigint): void {
+    const index = this.owners.push(undefined) - 1;
+    requireIntact(index === 0 || this.compareId(id, index - 1) > 0, 'the pending entries');
+    const at = index * recordBytes;
+    if (at === this.records.length) this.records = Buffer.concat([this.records], 2 * at + 1024);
+    id.copy(this.records, at);
+    this.records.writeDoubleBE(deliveredMs, at + timeOffset);
+    this.records.writeBigUInt64BE(BigInt(deliveryCount), at + countOffset);
+  }
+
+  assign(id: Buffer, consumer: Buffer): void {
+    let [low, high] = [0, this.owners.length];
+    while (low < high) {
+      const middle = (low + high) >>> 1;
+      if (this.compareId(id, middle) > 0) low = middle + 1;
+      else high = middle;
+    }
+    const isListed = low < this.owners.length && this.compareId(id, low) === 0;
+    requireIntact(isListed && this.owners[low] === undefined, 'the pending entries');
+    this.owners[low] = consumer;
+  }
+
+  *listRows(group: Buffer): Generator<Element> {
+    for (const [index, owner] of this.owners.entries()) {
+      requireIntact(owner !== undefined, 'the pending entries');
+      const record = this.records.subarray(index * recordBytes);
+      const id = `${record.readBigUInt64BE()}-${record.readBigUInt64BE(8)}`;
+      const count = record.readBigUInt64BE(countOffset);
+      yield buildRow('PENDING', group, id, owner ?? '', count, record.readDoubleBE(timeOffset));
+    }
+  }
+
+  private compareId(id: Buffer, index: number): number {
+    return id.compare(this.records, index * recordBytes, index * recordBytes + idBytes);
+  }
+}

@@ -1,0 +1,189 @@
+/** Decodes the value of one key, element by element, so that a collection of any size takes little memory. */
+import {
+  Encoding,
+  firstValkeyVersion,
+  formatScore,
+  parseScore,
+  RdbError,
+  toBytes,
+  KeyRejected,
+  type Element,
+  type ValueType,
+} from './format.js';
+import {
+  readIntset,
+  readListpack,
+  readZiplist,
+  takeBytes,
+  takeInteger,
+  type PackedItems,
+} from './packed-lists.js';
+import type { ScalarReader } from './scalar-reader.js';
+import { readStream } from './stream-reader.js';
+
+export interface RdbValue {
+  readonly type: ValueType;
+  /** Rejects with RdbError or KeyRejected, possibly after some elements. */
+  readonly elements: AsyncGenerator<Element, void>;
+}
+
+type Decoder = (reader: ScalarReader) => AsyncIterable<Element>;
+
+/** Builds the decoder of a value that consists of a count and that many elements. */
+function counted(readElement: (reader: ScalarReader) => Promise<Element>): Decoder {
+  return async function* (reader) {
+    for (let left = await reader.readCount(); left > 0; left--) yield await readElement(reader);
+  };
+}
+
+/** Builds the decoder of one container. `takeRest` takes the items that follow an element's first. */
+function packed(
+  readContainer: (bytes: Buffer) => PackedItems,
+  takeRest: (items: PackedItems) => Element = () => [],
+): Decoder {
+  return async function* (reader) {
+    const bytes = await reader.readString();
+    if (reader.unsupported !== undefined) return;
+    const items = readContainer(bytes);
+    for (const first of items) yield [toBytes(first), ...takeRest(items)];
+  };
+}
+
+const readOne = async (reader: ScalarReader): Promise<Element> => [await reader.readString()];
+const readPair = async (reader: ScalarReader): Promise<Element> => [
+  await reader.readString(),
+  await reader.readString(),
+];
+const takeValue = (items: PackedItems): Element => [takeBytes(items)];
+const takeScore = (items: PackedItems): Element => [checkScore(parseScore(takeBytes(items)))];
+const listExpiry = (timeMs: number): Element => (timeMs > 0 ? [toBytes(BigInt(timeMs))] : []);
+
+function checkScore(score: number): Buffer {
+  if (Number.isNaN(score)) throw new RdbError('a score is not a number');
+  return formatScore(score);
+}
+
+async function* readPlainString(reader: ScalarReader): AsyncGenerator<Element> {
+  yield await readOne(reader);
+}
+
+async function readScoredMember(reader: ScalarReader): Promise<Element> {
+  return [await reader.readString(), checkScore((await reader.input.readBytes(8)).readDoubleLE())];
+}
+
+/** A list is a sequence of nodes. From Redis 7 on, each starts with a tag, which is its index here. */
+const listNodeDecoders = [undefined, readPlainString, packed(readListpack)];
+
+async function* readList(reader: ScalarReader, untaggedNode?: Decoder): AsyncGenerator<Element> {
+  for (let left = await reader.readCount(); left > 0; left--) {
+    const decodeNode = untaggedNode ?? listNodeDecoders[await reader.readCount()];
+    if (decodeNode === undefined) throw new RdbError('a node of a list is damaged');
+    yield* decodeNode(reader);
+    await reader.hooks.chargeBytes(0);
+  }
+}
+
+/** Each field starts with 0 if it never expires, or else with 1 plus its distance from the earliest expiry. */
+async function* readExpiringHash(reader: ScalarReader): AsyncGenerator<Element> {
+  const earliestMs = await reader.readTime();
+  yield* counted(async () => {
+    const distance = await reader.readCount();
+    return [...(await readPair(reader)), ...listExpiry(distance && earliestMs + distance - 1)];
+  })(reader);
+}
+
+async function* readExpiringHashListpack(reader: ScalarReader): AsyncGenerator<Element> {
+  await reader.readTime();
+  yield* packed(readListpack, (items) => [
+    takeBytes(items),
+    ...listExpiry(Number(takeInteger(items))),
+  ])(reader);
+}
+
+async function readValkeyField(reader: ScalarReader): Promise<Element> {
+  return [...(await readPair(reader)), ...listExpiry(await reader.readTime())];
+}
+
+const decoders: Readonly<Record<number, readonly [ValueType, Decoder]>> = {
+  [Encoding.string]: ['string', readPlainString],
+  [Encoding.list]: ['list', counted(readOne)],
+  [Encoding.listZiplists]: ['list', (reader) => readList(reader, packed(readZiplist))],
+  [Encoding.listListpacks]: ['list', readList],
+  [Encoding.set]: ['set', counted(readOne)],
+  [Encoding.intset]: ['set', packed(readIntset)],
+  [Encoding.setListpack]: ['set', packed(readListpack)],
+  [Encoding.zset]: ['zset', counted(readScoredMember)],
+  [Encoding.zsetZiplist]: ['zset', packed(readZiplist, takeScore)],
+  [Encoding.zsetListpack]: ['zset', packed(readListpack, takeScore)],
+  [Encoding.hash]: ['hash', counted(readPair)],
+  [Encoding.hashZiplist]: ['hash', packed(readZiplist, takeValue)],
+  [Encoding.hashListpack]: ['hash', packed(readListpack, takeValue)],
+  [Encoding.expiringHash]: ['hash', readExpiringHash],
+  [Encoding.expiringHashListpack]: ['hash', readExpiringHashListpack],
+  [Encoding.valkeyExpiringHash]: ['hash', counted(readValkeyField)],
+  [Encoding.stream1]: ['stream', (reader) => readStream(reader, 1)],
+  [Encoding.stream2]: ['stream', (reader) => readStream(reader, 2)],
+  [Encoding.stream3]: ['stream', (reader) => readStream(reader, 3)],
+  [Encoding.stream4]: ['stream', (reader) => readStream(reader, 4)],
+  [Encoding.stream5]: ['stream', (reader) => readStream(reader, 5)],
+};
+
+/** Starts to read a value. A value of a type that Quorate lacks is skipped, and the reason is returned. */
+export async function openValue(
+  reader: ScalarReader,
+  encoding: number,
+): Promise<RdbValue | KeyRejected> {
+  // Since their fork, Redis and Valkey have given the same numbers to different encodings.
+  const isValkey = reader.version >= firstValkeyVersion;
+  if (encoding > Encoding.stream3 && isValkey !== (encoding === Encoding.valkeyExpiringHash))
+    throw createUnknownCodeError(reader, encoding);
+  if (encoding === Encoding.module)
+    return new KeyRejected(`module type ${await skipModuleData(reader)}`);
+  if (encoding === Encoding.array) return skipArray(reader);
+  const [type, decode] = decoders[encoding] ?? [];
+  if (type === undefined || decode === undefined) throw createUnknownCodeError(reader, encoding);
+  async function* readElements(elements: AsyncIterable<Element>): AsyncGenerator<Element, void> {
+    for await (const element of elements)
+      if (reader.unsupported === undefined) yield element;
+      else await reader.hooks.chargeBytes(0);
+    if (reader.unsupported !== undefined) throw reader.unsupported;
+  }
+  return { type, elements: readElements(decode(reader)) };
+}
+
+export function createUnknownCodeError({ version }: ScalarReader, code: number): RdbError {
+  return new RdbError(
+    `the record type ${code} of RDB version ${version} is unknown: the data is damaged, ` +
+      'or uses a feature that Quorate cannot read',
+  );
+}
+
+/** Skips the tagged fields that a module has saved, and returns the name of the module's data type. */
+export async function skipModuleData(reader: ScalarReader): Promise<string> {
+  const id = Buffer.alloc(8);
+  id.writeBigUInt64BE(BigInt(await reader.readInteger()));
+  // The tags 1 and 2 mark an integer, 3 a float, 4 a double, 5 a string, and 0 the end.
+  for (let tag = await reader.readCount(); tag !== 0; tag = await reader.readCount()) {
+    if (tag <= 2) await reader.readInteger();
+    else if (tag <= 4) await reader.input.skip(tag === 3 ? 4 : 8);
+    else if (tag === 5) await reader.readString();
+    else throw new RdbError('the data of a module is damaged');
+    await reader.hooks.chargeBytes(0);
+  }
+  // The id starts with the nine characters of the name, in six bits each.
+  return id.toString('base64url').slice(0, 9);
+}
+
+async function skipArray(reader: ScalarReader): Promise<KeyRejected> {
+  const count = await reader.readCount();
+  const hasInsertPosition = (await reader.readCount()) !== 0;
+  if (hasInsertPosition) await reader.readInteger();
+  for (let left = count; left > 0; left--) {
+    // Each element has an index and a tag. The tags 1 and 2 mark numbers, and the others strings.
+    await reader.readInteger();
+    const tag = await reader.readCount();
+    await (tag === 1 || tag === 2 ? reader.input.skip(8) : reader.readString());
+    await reader.hooks.chargeBytes(0);
+  }
+  return new KeyRejected('type array');
+}

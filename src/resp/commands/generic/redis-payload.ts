@@ -1,0 +1,76 @@
+/** Builds a value from a payload that Redis or Valkey has dumped, for RESTORE and so for their MIGRATE. */
+import { noBytes } from '../../../bytes.js';
+import { requireWithinBudget } from '../../../config/job-budget.js';
+import { KeyRejected, parseScore, RdbError, type Element } from '../../../rdb/format.js';
+import { openPayload } from '../../../rdb/payload.js';
+import { fieldExpiryMsMax } from '../../../shard/values/hash-value.js';
+import { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import type { Collection, Value } from '../../../shard/values/value.js';
+import { bytesPerUnit, cheapStepUnits } from '../../../shard/values/work-meter.js';
+import { CommandError } from '../../command.js';
+import { xrestore } from '../stream/xrestore.js';
+
+/** Checksums and decompression handle one byte at a time, which is this much slower than copying. */
+const bytewiseCostFactor = 2;
+const scratchKey = Buffer.from('payload');
+
+/** Resolves to undefined if the payload's version or checksum is wrong. Rejects with CommandError if its content is. */
+export async function decodeRedisPayload(
+  payload: Buffer,
+  keyspace: TransactionKeyspace,
+): Promise<Value | undefined> {
+  const { work, nowMs } = keyspace;
+  // The value is built in a keyspace of its own, so that a bad payload changes nothing.
+  const found = [[scratchKey, undefined]] as const;
+  const scratch = new TransactionKeyspace({ found, work, nowMs, random: () => 0 });
+  const chargeBytes = (bytes: number): Promise<void> | undefined =>
+    work.yieldIfDue(1 + (bytewiseCostFactor * bytes) / bytesPerUnit);
+  try {
+    const decoded = await openPayload(payload, { chargeBytes });
+    if (decoded === undefined) return undefined;
+    const value =
+      decoded.type === 'string' ? undefined : scratch.getOrCreate(scratchKey, decoded.type);
+    let [count, bytes] = [0, 0];
+    for await (const element of decoded.elements) {
+      // A compressed payload can hold far more than a request.
+      for (const { length } of element) bytes += length;
+      requireWithinBudget('bytes', bytes);
+      requireWithinBudget('records', ++count);
+      if (value === undefined) return await work.concat(element);
+      await work.yieldIfDue(1 + element.length * cheapStepUnits);
+      // A view would keep its whole container in memory, including the entries that were deleted from it.
+      await addElement(
+        value,
+        element.map((part) => Buffer.from(part)),
+        scratch,
+      );
+    }
+    if (value?.type !== 'stream' && (count === 0 || value?.size !== count))
+      throw new RdbError('the collection is empty, or repeats an element');
+    return value;
+  } catch (cause) {
+    if (cause instanceof RdbError) throw new CommandError(`ERR Bad data format: ${cause.message}`);
+    if (!(cause instanceof KeyRejected)) throw cause;
+    throw new CommandError(`ERR Quorate cannot store this value: ${cause.message}`);
+  }
+}
+
+async function addElement(
+  value: Collection,
+  element: Element,
+  scratch: TransactionKeyspace,
+): Promise<unknown> {
+  const [name = noBytes, second = noBytes, expiry = 0] = element;
+  switch (value.type) {
+    case 'list':
+      return value.splice(value.size, 0, [name]);
+    case 'set':
+      return value.add(name);
+    case 'zset':
+      return value.set(name, parseScore(second));
+    case 'hash':
+      return value.set(name, second, Math.min(Number(expiry), fieldExpiryMsMax));
+    case 'stream':
+      return xrestore([scratchKey, ...element], scratch);
+  }
+}
