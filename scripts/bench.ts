@@ -48,6 +48,7 @@ import { warmUpSeconds } from './bench/warm-up.js';
 import type { LoadResult, LoadSpec } from './bench/load/load-generator.js';
 import { tracePut } from './bench/scenarios/trace.js';
 import { measureStreams } from './bench/scenarios/streams.js';
+import { measureImport } from './bench/scenarios/redis-import.js';
 import { measureViewers } from './bench/scenarios/viewers.js';
 import { measureTransactions } from './bench/scenarios/transactions.js';
 import { measureHistoryCost } from './bench/coordination/history-cost.js';
@@ -143,6 +144,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
   'lock-queues': measureLockQueues,
   transactions: measureTransactions,
   memory: measureMemory,
+  import: measureImport,
   neighbours: measureNeighbours,
   overload: measureOverload,
   autopilot: () => Promise.resolve(measureLifeCycle()),

@@ -8,6 +8,7 @@ import { coordinatorMutants } from './coordinator-mutants.js';
 import { dashboardMutants } from './dashboard-mutants.js';
 import { eventMutants } from './event-mutants.js';
 import { historyMutants } from './history-mutants.js';
+import { importMutants } from './import-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
 import { leaseMutants } from './lease-mutants.js';
@@ -78,6 +79,7 @@ export const allMutants: readonly Mutant[] = [
   ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...historyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...sessionBufferMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...importMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
   ...overloadMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...participantMutants,

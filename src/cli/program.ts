@@ -126,7 +126,7 @@ const commands: readonly LazyCommand[] = [
   },
   {
     name: 'redis',
-    summary: 'import data from Redis, Redis Cluster or LedisDB',
+    summary: 'import data from Redis, or export it to Redis',
     load: async () => (await import('./redis/redis-commands.js')).redisCommand(),
   },
   {

@@ -36,7 +36,7 @@ const ledisAnswers: Readonly<Record<string, Answer>> = {
   'LTTL list': -1,
   'HTTL hash': -1,
   'ZTTL zset': -1,
-  'GETRANGE text 0 4194304': 'hello',
+  'GET text': 'hello',
   'LRANGE list 0 2': ['b', 'a', 'b'],
   'LRANGE list 3 1002': [],
   'XHSCAN hash  COUNT 3': ['f', ['g', '1', 'f', '2']],
@@ -84,26 +84,17 @@ describe('quorate redis import', () => {
       const keys: string[] = [];
       for await (const page of store.keys()) keys.push(...page.map(String));
       expect(keys).to.deep.equal(['both', 'b', 'text', 'both', 'list', 'hash', 'zset']);
-      const read = (key: string): ReturnType<RedisStore['read']> => store.read(Buffer.from(key));
-      const text = await read('text');
-      expect(text).to.include({ type: 'string' }).and.to.have.deep.property('strings', ['hello']);
-      expect(text?.expiresAtMs).to.be.within(Date.now() + 90_000, Date.now() + 100_000);
-      const stays = { expiresAtMs: 0 };
-      expect(await read('list')).to.deep.equal({
-        type: 'list',
-        strings: ['b', 'a', 'b'],
-        ...stays,
-      });
-      expect(await read('hash')).to.deep.equal({
-        type: 'hash',
-        strings: ['f', '2', 'g', '1'],
-        ...stays,
-      });
-      expect(await read('zset')).to.deep.equal({
-        type: 'zset',
-        strings: ['20', 'a', '-3', 'm'],
-        ...stays,
-      });
+      const read = async (name: string): Promise<readonly unknown[] | undefined> => {
+        const type = await store.readType(Buffer.from(name));
+        const value = type && (await store.read(Buffer.from(name), type));
+        return value && [value.expiresAtMs, type, ...value.firstBatch.map(String)];
+      };
+      const [expiresAtMs, ...text] = (await read('text')) ?? [];
+      expect(text).to.deep.equal(['string', 'hello']);
+      expect(expiresAtMs).to.be.within(Date.now() + 90_000, Date.now() + 100_000);
+      expect(await read('list')).to.deep.equal([0, 'list', 'b', 'a', 'b']);
+      expect(await read('hash')).to.deep.equal([0, 'hash', 'g,1', 'f,2']);
+      expect(await read('zset')).to.deep.equal([0, 'zset', 'm,-3', 'a,20']);
       expect(await read('b')).to.equal(undefined);
       const problem = await read('both').catch((thrown: unknown) => thrown);
       expect(problem).to.have.property('message', 'type string and list');

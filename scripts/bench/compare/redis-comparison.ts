@@ -187,7 +187,10 @@ export async function compareWithRedis(options: RedisComparisonOptions): Promise
     console.log(
       'Kvrocks is left out, because kvrocks is not on the PATH. conda-forge has a package.',
     );
-  await runComparison({ base: { name: 'Redis', start: startRedis }, measured, tables }, options);
+  await runComparison(
+    { base: { name: 'Redis', start: (directory) => startRedis(directory) }, measured, tables },
+    options,
+  );
   if (ledis === undefined) return;
   // LedisDB runs only the tests that redis-benchmark has built in.
   const ledisTables = [buildPlainTable('plain', keyCount), ...otherTables];

@@ -47,8 +47,11 @@ export async function startQuorateRedis(
   };
 }
 
-/** Starts Debian's redis-server. */
-export async function startRedis(directory: string): Promise<RespServer> {
+/** Starts Debian's redis-server. `flags` override its options. */
+export async function startRedis(
+  directory: string,
+  flags: readonly string[] = [],
+): Promise<RespServer> {
   const port = await freePortBlock([0]);
   return RespServerProcess.start(port, 'redis-server', [
     '--port',
@@ -65,6 +68,7 @@ export async function startRedis(directory: string): Promise<RespServer> {
     'always',
     '--loglevel',
     'warning',
+    ...flags,
   ]);
 }
 

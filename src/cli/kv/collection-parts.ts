@@ -13,11 +13,12 @@ import {
   estimateNextPageLength,
   buildRenameCommands,
   splitIntoAppendBatches,
+  splitIntoElements,
   deriveTemporaryKey,
   type Argv,
 } from './collection-steps.js';
 import { buildExpiryTransactions, readFieldExpiries } from './field-expiries.js';
-import { readStreamPages, type PlainReply } from './stream-pages.js';
+import { readStreamPages, type ExecuteCommand, type PlainReply } from './stream-pages.js';
 import { executeAsBytes, type RedisReply } from '../../client/store/redis.js';
 import { UsageError } from '../output.js';
 import { escapeControls } from '../terminal.js';
@@ -106,14 +107,16 @@ async function* readStreamParts(
   expiresAtMs: number,
 ): AsyncGenerator<CollectionPartItem & { readonly type: CollectionType }> {
   const type = 'stream';
-  const execute = async ([name, ...args]: Argv): Promise<PlainReply> =>
-    toPlainReply(await executeAsBytes(client, name, args));
   let number = 0;
-  for await (const page of readStreamPages(execute, Buffer.from(key))) {
+  for await (const page of readStreamPages(createCommandExecutor(client), Buffer.from(key))) {
     // The last page holds only the row HEAD.
     const part = { type, number: ++number, isLast: page[1]?.toString() === 'HEAD' } as const;
     yield { key, type, value: encodeBulkStrings(page), part, expiresAtMs };
   }
+}
+
+export function createCommandExecutor(client: QuorateClient): ExecuteCommand {
+  return async ([name, ...args]) => toPlainReply(await executeAsBytes(client, name, args));
 }
 
 function toPlainReply(reply: RedisReply<Uint8Array>): PlainReply {
@@ -162,7 +165,7 @@ export class CollectionPartWriter {
     for (const step of splitIntoAppendBatches(strings, type)) {
       const [found] = await this.executeTransaction(
         key,
-        buildAppendCommands(copy, type, step, offset),
+        buildAppendCommands(copy, type, splitIntoElements(type, step), offset),
       );
       if (offset > 0 && found !== ':1')
         throw new UsageError(`${formatKey(key)}: ${temporaryKeyExpiredMessage}`);

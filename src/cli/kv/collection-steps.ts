@@ -4,12 +4,13 @@
  * until the new one is complete. The commands of a step run in one transaction, which is safe to
  * retry.
  */
+import type { Element } from '../../rdb/format.js';
 import { slotOf } from '../../slots/slot.js';
 import { decodeRows, type CollectionType } from '../../backup/dump-item.js';
 
 export type Argv = readonly [name: string, ...words: (string | Buffer)[]];
 
-export const addElementCommands: Readonly<Record<CollectionType, string>> = {
+const addElementCommands: Readonly<Record<CollectionType, string>> = {
   list: 'RPUSH',
   hash: 'HSET',
   set: 'SADD',
@@ -18,7 +19,7 @@ export const addElementCommands: Readonly<Record<CollectionType, string>> = {
 };
 
 /** The time to live of the temporary key, so that an interrupted copy leaves nothing behind. */
-const temporaryKeyTtlMs = 10 * 60_000;
+export const temporaryKeyTtlMs = 10 * 60_000;
 export const temporaryKeyExpiredMessage = `the temporary copy expired after ${temporaryKeyTtlMs / 60_000} minutes without progress: start again`;
 
 /**
@@ -77,6 +78,9 @@ export function sumByteLengths(strings: readonly Pick<Buffer, 'byteLength'>[]): 
   return strings.reduce((sum, { byteLength }) => sum + byteLength, 0);
 }
 
+/** For each slot, the lowest number that maps to it as a hash tag, as far as it has been found. */
+const knownTags = new Map<number, number>();
+
 /**
  * Returns the deterministic name of a key's temporary copy. RENAME needs both keys in the same
  * slot. The name therefore ends with a hash tag that maps to the key's hash slot. It also starts
@@ -84,39 +88,61 @@ export function sumByteLengths(strings: readonly Pick<Buffer, 'byteLength'>[]): 
  */
 export function deriveTemporaryKey(key: Uint8Array): Buffer {
   const slot = slotOf(key);
+  const hasBrace = key.includes('{'.charCodeAt(0));
   // If the key already has a hash tag, the first candidate matches. Otherwise about 16,384
   // candidates are tried on average.
-  for (let number = 0; ; number++) {
+  for (let number = hasBrace ? 0 : (knownTags.get(slot) ?? 0); ; number++) {
     const name = Buffer.concat([key, Buffer.from(`{${number}}copy`)]);
-    if (slotOf(name) === slot) return name;
+    const nameSlot = slotOf(name);
+    if (!hasBrace && !knownTags.has(nameSlot)) knownTags.set(nameSlot, number);
+    if (nameSlot === slot) return name;
   }
 }
 
+/** Builds the commands that add elements to a collection. */
+export function buildAddCommands(
+  key: Buffer,
+  type: CollectionType,
+  elements: readonly Element[],
+): readonly Argv[] {
+  const add = addElementCommands[type];
+  if (type === 'stream') return elements.map((row) => [add, key, ...row]);
+  // A member of a sorted set comes before its score, but ZADD takes the score first.
+  const args = elements.flatMap((each) => (type === 'zset' ? each.toReversed() : each.slice(0, 2)));
+  const expiries = elements.flatMap(([field = '', , timeMs]): Argv[] =>
+    timeMs === undefined ? [] : [['HPEXPIREAT', key, timeMs, 'FIELDS', '1', field]],
+  );
+  return [[add, key, ...args], ...expiries];
+}
+
+/** Splits the flat reply of a command such as HSCAN, or the flat rows of a stream, into elements. */
+export function splitIntoElements(type: CollectionType, strings: readonly Buffer[]): Element[] {
+  if (type === 'stream') return [...decodeRows(strings)];
+  const width = type === 'hash' || type === 'zset' ? 2 : 1;
+  return Array.from({ length: Math.ceil(strings.length / width) }, (_, index) =>
+    strings.slice(index * width, (index + 1) * width),
+  );
+}
+
 /**
- * Builds the commands that append elements, as LRANGE or a scan returned them, to the temporary
- * key. `offset` counts the strings appended so far. If `offset` is not 0, the first command is
+ * Builds the commands that append elements to the temporary key.
+ * `offset` counts the strings appended so far. If `offset` is not 0, the first command is
  * EXISTS, and a reply of 0 means that the temporary key has expired.
  */
 export function buildAppendCommands(
   temporaryKey: Buffer,
   type: CollectionType,
-  strings: readonly Buffer[],
+  elements: readonly Element[],
   offset: number,
 ): readonly Argv[] {
   const isFirst = offset === 0;
-  // ZSCAN returns each member before its score, but ZADD takes the score first.
-  const added = type === 'zset' ? strings.map((string, at) => strings[at ^ 1] ?? string) : strings;
   return [
     [isFirst ? 'DEL' : 'EXISTS', temporaryKey],
     // LTRIM discards the list elements that an earlier attempt of this step has appended.
     ...(type === 'list' && !isFirst
       ? [['LTRIM', temporaryKey, '0', String(offset - 1)] as const]
       : []),
-    ...(type === 'stream' ? [...decodeRows(strings)] : [added]).map((args): Argv => [
-      addElementCommands[type],
-      temporaryKey,
-      ...args,
-    ]),
+    ...buildAddCommands(temporaryKey, type, elements),
     ['PEXPIRE', temporaryKey, String(temporaryKeyTtlMs)],
   ];
 }

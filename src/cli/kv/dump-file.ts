@@ -1,5 +1,5 @@
 /**
- * The output file of `quorate kv dump`. The dump is written to FILE.partial and renamed at the end, so FILE is always
+ * The output file of `kv dump` and `redis export`. The dump is written to FILE.partial and renamed at the end, so FILE is always
  * complete. Devices, named pipes, and files in a read-only directory are written in place instead.
  */
 import { existsSync, realpathSync, statSync } from 'node:fs';
@@ -33,8 +33,10 @@ export class DumpFile {
   }
 
   /** Opens the output: an empty file, or the `interrupted` dump for appending. */
-  async open(interrupted: string | undefined): Promise<FileHandle> {
-    const flags = interrupted === undefined ? 'w' : 'a';
+  async open(
+    interrupted: string | undefined,
+    flags = interrupted === undefined ? 'w' : 'a',
+  ): Promise<FileHandle> {
     // The dump must not be readable by more users than the file that it replaces.
     const mode = statSync(this.path, { throwIfNoEntry: false })?.mode;
     try {

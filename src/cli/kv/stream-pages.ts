@@ -44,7 +44,10 @@ export async function* readStreamPages(
   yield* readRange(execute, listEntries, ([id, fields]) =>
     encodeRow('ENTRY', [id, ...toList(fields)].map(toBuffer)),
   );
-  for (const group of groups) yield* readGroup(execute, key, group);
+  for (const group of groups) {
+    yield* readGroup(execute, key, group);
+    yield* readPending(execute, key, toBuffer(group.get('name')));
+  }
   // Redis before 7.0 knows neither the number of added entries nor the highest deleted id.
   const entriesAdded = toText(head.get('entries-added') ?? head.get('length'));
   yield encodeRow('HEAD', [
@@ -53,6 +56,20 @@ export async function* readStreamPages(
     toText(head.get('max-deleted-entry-id')) || '0-0',
   ]);
 }
+
+/** Reads the rows of a stream's groups and consumers, without their pending entries. */
+export async function readGroupRows(
+  execute: ExecuteCommand,
+  key: Buffer,
+): Promise<readonly (readonly Buffer[])[]> {
+  const rows: (readonly Buffer[])[] = [];
+  for (const group of toList(await executeIfPresent(execute, ['XINFO', 'GROUPS', key])))
+    for await (const page of readGroup(execute, key, toFields(group)))
+      rows.push(...decodeRows(page));
+  return rows;
+}
+
+const toTime = (idleMs: PlainReply | undefined): number => Math.max(0, Date.now() - Number(idleMs));
 
 async function* readGroup(
   execute: ExecuteCommand,
@@ -64,8 +81,6 @@ async function* readGroup(
   const deliveredId = toText(group.get('last-delivered-id'));
   yield encodeRow('GROUP', [name, deliveredId, entriesRead]);
   const consumers = toList(await executeIfPresent(execute, ['XINFO', 'CONSUMERS', key, name]));
-  const toTime = (idleMs: PlainReply | undefined): number =>
-    Math.max(0, Date.now() - Number(idleMs));
   const rows = consumers
     .map(toFields)
     .map((each) =>
@@ -73,6 +88,13 @@ async function* readGroup(
     );
   for (let at = 0; at < rows.length; at += consumersPerPage)
     yield rows.slice(at, at + consumersPerPage).flat();
+}
+
+async function* readPending(
+  execute: ExecuteCommand,
+  key: Buffer,
+  name: Buffer,
+): AsyncGenerator<readonly Buffer[]> {
   const listPending = (from: string, count: string): Argv => [
     'XPENDING',
     key,
@@ -122,28 +144,18 @@ function executeIfPresent(execute: ExecuteCommand, argv: Argv): Promise<PlainRep
   });
 }
 
-/** Compares two streams. The times of consumers and of pending entries may differ slightly. */
-export async function areStreamsEqual(
-  one: AsyncIterable<readonly Buffer[]>,
-  other: AsyncIterable<readonly Buffer[]>,
-): Promise<boolean> {
-  const otherRows = iterateRows(other);
-  for await (const row of iterateRows(one)) {
-    const { value: otherRow = [] } = await otherRows.next();
-    const timeIndex = ['CONSUMER', 'PENDING'].includes(toText(row[0])) ? row.length - 1 : -1;
-    const isSame = (word: Buffer, at: number): boolean =>
-      at === timeIndex
-        ? Math.abs(Number(toText(word)) - Number(toText(otherRow[at]))) <= timeToleranceMs
-        : otherRow[at]?.equals(word) === true;
-    if (row.length !== otherRow.length || !row.every(isSame)) return false;
-  }
-  return (await otherRows.next()).done === true;
-}
-
-async function* iterateRows(
-  pages: AsyncIterable<readonly Buffer[]>,
-): AsyncGenerator<readonly Buffer[], undefined> {
-  for await (const page of pages) yield* decodeRows(page);
+/**
+ * Compares a row of a stream with that of its copy. The times of pending entries may differ slightly. Those
+ * of consumers are ignored, because every poll changes them, and Redis does not replicate that either.
+ */
+export function areRowsEqual(one: readonly Buffer[], other: readonly Buffer[]): boolean {
+  const kind = toText(one[0]);
+  const isSame = (word: Buffer, at: number): boolean =>
+    kind === 'PENDING' && at === one.length - 1
+      ? Math.abs(Number(word) - Number(other[at])) <= timeToleranceMs
+      : other[at]?.equals(word) === true;
+  if (kind === 'CONSUMER') return one.slice(0, 3).every(isSame);
+  return one.length === other.length && one.every(isSame);
 }
 
 /** Returns the lowest id above this one, if any. Redis before 6.2 has no exclusive ranges. */

@@ -7,7 +7,10 @@ import type { ConnectionOptions } from 'node:tls';
 import { Cluster, Redis } from 'ioredis';
 import { formatAddress, type Address } from '../../config/address.js';
 import { messageOf } from '../../errors.js';
+import { KeyRejected } from '../../rdb/format.js';
 import { UsageError } from '../output.js';
+
+export { KeyRejected };
 
 export interface ServerOptions extends Address {
   readonly username?: string;
@@ -24,33 +27,22 @@ export interface ServerOptions extends Address {
 export type Reply = Buffer | number | null | readonly Reply[];
 export type RedisArgv = readonly [command: string, ...words: (string | Buffer | number)[]];
 
-/**
- * Reports that one key cannot be copied, because a server rejects it or cannot store it. The import
- * continues with other keys.
- */
-export class KeyRejected extends Error {
-  override readonly name = 'Refused';
-  /** The category of the problem, by which the report groups keys. */
-  readonly kind: string;
-
-  constructor(kind: string, detail = kind) {
-    super(detail);
-    this.kind = kind;
-  }
-}
-
 const reconnectionsMax = 10;
 /**
  * Matches errors that concern only one key. WRONGTYPE means that the key changed its type while it
  * was being read.
  */
-const keyErrorPattern = /^(ERR|EXECABORT|NOGROUP|WRONGTYPE) /;
+const keyErrorPattern = /^(ERR|EXECABORT|BUSYGROUP|NOGROUP|WRONGTYPE) /;
 /**
  * Matches transient errors: Quorate had no leader for the key in time, or does not know whether it
- * applied the write.
+ * applied the write, or ioredis has lost the connection to a node.
  */
-const transientErrorPattern = /^(UNKNOWN|TRYAGAIN|CLUSTERDOWN|TIMEOUT) /;
+const transientErrorPattern =
+  /^(UNKNOWN|TRYAGAIN|CLUSTERDOWN|TIMEOUT|Connection is closed|Command aborted|Too many Cluster redirections)\b/;
 const attemptsMax = 10;
+
+/** Returns true if a reply to INFO comes from a node of a cluster. Valkey has renamed the field. */
+export const isCluster = (info: string): boolean => /^(redis|server)_mode:cluster/m.test(info);
 
 export class RedisConnection {
   /** The server's reply to INFO at the time of connecting. */
@@ -64,7 +56,8 @@ export class RedisConnection {
     this.info = info;
   }
 
-  static async open(server: ServerOptions): Promise<RedisConnection> {
+  /** With `isDirect`, a connection to a node of a cluster reaches only that node. */
+  static async open(server: ServerOptions, isDirect = false): Promise<RedisConnection> {
     const name = formatAddress(server);
     const { host, port, username, password, database, isEncrypted, tls = {}, timeoutMs } = server;
     const options = {
@@ -86,7 +79,7 @@ export class RedisConnection {
     await connect(single, name);
     isOpen = true;
     const info = await single.info();
-    if (!info.includes('redis_mode:cluster')) {
+    if (isDirect || !isCluster(info)) {
       await checkDatabase(single, name, database);
       return new RedisConnection(single, name, info);
     }
@@ -105,7 +98,12 @@ export class RedisConnection {
   /**
    * Executes one command. Rejects with KeyRejected if the error concerns only this key or command.
    */
-  execute(...[command, ...args]: RedisArgv): Promise<Reply> {
+  execute(...argv: RedisArgv): Promise<Reply> {
+    return this.executeArgv(argv);
+  }
+
+  /** Works like `execute`, for more arguments than a function call can take. */
+  executeArgv([command, ...args]: RedisArgv): Promise<Reply> {
     return this.withRetries(() => this.client.callBuffer(command, args) as Promise<Reply>);
   }
 
@@ -117,6 +115,20 @@ export class RedisConnection {
       const replies = (await transaction.exec()) ?? [];
       for (const [error] of replies) if (error !== null) throw error;
       return replies.map(([, reply]) => reply);
+    });
+  }
+
+  /** Works like `executeTransaction` on a single server, but returns strings as bytes instead of UTF-8. */
+  readAtomically(commands: readonly RedisArgv[]): Promise<readonly Reply[]> {
+    return this.withRetries(async () => {
+      const pipeline = this.client.pipeline();
+      for (const [command, ...args] of [['multi'], ...commands, ['exec']] as const)
+        pipeline.callBuffer(command, args);
+      const results = (await pipeline.exec()) ?? [];
+      for (const [error] of results) if (error !== null) throw error;
+      const replies = results.at(-1)?.[1] as readonly (Reply | Error)[];
+      for (const reply of replies) if (reply instanceof Error) throw reply;
+      return replies as readonly Reply[];
     });
   }
 
@@ -135,25 +147,35 @@ export class RedisConnection {
       .map((node) => new RedisConnection(node, this.displayAddress, this.info));
   }
 
+  /** Returns the addresses of a cluster's primaries, or undefined for a single server. */
+  listPrimaryAddresses(): readonly Address[] | undefined {
+    if (!(this.client instanceof Cluster)) return undefined;
+    return this.client
+      .nodes('master')
+      .map(({ options: { host = '', port = 0 } }) => ({ host, port }));
+  }
+
   close(): void {
     this.client.disconnect();
   }
 
   /**
-   * Retries `run` after transient errors. A command may execute twice, so all commands of an import
-   * are idempotent.
+   * Retries `run` after transient errors. A command may execute twice, so the commands of an import
+   * are idempotent, or notice a repetition.
    */
   private async withRetries<T>(run: () => Promise<T>): Promise<T> {
     for (let tries = 1; ; tries++) {
       try {
         return await run();
       } catch (error) {
-        const { message } = error as Error;
+        // EXECABORT only says that a queued command was refused, whose own error has the reason.
+        const failure = error as Error & { previousErrors?: readonly Error[] };
+        const { message } = failure.previousErrors?.[0] ?? failure;
         if (keyErrorPattern.test(message))
           throw new KeyRejected('refused', message.replace(keyErrorPattern, ''));
         if (!transientErrorPattern.test(message) || tries === attemptsMax)
           throw new Error(`${this.displayAddress}: ${message}`, { cause: error });
-        await setTimeout(tries * 20);
+        await setTimeout(tries ** 2 * 20);
       }
     }
   }

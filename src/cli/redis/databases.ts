@@ -3,7 +3,7 @@ import { formatAddress } from '../../config/address.js';
 import { features, hasFeature } from '../../config/level.js';
 import { databaseCount } from '../../slots/databases.js';
 import { UsageError } from '../output.js';
-import type { RedisConnection, ServerOptions } from './connection.js';
+import { isCluster, type RedisConnection, type ServerOptions } from './connection.js';
 import { findSkippedData } from './skipped-keys.js';
 
 export interface DatabasePair {
@@ -24,8 +24,7 @@ export async function pairDatabases(
   from: RedisConnection,
   to: RedisConnection,
 ): Promise<readonly DatabasePair[]> {
-  const isCluster = from.info.includes('redis_mode:cluster');
-  const used = findSkippedData(isCluster ? [] : [from.info], []).databases;
+  const used = findSkippedData(isCluster(from.info) ? [] : [from.info], []).databases;
   const numbers = used.map(({ database }) => database).filter((each) => each < databaseCount);
   const pairs =
     targetDatabase === undefined && numbers.length > 0
@@ -46,10 +45,9 @@ export async function pairDatabases(
  * import or belong to another application, so the user decides whether to delete them.
  */
 export async function describeUncomparedDatabases(
-  pairs: readonly DatabasePair[],
+  compared: readonly number[],
   to: RedisConnection,
 ): Promise<readonly string[]> {
-  const compared = pairs.map((pair) => pair.to);
   return findSkippedData(await to.readInfoOfPrimaries(), compared).databases.map(
     ({ database }) =>
       `database ${database} has keys in Quorate and was not compared: ` +
@@ -58,7 +56,7 @@ export async function describeUncomparedDatabases(
 }
 
 /** Explains why the target cannot store keys of numbered databases, if it cannot. */
-async function findObstacle(to: RedisConnection): Promise<string | undefined> {
+export async function findObstacle(to: RedisConnection): Promise<string | undefined> {
   const [, level = 0] = /^quorate_cluster_level:(\d+)/m.exec(to.info) ?? [];
   if (!hasFeature(Number(level), 'databases'))
     return `its cluster level is below ${features.databases.level}: run quorate cluster upgrade`;

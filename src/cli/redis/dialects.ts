@@ -2,9 +2,9 @@
  * The differences between Redis versions and LedisDB that matter for an import. All of them speak
  * RESP, but their commands differ.
  */
+import type { ValueType } from '../../rdb/format.js';
 import type { RedisConnection, Reply } from './connection.js';
-
-export type ValueType = 'string' | 'list' | 'hash' | 'set' | 'zset' | 'stream';
+import type { ElementServer } from './elements.js';
 
 /** The server-specific way to list keys and to read their types and expiry times. */
 export interface Dialect {
@@ -32,18 +32,14 @@ export interface Dialect {
    * live.
    */
   readonly toleranceMs: number;
-  /**
-   * The name prefix of the HSCAN, SSCAN and ZSCAN commands, and the cursor with which a scan starts
-   * and ends.
-   */
-  readonly scan: { readonly prefix: string; readonly end: string };
+  readonly scan: ElementServer['scan'];
 }
 
 const scanPageLength = 1000;
 const ttlToleranceMs = 5000;
 
 /** Yields all pages of a cursor-based scan. */
-export async function* scanPages(
+async function* scanPages(
   fetchPage: (cursor: Buffer) => Promise<Reply>,
   end: string,
 ): AsyncGenerator<readonly Buffer[]> {
@@ -128,4 +124,12 @@ export function detectDialect({ info }: RedisConnection): Dialect {
   const [, version] = /^redis_version:(\d+)/m.exec(info) ?? [];
   if (version === undefined) return ledisDialect;
   return Number(version) < 7 ? preRedis7Dialect : redisDialect;
+}
+
+/** Hash fields can expire from Redis 7.4 and Valkey 9 on. Valkey reports Redis 7.2 whatever its version is. */
+export function hasFieldExpiry({ info }: RedisConnection): boolean {
+  const findVersion = (field: RegExp): number => Number(field.exec(info)?.[1]);
+  return (
+    findVersion(/^redis_version:(\d+\.\d)/m) >= 7.4 || findVersion(/^valkey_version:(\d+)/m) >= 9
+  );
 }

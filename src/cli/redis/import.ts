@@ -2,11 +2,15 @@
  * Copies keys from a Redis server to Quorate. Each pass compares all keys and copies those that
  * differ, so repeated passes converge, and the last pass shows whether both sides are equal.
  */
+import { MiB } from '../../bytes.js';
 import { runWorkers } from '../../parallel.js';
+import { createTooLargeError, stringBytesMax, type ValueType } from '../../rdb/format.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
-import { areStreamsEqual } from '../kv/stream-pages.js';
 import { KeyRejected } from './connection.js';
-import type { RedisStore, RedisValue } from './store.js';
+import type { RedisValue } from './elements.js';
+import { emptySourceMessage, toStoredPattern } from './key-selection.js';
+import { PassStats } from './report.js';
+import type { RedisStore } from './store.js';
 
 export interface ImportOptions {
   /** A glob pattern that selects keys, as in SCAN's MATCH. If undefined, all keys are selected. */
@@ -25,42 +29,10 @@ export interface ImportOptions {
   readonly deletes: boolean;
 }
 
-/** Counts the keys of one category in the report, and keeps the first few as examples. */
-export class KeyCountWithExamples {
-  count = 0;
-  readonly examples: { readonly key: Buffer; readonly detail: string }[] = [];
+/** A longer string is copied while no other such string is, which bounds the memory. */
+const concurrentStringBytesMax = MiB;
 
-  add(key: Buffer, detail = ''): void {
-    this.count += 1;
-    if (this.examples.length < examplesMax) this.examples.push({ key, detail });
-  }
-}
-
-const examplesMax = 10;
-
-/** The results of one pass over all keys of an import. */
-export class PassStats {
-  /** The number of keys that already had the same value on both servers. */
-  equal = 0;
-  copied = 0;
-  /** The keys that are still missing in the target, or have another value there. */
-  readonly different = new KeyCountWithExamples();
-  /** The keys that exist only in the target. */
-  readonly extra = new KeyCountWithExamples();
-  /** The keys that could not be copied, by category of problem. */
-  readonly rejected = new Map<string, KeyCountWithExamples>();
-
-  addRejected(key: Buffer, { kind, message }: KeyRejected): void {
-    const group = this.rejected.get(kind) ?? new KeyCountWithExamples();
-    this.rejected.set(kind, group);
-    group.add(key, message === kind ? '' : message);
-  }
-
-  /** The number of keys that differ or could not be copied. */
-  get problems(): number {
-    return [this.different, ...this.rejected.values()].reduce((sum, { count }) => sum + count, 0);
-  }
-}
+type KeyOutcome = 'gone' | 'equal' | 'copied' | 'different';
 
 export class RedisImport {
   private readonly source: RedisStore;
@@ -68,6 +40,8 @@ export class RedisImport {
   private readonly options: ImportOptions;
   private readonly database: number;
   private readonly onProgress: (keys: number) => void;
+  /** Settles when the long strings that are waiting for their turn have been handled. */
+  private longStringsDone: Promise<unknown> = Promise.resolve();
 
   constructor(
     source: RedisStore,
@@ -104,66 +78,53 @@ export class RedisImport {
   /** Finds the keys that exist only in the target, and deletes them if the options allow. */
   async handleTargetOnlyKeys(stats: PassStats): Promise<void> {
     const isEmpty = stats.equal + stats.copied + stats.problems === 0;
-    // An empty source more likely means a wrong server or database than a wish to delete every key.
-    if (this.options.deletes && isEmpty)
-      throw new Error('--delete would delete all selected keys, because the source has none');
-    const { pattern } = this.options;
+    if (this.options.deletes && isEmpty) throw new Error(emptySourceMessage);
     const prefix = getDatabasePrefix(this.database);
-    const storedPattern = this.database === 0 ? pattern : `${prefix.toString()}${pattern ?? '*'}`;
-    await this.forEachKey(this.target.keys(storedPattern), async (key) => {
+    const pattern = toStoredPattern(this.database, this.options.pattern);
+    await this.forEachKey(this.target.keys(pattern), async (key) => {
       if (await this.source.has(key.subarray(prefix.length))) return;
       if (this.options.deletes) await this.target.delete(key);
       stats.extra.add(key);
     });
   }
 
-  private async syncKey(
-    key: Buffer,
-    verifies: boolean,
-  ): Promise<'gone' | 'equal' | 'copied' | 'different'> {
-    const value = await this.source.read(key);
-    if (value === undefined) return 'gone';
-    const stored = toStoredKey(this.database, key);
-    const found = await this.target.read(stored);
-    if (await this.isSameValue(key, value, found)) return 'equal';
-    const { copies, replaces } = this.options;
-    if (copies && (found === undefined || replaces)) {
-      await this.target.write(stored, value, replaces, this.source.readPages(key, value.type));
-      if (!verifies || (await this.isSameValue(key, value, await this.target.read(stored))))
-        return 'copied';
-    }
-    return this.isAboutToExpire(value) ? 'gone' : 'different';
+  private async syncKey(key: Buffer, verifies: boolean): Promise<KeyOutcome> {
+    const type = await this.source.readType(key);
+    if (type === undefined) return 'gone';
+    const length = await this.source.readLength(key, type);
+    const sync = (): Promise<KeyOutcome> => this.syncValue(key, type, length, verifies);
+    if (type !== 'string' || length <= concurrentStringBytesMax) return sync();
+    if (length > stringBytesMax) throw createTooLargeError(length);
+    const outcome = this.longStringsDone.then(sync, sync);
+    this.longStringsDone = outcome;
+    return outcome;
   }
 
-  private async isSameValue(
+  private async syncValue(
     key: Buffer,
-    value: RedisValue,
-    found: RedisValue | undefined,
-  ): Promise<boolean> {
-    const { type, strings, expiresAtMs } = value;
-    if (
-      type !== found?.type ||
-      (expiresAtMs === 0) !== (found.expiresAtMs === 0) ||
-      Math.abs(expiresAtMs - found.expiresAtMs) > this.source.toleranceMs
-    )
-      return false;
-    if (strings !== undefined && found.strings !== undefined)
-      return (
-        strings.length === found.strings.length &&
-        strings.every((string, at) => string === found.strings?.[at])
-      );
-    const { source, target } = this;
+    type: ValueType,
+    length: number,
+    verifies: boolean,
+  ): Promise<KeyOutcome> {
+    const { source, target, options } = this;
+    const value = await source.read(key, type);
+    if (value === undefined) return 'gone';
     const stored = toStoredKey(this.database, key);
-    const lengths = await Promise.all([
-      source.readLength(key, type),
-      target.readLength(stored, type),
-    ]);
-    if (lengths[0] !== lengths[1]) return false;
-    if (type === 'stream')
-      return areStreamsEqual(source.readPages(key, type), target.readPages(stored, type));
-    // Fields and members are unique, so if the lengths match and the target contains every source
-    // element, the collections are equal.
-    return target.containsAll(stored, type, source.readPages(key, type));
+    const terms = { length, toleranceMs: source.toleranceMs };
+    const found = await target.compare(stored, value, terms);
+    if (found === 'equal') return 'equal';
+    if (options.copies && (found === 'absent' || options.replaces)) {
+      const readAgain = async (): Promise<RedisValue | undefined> =>
+        value.laterBatches === undefined ? value : source.read(key, type);
+      const copy = found === 'absent' ? value : await readAgain();
+      if (copy === undefined) return 'gone';
+      await target.write(stored, copy, options.replaces);
+      if (!verifies) return 'copied';
+      const expected = await readAgain();
+      if (expected === undefined) return 'gone';
+      if ((await target.compare(stored, expected, terms)) === 'equal') return 'copied';
+    }
+    return this.isAboutToExpire(value) ? 'gone' : 'different';
   }
 
   /**

@@ -1,4 +1,5 @@
-/** Defines `quorate redis import`, which copies data from Redis-compatible servers into Quorate. */
+/** Defines `quorate redis import` and `export`, which move data between Redis and Quorate. */
+import { statSync } from 'node:fs';
 import { Command } from 'commander';
 import { defaultNodeName } from '../../auth/identity.js';
 import { readTlsFiles } from '../../client/tls.js';
@@ -8,6 +9,7 @@ import {
   parseEndpoints,
   parseInteger,
   parseTimeoutMs,
+  withClient,
   withClientFlags,
   type ClientFlags,
 } from '../options.js';
@@ -28,6 +30,9 @@ interface ImportFlags extends ClientFlags {
   readonly partial?: boolean;
   /** The database of Quorate that receives one database of the source. */
   readonly toDatabase?: string;
+  /** The only database of a file that is imported. */
+  readonly fromDatabase?: string;
+  readonly follow?: boolean;
   readonly concurrency: string;
 }
 
@@ -39,41 +44,71 @@ export function redisCommand(): Command {
     'after',
     `
 Examples:
+  quorate redis import dump.rdb                        copy an RDB file, which may be gzipped
+  quorate redis import redis://old:6379 --follow       copy a server, and then its writes
   quorate redis import redis://old:6379                copy the keys that Quorate lacks
   quorate redis import redis://old:6379 --replace      also overwrite keys that differ
   quorate redis import redis://old:6379 --verify-only  compare both sides
   quorate redis import redis://old:6379/0 --to-database 1
+  quorate redis export dump.rdb                        write a file that Redis loads
 
 Each database keeps its number. If the URL names a database, only that one is copied: to database 0, or to
 --to-database.`,
   );
   withClientFlags(
     redis
-      .command('import <url>')
-      .description('copy all keys from a running server, then compare both sides'),
+      .command('import <source>')
+      .description('copy all keys from an RDB file, or from a running server at a redis:// URL'),
   )
+    .option('--follow', 'keep applying the writes of the server, until you press Enter')
+    .option('--from-database <n>', 'copy only this database of a file')
     .option('--to <address>', 'Redis address of a node (default: port of --endpoints minus 21)')
     .option('--to-database <n>', 'copy only one database, to this database of Quorate (0 to 15)')
     .option('--match <pattern>', 'only keys that match, for example user:*')
     .option('--replace', 'replace keys that have another value in Quorate')
     .option('--delete', 'delete keys that only Quorate has')
-    .option('--partial', 'accept that Redis functions or some databases are not imported')
+    .option(
+      '--partial',
+      'accept that Redis functions, module indexes or some databases are not imported',
+    )
     .option('--verify-only', 'only compare')
     .option('--concurrency <n>', 'number of keys copied concurrently', '64')
     .action(runImportCommand);
+  withClientFlags(redis.command('export <file>').description('write all keys to an RDB file'))
+    .option(
+      '--valkey',
+      'write expiring hash fields in the format of Valkey 9, and not of Redis 7.4',
+    )
+    .action(async (path: string, flags: ClientFlags & { readonly valkey?: boolean }) => {
+      const { runExport } = await import('./export-command.js');
+      const request = { path, isForValkey: flags.valkey === true, isJson: flags.output === 'json' };
+      await withClient(flags, (client) => runExport(client, request));
+    });
   return redis;
 }
 
-async function runImportCommand(url: string, flags: ImportFlags): Promise<void> {
-  const { match, replace = false, verifyOnly = false, output } = flags;
+async function runImportCommand(location: string, flags: ImportFlags): Promise<void> {
+  const {
+    match,
+    replace = false,
+    verifyOnly = false,
+    follow = false,
+    fromDatabase,
+    output,
+  } = flags;
   const deletes = flags.delete === true;
   if (verifyOnly && (replace || deletes))
     throw new UsageError('--verify-only changes nothing: leave out --replace and --delete');
+  const isUrl = location.includes('://');
+  if (follow && (verifyOnly || !isUrl))
+    throw new UsageError('--follow needs the URL of a server, and excludes --verify-only');
+  if (isUrl && fromDatabase !== undefined)
+    throw new UsageError('--from-database is for files: end the URL with the database instead');
   const timeoutMs = parseTimeoutMs(flags);
-  const source = parseRedisUrl(url, timeoutMs);
-  const toDatabase = flags.toDatabase ?? (/\d/.test(new URL(url).pathname) ? '0' : undefined);
+  const server = isUrl ? parseRedisUrl(location, timeoutMs) : undefined;
+  const namesDatabase = isUrl ? /\d/.test(new URL(location).pathname) : fromDatabase !== undefined;
+  const toDatabase = flags.toDatabase ?? (namesDatabase ? '0' : undefined);
   const request = {
-    source,
     targetDatabase:
       toDatabase === undefined
         ? undefined
@@ -87,9 +122,28 @@ async function runImportCommand(url: string, flags: ImportFlags): Promise<void> 
     deletes,
     isJson: output === 'json',
   };
-  // Imported lazily, so that `--help` does not load ioredis.
-  const { runImport } = await import('./import-command.js');
-  await runImport(request);
+  // The implementations are imported lazily, so that `--help` does not load ioredis.
+  if (server === undefined) {
+    const database = parseInteger('--from-database', fromDatabase ?? '0', 0, 2 ** 31);
+    const { runFileImport } = await import('./file-command.js');
+    return runFileImport({ ...request, source: { path: requireFile(location), database } });
+  }
+  const run = follow
+    ? (await import('./follow/follow-command.js')).runFollowingImport
+    : (await import('./import-command.js')).runImport;
+  await run({ ...request, source: server });
+}
+
+function requireFile(path: string): string {
+  const stats = statSync(path, { throwIfNoEntry: false });
+  if (stats?.isFile() === true) return path;
+  // A mistyped URL may contain a password, which the error omits.
+  const name = path.replace(/^.*@/, '');
+  throw new UsageError(
+    stats === undefined
+      ? `no such file: ${name} (for a server, the URL must be redis://host:port)`
+      : `${name} is not a regular file, which the import must be able to read twice`,
+  );
 }
 
 /** Parses redis://[[user]:password@]host[:port][/database]. The scheme rediss:// selects TLS. */

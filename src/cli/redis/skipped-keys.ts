@@ -11,6 +11,8 @@ export interface SkippedData {
    * latest writes.
    */
   readonly isStaleReplica: boolean;
+  /** Other data of a snapshot, such as the indexes of a module. */
+  readonly others?: readonly string[];
 }
 
 /**
@@ -41,12 +43,17 @@ export function findSkippedData(
  * Describes the skipped databases and functions, for example '2 keys in database 1' and '1
  * function'.
  */
-export function describeSkippedData({ databases, functions }: SkippedData): readonly string[] {
+export function describeSkippedData({
+  databases,
+  functions,
+  others = [],
+}: SkippedData): readonly string[] {
   return [
     ...databases.map(
       ({ database, keys }) => `${formatCountWithNoun(keys, 'key')} in database ${database}`,
     ),
     ...(functions > 0 ? [formatCountWithNoun(functions, 'function')] : []),
+    ...others,
   ];
 }
 

@@ -2,80 +2,56 @@
  * Reads, writes and compares keys of any type on one side of an import, hiding the type-specific
  * Redis commands.
  */
-import { formatBytes } from '../output.js';
+import { noBytes } from '../../bytes.js';
+import { parseScore, toBytes, type Element, type ValueType } from '../../rdb/format.js';
 import {
-  addElementCommands,
+  buildAddCommands,
   buildAppendCommands,
-  temporaryKeyExpiredMessage,
-  firstPageLength,
-  estimateNextPageLength,
   buildRenameCommands,
-  appendBytesMax,
-  splitIntoAppendBatches,
-  appendArgsMax,
   deriveTemporaryKey,
+  temporaryKeyExpiredMessage,
 } from '../kv/collection-steps.js';
-import { readStreamPages } from '../kv/stream-pages.js';
-import { KeyRejected, type RedisConnection, type Reply, type RedisArgv } from './connection.js';
-import { detectDialect, scanPages, type Dialect, type ValueType } from './dialects.js';
-import type { CollectionType } from '../../backup/dump-item.js';
+import { areRowsEqual } from '../kv/stream-pages.js';
+import { KeyRejected, type RedisArgv, type RedisConnection, type Reply } from './connection.js';
+import { detectDialect, hasFieldExpiry, type Dialect } from './dialects.js';
+import {
+  beginValue,
+  getFieldExpiry,
+  hasExpired,
+  listBatches,
+  listNames,
+  readElements,
+  toElements,
+  type Batch,
+  type ElementServer,
+  type RedisValue,
+} from './elements.js';
 
-export interface RedisValue {
-  readonly type: ValueType;
-  /**
-   * The value's content as latin1 strings, in the argument order of the command that writes it.
-   * Sets, hashes and sorted sets are sorted by member, so equal values have equal arrays. It is
-   * undefined if the value is a stream, or too large for one command, and must be read in pages.
-   */
-  readonly strings: readonly string[] | undefined;
-  /** The expiry in Unix milliseconds, or 0 if the key never expires. */
-  readonly expiresAtMs: number;
-}
-
-/**
- * The elements of a collection, page by page. Hashes and sorted sets have two strings per element.
- */
-export type ElementPages = AsyncIterable<readonly Buffer[]>;
-
-interface TypeCommands {
-  /** The command that returns a value's length, such as LLEN. */
-  readonly length: string;
-  /** The command that reads a part of a value, such as LRANGE. */
-  readonly read: string;
-}
-
-interface UnorderedTypeCommands extends TypeCommands {
-  /** The command that looks up several fields or members by name. */
-  readonly find: string;
-}
-
-type ScannableType = 'hash' | 'set' | 'zset';
-
-const scannableTypeCommands: Readonly<Record<ScannableType, UnorderedTypeCommands>> = {
-  hash: { length: 'HLEN', read: 'HSCAN', find: 'HMGET' },
-  set: { length: 'SCARD', read: 'SSCAN', find: 'SMISMEMBER' },
-  zset: { length: 'ZCARD', read: 'ZSCAN', find: 'ZMSCORE' },
+const lengthCommands: Readonly<Record<ValueType, string>> = {
+  string: 'STRLEN',
+  list: 'LLEN',
+  hash: 'HLEN',
+  set: 'SCARD',
+  zset: 'ZCARD',
+  stream: 'XLEN',
 };
-
-const typeCommands: Readonly<Record<ValueType, TypeCommands>> = {
-  string: { length: 'STRLEN', read: 'GETRANGE' },
-  list: { length: 'LLEN', read: 'LRANGE' },
-  stream: { length: 'XLEN', read: 'XRANGE' },
-  ...scannableTypeCommands,
-};
-
-const stringBytesMax = 4 * 2 ** 20;
 
 export class RedisStore {
+  readonly connection: RedisConnection;
   /** The possible error of the expiry times that this server reports. */
   readonly toleranceMs: number;
-  private readonly connection: RedisConnection;
+  readonly server: ElementServer;
   private readonly dialect: Dialect;
 
   constructor(connection: RedisConnection) {
     this.connection = connection;
     this.dialect = detectDialect(connection);
     this.toleranceMs = this.dialect.toleranceMs;
+    this.server = {
+      execute: (argv) => connection.executeArgv(argv),
+      hasFieldExpiry: hasFieldExpiry(connection),
+      scan: this.dialect.scan,
+    };
   }
 
   /** Yields the matching keys page by page. A key may appear twice. */
@@ -87,114 +63,115 @@ export class RedisStore {
     return (await this.dialect.readType(this.connection, key)) !== 'none';
   }
 
-  /**
-   * Reads a key's type, content and expiry. Rejects with KeyRejected if Quorate does not support
-   * its type or size.
-   */
-  async read(key: Buffer): Promise<RedisValue | undefined> {
+  /** Resolves to undefined if the key is absent. Rejects with KeyRejected if Quorate lacks its type. */
+  async readType(key: Buffer): Promise<ValueType | undefined> {
     const type = await this.dialect.readType(this.connection, key);
     if (type === 'none') return undefined;
-    if (!isValueType(type)) throw new KeyRejected(`type ${type}`);
-    const [strings, expiry] = await Promise.all([
-      this.readContentIfSmall(key, type),
-      this.dialect.readExpiry(this.connection, key, type),
-    ]);
-    // A key that was deleted after its type was read looks like an empty value.
-    if (strings?.join('') === '' && !(await this.has(key))) return undefined;
-    return { type, strings, expiresAtMs: Math.max(0, expiry) };
-  }
-
-  /**
-   * Writes a value atomically. Unless `replaces` is set, a string that was created meanwhile is
-   * kept. `pages` supplies the elements of a large collection.
-   */
-  async write(
-    key: Buffer,
-    value: RedisValue,
-    replaces: boolean,
-    pages: ElementPages,
-  ): Promise<void> {
-    const { type, expiresAtMs } = value;
-    if (value.strings === undefined && type !== 'string')
-      return this.writeLargeCollection(key, type, expiresAtMs, pages);
-    const strings = (value.strings ?? []).map((string) => Buffer.from(string, 'latin1'));
-    if (type === 'string') {
-      const expiry = expiresAtMs === 0 ? [] : ['PXAT', expiresAtMs];
-      await this.connection.execute('SET', key, ...strings, ...expiry, ...(replaces ? [] : ['NX']));
-      return;
-    }
-    const expiry: RedisArgv[] = expiresAtMs === 0 ? [] : [['PEXPIREAT', key, expiresAtMs]];
-    await this.connection.executeTransaction([
-      ['DEL', key],
-      [addElementCommands[type], key, ...strings],
-      ...expiry,
-    ]);
+    if (Object.hasOwn(lengthCommands, type)) return type as ValueType;
+    throw new KeyRejected(`type ${type}`);
   }
 
   /** Returns the number of elements in a collection, or of bytes in a string. */
   async readLength(key: Buffer, type: ValueType): Promise<number> {
-    return Number(await this.connection.execute(typeCommands[type].length, key));
+    return Number(await this.connection.execute(lengthCommands[type], key));
   }
 
-  /**
-   * Returns true if the collection contains all these elements. List elements must be at the same
-   * indexes.
-   */
-  async containsAll(key: Buffer, type: ValueType, pages: ElementPages): Promise<boolean> {
-    let offset = 0;
-    for await (const page of pages)
-      for (const strings of splitIntoAppendBatches(page)) {
-        if (!(await this.containsElements(key, type, strings, offset))) return false;
-        offset += strings.length;
-      }
-    return true;
+  /** Returns a key's expiry in Unix milliseconds, or 0 if it has none. */
+  async readExpiry(key: Buffer, type: ValueType): Promise<number> {
+    return Math.max(0, await this.dialect.readExpiry(this.connection, key, type));
+  }
+
+  async read(key: Buffer, type: ValueType): Promise<RedisValue | undefined> {
+    return beginValue(type, await this.readExpiry(key, type), readElements(this.server, key, type));
+  }
+
+  /** Reads those of the named fields that a hash has. */
+  async readFields(key: Buffer, names: readonly Buffer[]): Promise<Batch> {
+    const values = await this.readList('HMGET', key, ...names);
+    const pairs = names.flatMap((name, at) =>
+      Buffer.isBuffer(values[at]) ? [name, values[at]] : [],
+    );
+    return toElements(this.server, key, 'hash', pairs);
+  }
+
+  /** Writes a value atomically. Unless `replaces` is set, a string that was created meanwhile is kept. */
+  async write(key: Buffer, value: RedisValue, replaces: boolean): Promise<void> {
+    const { type, expiresAtMs, firstBatch } = value;
+    if (type === 'string') {
+      const options = [
+        ...(expiresAtMs === 0 ? [] : ['PXAT', expiresAtMs]),
+        ...(replaces ? [] : ['NX']),
+      ];
+      await this.connection.execute('SET', key, ...listNames(firstBatch), ...options);
+    } else if (value.laterBatches === undefined) {
+      const expiry: RedisArgv[] = expiresAtMs === 0 ? [] : [['PEXPIREAT', key, expiresAtMs]];
+      const commands = buildAddCommands(key, type, firstBatch);
+      await this.connection.executeTransaction([['DEL', key], ...commands, ...expiry]);
+    } else await this.writeLargeCollection(key, type, value);
   }
 
   async delete(key: Buffer): Promise<void> {
     await this.connection.execute('DEL', key);
   }
 
-  async *readPages(key: Buffer, type: ValueType): AsyncGenerator<readonly Buffer[]> {
-    const execute = (...argv: RedisArgv): Promise<Reply> => this.connection.execute(...argv);
-    const { read } = typeCommands[type];
-    let length = firstPageLength;
-    if (type === 'string') yield [(await execute(read, key, 0, stringBytesMax)) as Buffer];
-    else if (type === 'stream') yield* readStreamPages((argv) => execute(...argv), key);
-    else if (type === 'list') {
-      for (let from = 0, isLast = false; !isLast;) {
-        const page = (await execute(read, key, from, from + length - 1)) as readonly Buffer[];
-        yield page;
-        isLast = page.length < length;
-        from += page.length;
-        length = estimateNextPageLength(page);
-      }
-    } else {
-      const { prefix, end } = this.dialect.scan;
-      const scan = `${prefix}${read}`;
-      for await (const page of scanPages((at) => execute(scan, key, at, 'COUNT', length), end)) {
-        yield page;
-        length = estimateNextPageLength(page);
-      }
-    }
+  /**
+   * Compares a key with a value of another server, whose expiry may be off by `toleranceMs`. If the value
+   * comes from a scan, which may repeat elements, `length` must give their real number.
+   */
+  async compare(
+    key: Buffer,
+    value: RedisValue,
+    { toleranceMs = 0, length }: { readonly toleranceMs?: number; readonly length?: number } = {},
+  ): Promise<'absent' | 'different' | 'equal'> {
+    const type = await this.readType(key);
+    if (type !== value.type) return type === undefined ? 'absent' : 'different';
+    const [expiresAtMs, hasSameElements] = await Promise.all([
+      this.readExpiry(key, type),
+      type === 'hash' || type === 'set' || type === 'zset'
+        ? this.hasSameMembers(key, value, length)
+        : this.hasSameSequence(key, value),
+    ]);
+    const hasSameExpiry = Math.abs(expiresAtMs - value.expiresAtMs) <= toleranceMs;
+    return hasSameElements && hasSameExpiry ? 'equal' : 'different';
   }
 
-  private async readContentIfSmall(
-    key: Buffer,
-    type: ValueType,
-  ): Promise<readonly string[] | undefined> {
-    if (type === 'stream') return undefined;
-    const strings: string[] = [];
-    let bytes = 0;
-    for await (const page of this.readPages(key, type)) {
-      for (const string of page) {
-        strings.push(string.toString('latin1'));
-        bytes += string.byteLength;
+  private async hasSameSequence(key: Buffer, value: RedisValue): Promise<boolean> {
+    const areEqual = value.type === 'stream' ? areRowsEqual : areElementsEqual;
+    const own = readElements(this.server, key, value.type, value.firstBatch.length + 1);
+    for await (const batch of listBatches(value))
+      for (const element of batch) {
+        const next = await own.next();
+        if (next.done === true || !areEqual(element, next.value)) return false;
       }
-      if (type === 'string') {
-        if (bytes > stringBytesMax) throw await this.createTooLargeError(key);
-      } else if (strings.length > appendArgsMax || bytes > appendBytesMax) return undefined;
+    return (await own.next()).done === true;
+  }
+
+  /** Fields and members are unique, so a collection is equal to one of the same length that it contains. */
+  private async hasSameMembers(key: Buffer, value: RedisValue, length?: number): Promise<boolean> {
+    let count = 0;
+    for await (const batch of listBatches(value)) {
+      if (!(await this.containsMembers(key, value.type, batch))) return false;
+      count += batch.length;
     }
-    return type === 'string' || type === 'list' ? strings : sortElements(type, strings);
+    // In Redis, the length of a hash includes expired fields until they are swept.
+    return (await this.readLength(key, value.type)) === Math.min(count, length ?? count);
+  }
+
+  private async containsMembers(key: Buffer, type: ValueType, batch: Batch): Promise<boolean> {
+    const names = listNames(batch);
+    if (type === 'set')
+      return (await this.readList('SMISMEMBER', key, ...names)).every((found) => found === 1);
+    if (type === 'zset')
+      return (await this.readList('ZMSCORE', key, ...names)).every(
+        (score, at) => parseScore(toBytes(String(score))) === parseScore(batch[at]?.[1]),
+      );
+    const fields = await this.readFields(key, names);
+    const live = batch.filter((field) => !hasExpired(getFieldExpiry(field)));
+    return live.every((field, at) => areElementsEqual(field, fields[at] ?? []));
+  }
+
+  private readList(...argv: RedisArgv): Promise<readonly Reply[]> {
+    return this.connection.execute(...argv) as Promise<readonly Reply[]>;
   }
 
   /**
@@ -203,95 +180,32 @@ export class RedisStore {
    */
   private async writeLargeCollection(
     key: Buffer,
-    type: CollectionType,
-    expiresAtMs: number,
-    pages: ElementPages,
+    type: Exclude<ValueType, 'string'>,
+    value: RedisValue,
   ): Promise<void> {
+    const { connection } = this;
     const copy = deriveTemporaryKey(key);
+    const interrupted = new KeyRejected('interrupted', temporaryKeyExpiredMessage);
     let offset = 0;
     try {
-      for await (const page of pages)
-        for (const strings of splitIntoAppendBatches(page, type)) {
-          const step = buildAppendCommands(copy, type, strings, offset);
-          const [found] = await this.connection.executeTransaction(step);
-          if (offset > 0 && found !== 1)
-            throw new KeyRejected('interrupted', temporaryKeyExpiredMessage);
-          offset += strings.length;
-        }
-      await this.connection.executeTransaction(buildRenameCommands(key, copy, expiresAtMs));
+      for await (const batch of listBatches(value)) {
+        const step = buildAppendCommands(copy, type, batch, offset);
+        const [found] = await connection.executeTransaction(step);
+        if (offset > 0 && found !== 1) throw interrupted;
+        offset += batch.length;
+      }
+      await connection.executeTransaction(buildRenameCommands(key, copy, value.expiresAtMs));
     } catch (error) {
-      // The temporary key has expired, or an earlier attempt has renamed it. The comparison pass
-      // detects any difference.
-      if (error instanceof KeyRejected && error.message === 'no such key') return;
-      if (error instanceof KeyRejected) await this.delete(copy);
-      throw error;
+      if (!(error instanceof KeyRejected)) throw error;
+      await this.delete(copy);
+      if (error.message !== 'no such key') throw error;
+      // The copy is gone because the value has expired, or because an earlier attempt has renamed it.
+      if (hasExpired(value.expiresAtMs)) await this.delete(key);
+      else if (!(await this.has(key))) throw interrupted;
     }
   }
-
-  private async containsElements(
-    key: Buffer,
-    type: ValueType,
-    strings: readonly Buffer[],
-    offset: number,
-  ): Promise<boolean> {
-    const { connection } = this;
-    if (!isScannableType(type)) {
-      const found = await connection.execute('LRANGE', key, offset, offset + strings.length - 1);
-      return areStringsEqual(strings, found);
-    }
-    const isPair = type !== 'set';
-    const names = isPair ? strings.filter((_, at) => at % 2 === 0) : strings;
-    const found = (await connection.execute(
-      scannableTypeCommands[type].find,
-      key,
-      ...names,
-    )) as readonly Reply[];
-    if (type === 'set') return found.every((each) => each === 1);
-    const values = strings.filter((_, at) => at % 2 === 1);
-    if (type === 'hash') return areStringsEqual(values, found);
-    return values.every(
-      (score, at) => normalizeScore(String(score)) === normalizeScore(String(found[at])),
-    );
-  }
-
-  private async createTooLargeError(key: Buffer): Promise<KeyRejected> {
-    const size = formatBytes(await this.readLength(key, 'string'));
-    return new KeyRejected('too large', `${size}, the limit is ${formatBytes(stringBytesMax)}`);
-  }
 }
 
-function isValueType(type: string): type is ValueType {
-  return Object.hasOwn(typeCommands, type);
-}
-
-function isScannableType(type: ValueType): type is ScannableType {
-  return Object.hasOwn(scannableTypeCommands, type);
-}
-
-function areStringsEqual(strings: readonly Buffer[], found: Reply): boolean {
-  return (
-    Array.isArray(found) &&
-    found.length === strings.length &&
-    strings.every((string, at) => Buffer.isBuffer(found[at]) && string.equals(found[at]))
-  );
-}
-
-/**
- * Sorts and deduplicates scanned elements, because a scan may return duplicates and each server has
- * its own order.
- */
-function sortElements(type: ScannableType, strings: readonly string[]): readonly string[] {
-  if (type === 'set') return [...new Set(strings)].sort();
-  const values = new Map<string, string>();
-  for (let at = 0; at < strings.length; at += 2)
-    values.set(strings[at] ?? '', strings[at + 1] ?? '');
-  return [...values.keys()].sort().flatMap((name) => {
-    const value = values.get(name) ?? '';
-    return type === 'hash' ? [name, value] : [normalizeScore(value), name];
-  });
-}
-
-/** Normalizes a score, because Redis versions format the same number differently. */
-function normalizeScore(score: string): string {
-  return score.endsWith('inf') ? score : String(Number(score));
+function areElementsEqual(one: Element, other: Element): boolean {
+  return one.length === other.length && one.every((part, at) => part.equals(other[at] ?? noBytes));
 }

@@ -8,6 +8,7 @@ import { RedisImport } from '../../../src/cli/redis/import.js';
 import { RedisStore } from '../../../src/cli/redis/store.js';
 import { RealRedis, isInstalled } from '../../resp/support/real-redis.js';
 import { RedisClient } from '../../support/redis-client.js';
+import { repeatCall } from './import/support.js';
 import { withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 import { blurReply, sampleStreamCommands, sampleStreamQueries } from '../support/sample-streams.js';
@@ -62,9 +63,6 @@ const values = [
   ['ZADD zset 0.5 m -inf n', 'ZRANGE zset 0 -1 WITHSCORES', ['n', '-inf', 'm', '0.5']],
 ] as const;
 
-const fill = (count: number, command: string): string =>
-  `EVAL for\ti=1,${count}\tdo\tredis.call(${command})\tend 0`;
-
 describe('quorate redis import', function () {
   this.timeout(120_000);
   before(function () {
@@ -78,7 +76,7 @@ describe('quorate redis import', function () {
         const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));
         const quorate = new QuorateCommand();
         const line = `redis import ${url} --to ${redisAddress} --replace`;
-        await ask(fill(10_000, `'set','n'..i,i`), ...values.map(([command]) => command));
+        await ask(repeatCall(10_000, `'set','n'..i,i`), ...values.map(([command]) => command));
 
         let isCut = false;
         const slowly = [...line.split(' '), '--concurrency', '8'];
@@ -110,7 +108,7 @@ describe('quorate redis import', function () {
         const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));
         const quorate = new QuorateCommand();
         const line = `redis import ${url} --to ${redisAddress}`;
-        await ask(fill(30_000, `'rpush','list',i`), `PEXPIREAT list ${inTenYears}`);
+        await ask(repeatCall(30_000, `'rpush','list',i`), `PEXPIREAT list ${inTenYears}`);
         const copy = deriveTemporaryKey(Buffer.from('list')).toString();
         const killed = quorate.run(line.split(' '), '', (_, child) => {
           void cluster
@@ -122,9 +120,9 @@ describe('quorate redis import', function () {
         expect(await target.ask(`TTL ${copy}`)).to.be.within(1, 600);
 
         await ask(
-          fill(30_000, `'hset','hash','f'..i,i`),
-          fill(30_000, `'sadd','set','m'..i`),
-          fill(30_000, `'zadd','zset',i/8,'m'..i`),
+          repeatCall(30_000, `'hset','hash','f'..i,i`),
+          repeatCall(30_000, `'sadd','set','m'..i`),
+          repeatCall(30_000, `'zadd','zset',i/8,'m'..i`),
           'RPUSH few a',
           'HSET hash f7 other',
         );
@@ -204,13 +202,13 @@ describe('quorate redis import', function () {
             'SET b 1',
             'RPUSH c 1',
             'XADD stream * f v',
-            'SETRANGE text 5000000 x',
+            'SETRANGE text 70000000 x',
           );
           await target.askAll(['SET a mine', 'SET d mine']);
           const { out } = await quorate.expect(line, 3, /^3 keys copied\n3 keys equal\n/);
           for (const told of [
             /^1 key different, --replace copies them: a$/m,
-            /^1 key not copied, too large: text \(4\.8 MiB, the limit is 4\.0 MiB\)$/m,
+            /^1 key not copied, too large: text \(it has a string of 70000001 bytes\)$/m,
             /^1 key only in Quorate, --delete deletes them: d$/m,
           ])
             expect(out).to.match(told);
@@ -261,10 +259,10 @@ describe('quorate redis import', function () {
         expect(await run.runCopyPass(true)).to.include({ copied: 0, equal: 3, problems: 0 });
 
         await from.ask(
-          fill(6000, `'rpush','b',i`),
-          fill(6000, `'hset','e','f'..i,i`),
-          fill(6000, `'sadd','f','m'..i`),
-          fill(6000, `'zadd','g',i,'m'..i`),
+          repeatCall(6000, `'rpush','b',i`),
+          repeatCall(6000, `'hset','e','f'..i,i`),
+          repeatCall(6000, `'sadd','f','m'..i`),
+          repeatCall(6000, `'zadd','g',i,'m'..i`),
         );
         expect(await run.runCopyPass(true)).to.include({ copied: 4, equal: 2, problems: 0 });
         expect(await run.runCopyPass(true)).to.include({ copied: 0, equal: 6, problems: 0 });

@@ -101,7 +101,9 @@ export class QuorateCommand {
   async expect(line: CommandLine, code: number, shown: RegExp, input?: string): Promise<Ended> {
     const args = wordsOf(line);
     const ended = await this.run(args, input);
-    expect(`${ended.out}${ended.err}`, args.join(' ')).to.match(shown);
+    expect(`${ended.out}${ended.err}`, `${args.join(' ')}\n${ended.out}${ended.err}`).to.match(
+      shown,
+    );
     expect(ended.code, `${args.join(' ')}\n${ended.out}${ended.err}`).to.equal(code);
     return ended;
   }

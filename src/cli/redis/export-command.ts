@@ -1,0 +1,58 @@
+/** Implements `quorate redis export`, which scans the cluster over gRPC and writes an RDB file. */
+import type { QuorateClient } from '../../client/index.js';
+import { noBytes } from '../../bytes.js';
+import { RdbFileWriter } from '../../rdb/file-writer.js';
+import { DumpFile } from '../kv/dump-file.js';
+import { createLeasedKeyTest } from '../kv/leased-keys.js';
+import { printJson, UsageError } from '../output.js';
+import { onInterrupt } from '../terminal.js';
+import { KeyExporter } from './key-exporter.js';
+import { formatKeyCount } from './report.js';
+
+export interface ExportRequest {
+  readonly path: string;
+  readonly isForValkey: boolean;
+  readonly isJson: boolean;
+}
+
+export async function runExport(client: QuorateClient, request: ExportRequest): Promise<void> {
+  const { path, isForValkey, isJson } = request;
+  const file = new DumpFile(path);
+  if (!file.isResumable || path === '-') throw new UsageError(`${path} is not a regular file`);
+  const isLeased = await createLeasedKeyTest(client, noBytes);
+  const { level = 0 } = await client.topology();
+  const output = await file.open(undefined, 'w+');
+  const showStatus = (text: string): boolean =>
+    process.stderr.isTTY && process.stderr.write(`\r\x1b[K${text}`);
+  const printIncomplete = (): void => {
+    showStatus('');
+    console.error(`the export is incomplete, and ${file.partialPath} is unusable`);
+  };
+  const release = onInterrupt(printIncomplete);
+  try {
+    const writer = new RdbFileWriter(output.fd, isForValkey);
+    const exporter = new KeyExporter(client, writer, level);
+    let leasedCount = 0;
+    for await (const { kvs = [] } of client.scan({ prefix: noBytes, collections: true })) {
+      const permanent = kvs.filter((kv) => !isLeased(kv));
+      leasedCount += kvs.length - permanent.length;
+      await exporter.writeKeys(permanent.filter(({ type }) => type !== 'lease'));
+      showStatus(`exporting: ${formatKeyCount(exporter.keyCount)}`);
+    }
+    const version = writer.finish();
+    await file.commit(output);
+    showStatus('');
+    const keys = exporter.keyCount;
+    if (isJson) return printJson({ keys, leased_keys: leasedCount, rdb_version: version.number });
+    console.log(
+      `${formatKeyCount(keys)} exported to ${path}, which needs at least ${version.servers}`,
+    );
+    if (leasedCount > 0) console.log(`${formatKeyCount(leasedCount)} omitted: Redis has no leases`);
+  } catch (error) {
+    printIncomplete();
+    throw error;
+  } finally {
+    release();
+    await output.close();
+  }
+}

@@ -1,0 +1,81 @@
+/**
+ * Collects what a part of the replication stream has done to one large value, so that Quorate's copy
+ * can be updated without copying it whole.
+ *
+ * Most types get the commands replayed. A hash gets its changed fields read from the source instead,
+ * because a field may expire in Quorate before the command that has extended its life arrives.
+ */
+import { noBytes } from '../../../bytes.js';
+import type { ValueType } from '../../../rdb/format.js';
+import type { Change } from './change-reader.js';
+
+/** The commands on one key whose effect depends only on its value, in the form in which Redis replicates them. */
+const replayableCommands: Readonly<Record<Exclude<ValueType, 'hash'>, RegExp>> = {
+  string: /^(append|setbit|setrange|bitfield)$/,
+  list: /^([lr]pushx?|[lr]pop|lset|linsert|lrem|ltrim)$/,
+  set: /^(sadd|srem)$/,
+  zset: /^(zadd|zincrby|zrem|zpopmin|zpopmax|zremrangeby(score|rank))$/,
+  stream: /^(xadd|xtrim|xdel|xack|xclaim|xsetid|xgroup|xdelex|xackdel)$/,
+};
+
+/** A command without its key, which the replay inserts under its stored name. */
+export interface ReplayedCommand {
+  readonly words: readonly [name: string, ...subcommand: Buffer[]];
+  readonly args: readonly Buffer[];
+}
+
+export class KeyUpdate {
+  readonly type: ValueType;
+  readonly commands: ReplayedCommand[] = [];
+  /** The changed fields of a hash, as latin1 strings. */
+  readonly fields = new Set<string>();
+  hasNewExpiry = false;
+
+  constructor(type: ValueType) {
+    this.type = type;
+  }
+
+  /** Adds a change to the key. Returns false if only a new copy of the whole value can reflect it. */
+  add({ name, args, isAbridged }: Change, key: Buffer): boolean {
+    if (isAbridged) return false;
+    if (/^(p?expire(at)?|persist)$/.test(name)) return (this.hasNewExpiry = true);
+    if (this.type === 'hash') {
+      const fields = listChangedFields(name, args.slice(1));
+      for (const field of fields) this.fields.add(field.toString('latin1'));
+      return fields.length > 0;
+    }
+    const command = replayableCommands[this.type].test(name)
+      ? removeKey(name, args)
+      : findEffectOfMove(name, args, key);
+    if (command !== undefined) this.commands.push(command);
+    return command !== undefined;
+  }
+}
+
+function removeKey(name: string, args: readonly Buffer[]): ReplayedCommand {
+  const keyIndex = name === 'xgroup' ? 1 : 0;
+  return { words: [name, ...args.slice(0, keyIndex)], args: args.slice(keyIndex + 1) };
+}
+
+/** Returns what moving an element between two collections does to one of them, if the command reveals that. */
+function findEffectOfMove(
+  name: string,
+  [from = noBytes, to = noBytes, third = noBytes]: readonly Buffer[],
+  key: Buffer,
+): ReplayedCommand | undefined {
+  if (from.equals(to)) return undefined;
+  if (name === 'smove') return { words: [key.equals(from) ? 'srem' : 'sadd'], args: [third] };
+  if (!key.equals(from) || (name !== 'rpoplpush' && name !== 'lmove')) return undefined;
+  return { words: [/^left$/i.test(String(third)) ? 'lpop' : 'rpop'], args: [] };
+}
+
+/** Returns the fields that a command names after its key, or none if it is not a known hash command. */
+function listChangedFields(name: string, args: readonly Buffer[]): readonly Buffer[] {
+  const isName = (_: Buffer, at: number): boolean => at % 2 === 0;
+  if (name === 'hdel') return args;
+  if (/^h(m?set|setnx|incrby|incrbyfloat)$/.test(name)) return args.filter(isName);
+  if (!/^h(p?expire(at)?|persist|setex|getex|getdel)$/.test(name)) return [];
+  // These commands have `FIELDS count`, and then the fields. Options that follow are harmless as fields.
+  const listed = args.slice(args.findIndex((word) => /^fields$/i.test(String(word))) + 2);
+  return name === 'hsetex' ? listed.filter(isName) : listed;
+}

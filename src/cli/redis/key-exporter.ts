@@ -1,0 +1,132 @@
+/**
+ * Writes scanned keys to an RDB file. A scan returns only the names of collections, so their elements are read
+ * with Redis commands. A collection that takes several commands and changes meanwhile is read again, because
+ * its pages could miss or repeat elements, and Redis refuses a file that repeats one.
+ */
+import type { KeyValueMessage } from '../../../proto/messages.js';
+import { asBuffer } from '../../bytes.js';
+import type { QuorateClient } from '../../client/index.js';
+import { hasFeature } from '../../config/level.js';
+import { KvError, messageOf } from '../../errors.js';
+import type { RdbFileWriter } from '../../rdb/file-writer.js';
+import type { Element } from '../../rdb/format.js';
+import { findDatabase, getDatabasePrefix } from '../../slots/databases.js';
+import { createCommandExecutor, isCollectionType } from '../kv/collection-parts.js';
+import { formatTextOrBase64 } from '../output.js';
+import {
+  beginValue,
+  getFieldExpiry,
+  listBatches,
+  readElements,
+  type ElementServer,
+  type RedisValue,
+} from './elements.js';
+
+/** This many keys are read concurrently, and then written in turn. */
+const groupLength = 32;
+/** A collection with fewer elements is read with one command, which is atomic. */
+const atomicLengthMax = 10_000;
+const attemptsMax = 5;
+
+/** Reports that a key must be read again from its start. */
+class ReadAgain extends Error {
+  override readonly name = 'ReadAgain';
+}
+
+export class KeyExporter {
+  keyCount = 0;
+  private readonly client: QuorateClient;
+  private readonly writer: RdbFileWriter;
+  private readonly server: ElementServer;
+
+  constructor(client: QuorateClient, writer: RdbFileWriter, clusterLevel: number) {
+    this.client = client;
+    this.writer = writer;
+    this.server = {
+      execute: createCommandExecutor(client),
+      hasFieldExpiry: hasFeature(clusterLevel, 'fieldExpiry'),
+      scan: { prefix: '', end: '0' },
+    };
+  }
+
+  async writeKeys(kvs: readonly KeyValueMessage[]): Promise<void> {
+    // Strings need no further read, so sorting fills the groups with collections.
+    const sorted = kvs.toSorted((one, other) => Number(!one.type) - Number(!other.type));
+    for (let from = 0; from < sorted.length; from += groupLength) {
+      const reads = sorted
+        .slice(from, from + groupLength)
+        .map((kv) => [kv, this.beginRead(kv)] as const);
+      await Promise.allSettled(reads.map(([, read]) => read));
+      for (const [kv, read] of reads) await this.writeKey(asBuffer(kv.key), read);
+    }
+  }
+
+  private async writeKey(
+    stored: Buffer,
+    firstRead: Promise<RedisValue | undefined>,
+  ): Promise<void> {
+    const database = findDatabase(stored);
+    const key = stored.subarray(getDatabasePrefix(database).length);
+    let hasFieldExpiry = false;
+    async function* listElements(value: RedisValue): AsyncGenerator<Element> {
+      for await (const batch of listBatches(value)) {
+        if (!hasFieldExpiry && value.type === 'hash' && batch.some(getFieldExpiry)) {
+          hasFieldExpiry = true;
+          throw new ReadAgain('its expiring fields need another encoding');
+        }
+        yield* batch;
+      }
+    }
+    for (let attempt = 1, read = firstRead; ; attempt++) {
+      try {
+        const value = await read;
+        if (value === undefined) return;
+        hasFieldExpiry =
+          value.type === 'hash' && (hasFieldExpiry || value.firstBatch.some(getFieldExpiry));
+        const type = hasFieldExpiry ? 'expiringHash' : value.type;
+        const head = { database, key, expiresAtMs: value.expiresAtMs };
+        if (await this.writer.writeKey({ ...head, type, elements: listElements(value) }))
+          this.keyCount++;
+        return;
+      } catch (cause) {
+        if (attempt === attemptsMax || !isWorthRepeating(cause))
+          throw new Error(`${formatTextOrBase64(stored)}: ${messageOf(cause)}`, { cause });
+        read = this.client
+          .get({ key: stored })
+          .then(({ kv, found }) => (found && kv ? this.beginRead(kv) : undefined));
+      }
+    }
+  }
+
+  private async beginRead(kv: KeyValueMessage): Promise<RedisValue | undefined> {
+    const { type = '', value, expiresAtMs } = kv;
+    if (isCollectionType(type)) return beginValue(type, expiresAtMs, this.readUnchanged(kv, type));
+    if (type !== '') throw new Error(`Redis has no type ${type}`);
+    return {
+      type: 'string',
+      expiresAtMs,
+      firstBatch: [[asBuffer(value)]],
+      laterBatches: undefined,
+    };
+  }
+
+  /** A stream is not checked, because its pages are ranges of ids, which stay valid while it changes. */
+  private async *readUnchanged(
+    { key, revision }: KeyValueMessage,
+    type: RedisValue['type'],
+  ): AsyncGenerator<Element> {
+    const pageCount = yield* readElements(this.server, asBuffer(key), type, atomicLengthMax);
+    if (pageCount > 1 && (await this.client.get({ key })).kv?.revision !== revision)
+      throw new ReadAgain(
+        'this large collection keeps changing: stop its writers, and export again',
+      );
+  }
+}
+
+/** The client does not repeat a Redis command whose reply was lost, and a key may change its type. */
+function isWorthRepeating(error: unknown): boolean {
+  if (error instanceof ReadAgain) return true;
+  return (
+    error instanceof KvError && (error.outcome === 'unknown' || error.code === 'KV_WRONG_TYPE')
+  );
+}

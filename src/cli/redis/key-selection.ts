@@ -1,0 +1,56 @@
+/** Decides which keys of a snapshot or a replication stream are imported, and under which names. */
+import { formatAddress } from '../../config/address.js';
+import { Glob } from '../../resp/protocol/glob.js';
+import { databaseCount, getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
+import { UsageError } from '../output.js';
+import type { RedisConnection } from './connection.js';
+import { findObstacle } from './databases.js';
+
+/** An empty source more likely means a wrong server or database than a wish to delete every key. */
+export const emptySourceMessage =
+  '--delete would delete all selected keys, because the source has none';
+
+/** Converts the pattern of `--match` to one that finds the stored keys of a database. */
+export function toStoredPattern(database: number, pattern: string | undefined): string | undefined {
+  return database === 0 ? pattern : `${getDatabasePrefix(database).toString()}${pattern ?? '*'}`;
+}
+
+interface SelectionOptions {
+  readonly source: { readonly database: number };
+  readonly target: Parameters<typeof formatAddress>[0];
+  readonly targetDatabase?: number | undefined;
+  readonly pattern: string | undefined;
+}
+
+export class KeySelection {
+  /** Maps each imported database of the source to its database in Quorate. */
+  readonly databases: ReadonlyMap<number, number>;
+  private readonly glob: Glob | undefined;
+
+  constructor(databases: ReadonlyMap<number, number>, pattern?: string) {
+    this.databases = databases;
+    this.glob = pattern === undefined ? undefined : new Glob(Buffer.from(pattern));
+  }
+
+  /** Throws UsageError if the target cannot take the chosen database. */
+  static async create(options: SelectionOptions, to: RedisConnection): Promise<KeySelection> {
+    const { source, target, targetDatabase, pattern } = options;
+    const obstacle = targetDatabase === 0 ? undefined : await findObstacle(to);
+    const message = `${formatAddress(target)} takes only database 0, because ${obstacle}`;
+    if (targetDatabase !== undefined) {
+      if (obstacle !== undefined) throw new UsageError(message);
+      return new KeySelection(new Map([[source.database, targetDatabase]]), pattern);
+    }
+    // The report names the other databases as left behind.
+    if (obstacle !== undefined) console.error(message);
+    const length = obstacle === undefined ? databaseCount : 1;
+    return new KeySelection(new Map(Array.from({ length }, (_, n) => [n, n])), pattern);
+  }
+
+  /** Returns the name under which Quorate stores a key of the source, or undefined if it is not imported. */
+  findStoredKey(database: number, key: Buffer): Buffer | undefined {
+    const target = this.databases.get(database);
+    if (target === undefined || this.glob?.matches(key) === false) return undefined;
+    return toStoredKey(target, key);
+  }
+}

@@ -1,0 +1,82 @@
+import { expect } from 'chai';
+import { closeSync } from 'node:fs';
+import { RedisConnection } from '../../src/cli/redis/connection.js';
+import { ChangeReader } from '../../src/cli/redis/follow/change-reader.js';
+import { Follower } from '../../src/cli/redis/follow/follower.js';
+import { ReplicaLink } from '../../src/cli/redis/follow/replica-link.js';
+import { openTemporaryFile } from '../../src/cli/redis/follow/spool.js';
+import { KeySelection } from '../../src/cli/redis/key-selection.js';
+import { parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
+import { RedisStore } from '../../src/cli/redis/store.js';
+import { repeatCall, useServers, type Source } from '../processes/redis/import/support.js';
+
+describe('the rounds of a following import, from one redis-server to another', function () {
+  this.timeout(60_000);
+  const startServer = useServers();
+  let [from, to] = [] as unknown as [Source, Source];
+  let target: RedisStore;
+  let runRound: (endOffset: number) => Promise<void>;
+  let close = (): void => undefined;
+  const readOffset = async (): Promise<number> => ((await from.run('ROLE')) as [string, number])[1];
+  const countCopies = async (): Promise<number> =>
+    Number(/cmdstat_dump:calls=(\d+)/.exec(String(await from.run('INFO commandstats')))?.[1]);
+
+  async function applyAndCompare(...commands: string[]): Promise<void> {
+    await from.run(...commands);
+    await runRound(await readOffset());
+    expect(await to.run('DEBUG DIGEST')).to.equal(await from.run('DEBUG DIGEST'));
+  }
+
+  beforeEach(async function () {
+    [from, to] = [await startServer(this), await startServer(this)];
+    const open = async ({ url }: Source): Promise<RedisStore> =>
+      new RedisStore(await RedisConnection.open(parseRedisUrl(url, 30_000)));
+    const [source, link] = [await open(from), new ReplicaLink(parseRedisUrl(from.url, 30_000))];
+    target = await open(to);
+    close = () => [link, source.connection, target.connection].forEach((each) => each.close());
+    const snapshot = openTemporaryFile();
+    const offset = await link.start(snapshot, () => undefined);
+    closeSync(snapshot);
+    const changes = new ChangeReader(link, source.connection, { offset, database: 0 }, () => true);
+    const follower = new Follower({
+      openSource: () => Promise.resolve(source),
+      target,
+      selection: new KeySelection(new Map([[0, 0]])),
+      concurrency: 4,
+      onOmission: expect.fail,
+    });
+    runRound = (endOffset) => follower.runRound(changes, endOffset);
+  });
+  afterEach(() => close());
+
+  it('replays on a large value only the commands that came after its copy (D461)', async () => {
+    await from.run(repeatCall(200, `'rpush','L',i`), repeatCall(200, `'hset','H',i,i`));
+    const early = await readOffset();
+    await from.run('RPUSH L copied');
+    await runRound(early);
+    await applyAndCompare(
+      'RPUSH L replayed',
+      'LPOP L',
+      'EXPIRE L 9000',
+      'HDEL H 1',
+      'HINCRBY H 2 5',
+    );
+    expect(await countCopies()).to.equal(2);
+  });
+
+  it('copies a large value again if it has expired in the target, or a replay ran twice (D462)', async () => {
+    await applyAndCompare(repeatCall(200, `'rpush','L',i`));
+    await to.run('PEXPIREAT L 1');
+    await applyAndCompare('RPUSH L a');
+    const execute = target.connection.executeTransaction.bind(target.connection);
+    target.connection.executeTransaction = (commands) =>
+      execute(commands).then(() => execute(commands));
+    await applyAndCompare('RPUSH L b');
+    expect(await countCopies()).to.equal(3);
+  });
+
+  it('drops the expiry of a large hash that was emptied and filled again within a round', async () => {
+    await applyAndCompare(repeatCall(200, `'hset','H',i,i`), 'EXPIRE H 9000');
+    await applyAndCompare(repeatCall(200, `'hdel','H',i`), 'HSET H 1 again');
+  });
+});

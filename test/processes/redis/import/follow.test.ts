@@ -1,0 +1,171 @@
+import { expect } from 'chai';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { freePorts } from '../../../../src/testing/ports.js';
+import { hasFieldExpiry, laterMs, sampleServers } from '../../../rdb/sample-data.js';
+import { drawCommands } from '../../../resp/support/random-commands.js';
+import { argv, quorate as program } from '../../support/quorate-command.js';
+import { describeServer, listLargeValues, repeatCall, useServers, useTarget } from './support.js';
+
+/** The keys in upper case start large. `$k` is a small key of any type, so some commands fail. */
+const commands = `
+  SET $k $n; INCR $k; DEL $k $k; MSET $k 1 $k 2; RENAME $k $k; COPY $k $k DB 2 REPLACE; MOVE $k 2
+  EXPIRE $K 90000; PERSIST $K; PFADD sketch $m; SETBIT B $n 1; APPEND B x; BITOP NOT $k B; PUBLISH c $m
+  LPUSH L $m $n; RPUSH L $n; RPOP L; LREM L 1 $n; LSET L 5 $m; LMOVE L $k LEFT LEFT; RPOPLPUSH L $k
+  HSET H $m $n; HDEL H $m; HINCRBY H $m 1; HINCRBYFLOAT H $m 0.5; SADD S $m $n; SPOP S; SMOVE S $k $m
+  ZINCRBY Z 0.1 $m; ZPOPMIN Z; ZADD Z GT $n $m; ZREMRANGEBYSCORE Z $n $n; ZRANGESTORE $k Z 0 3
+  XADD X MAXLEN ~ 300 * f $n; XREADGROUP GROUP g $k COUNT 2 STREAMS X >; XACK X g $n; XDEL X $n
+  SORT L LIMIT 0 2 ALPHA STORE $k; EVAL redis.call('rpush','L',1)redis.call('del','a') 0`
+  .trim()
+  .split(/\s*[;\n]\s*/);
+const fieldCommands = [
+  `HPEXPIREAT H ${laterMs} FIELDS 1 $m`,
+  'HPERSIST H FIELDS 1 $m',
+  'HSETEX H EX 9000 FIELDS 2 $m 1 $m 2',
+];
+const numbers = Array.from({ length: 20 }, (_, n) => String(n + 1));
+const words = { $k: [...'abcde'], $K: [...'LHSZXa'], $n: numbers, $m: numbers.map((n) => `m${n}`) };
+
+interface RunningImport {
+  /** Waits until the output so far matches. */
+  readonly waitFor: (text: RegExp) => Promise<void>;
+  readonly pressEnter: () => void;
+  readonly expectEnd: (code: number, text: RegExp) => Promise<void>;
+}
+
+describe('quorate redis import --follow', function () {
+  this.timeout(180_000);
+  const [getTarget, startServer] = [useTarget({ nodes: 3, shards: 4 }), useServers()];
+  let stopImport = (): unknown => undefined;
+  afterEach(() => void stopImport());
+
+  async function startImport(url: string, ...flags: string[]): Promise<RunningImport> {
+    const { cluster, to } = getTarget();
+    const child = spawn(
+      process.execPath,
+      argv`${program} redis import ${url} --follow ${to} ${flags}`,
+    );
+    stopImport = () => child.kill();
+    const closed = once(child, 'close');
+    let output = '';
+    for (const stream of [child.stdout, child.stderr])
+      stream.on('data', (text) => (output += String(text)));
+    const waitFor = async (text: RegExp): Promise<void> => {
+      await cluster.waitFor(String(text), 120_000, () =>
+        Promise.resolve(text.test(output) || child.exitCode !== null),
+      );
+      expect(output, output).to.match(text);
+    };
+    await waitFor(/press Enter/);
+    const expectEnd = async (code: number, text: RegExp): Promise<void> => {
+      expect((await closed)[0], output).to.equal(code);
+      expect(output, output).to.match(text);
+    };
+    return { waitFor, pressEnter: () => void child.stdin.write('\n'), expectEnd };
+  }
+
+  async function finishAndVerify(running: RunningImport, url: string): Promise<void> {
+    const { quorate, to } = getTarget();
+    running.pressEnter();
+    await running.expectEnd(0, /lag \d+\.\d s.* updates? since the snapshot\n$/s);
+    await quorate.expect(argv`redis import ${url} ${to} --verify-only`, 0, /^\d+ keys? equal\n$/);
+  }
+
+  for (const server of sampleServers)
+    it(`ends equal to ${describeServer(server)}, but not while a client writes (D464)`, async function () {
+      const { run, url, client } = await startServer(this, server);
+      await run(...listLargeValues(500), 'XGROUP CREATE X g 0', 'SETBIT B 1000000 1');
+      const all = [...commands, ...(hasFieldExpiry(server) ? fieldCommands : [])];
+      let seed = Number(process.env['PROPERTY_SEED'] ?? 1);
+      const writer = setInterval(() => {
+        const drawn = drawCommands({ seed: seed++, count: 4, commands: all, words });
+        void client.askAll(['INCR writes', ...drawn.map((command) => command.join(' '))]);
+      }, 10);
+      let running: RunningImport;
+      try {
+        running = await startImport(url);
+        await running.waitFor(/, [1-9]\d* updates/);
+        await run('CLIENT KILL TYPE replica');
+        running.pressEnter();
+        await running.waitFor(/a client still writes/);
+      } finally {
+        clearInterval(writer);
+      }
+      await run('PING');
+      await finishAndVerify(running, url);
+    });
+
+  it('names a failover of the source, and starts over with --replace --delete (D463)', async function () {
+    const { quorate, to, cluster } = getTarget();
+    const [primary, replica] = [await startServer(this), await startServer(this)];
+    await replica.run(`REPLICAOF 127.0.0.1 ${primary.port}`);
+    await primary.run('SELECT 4', 'MSET a 1 b 1', 'WAIT 1 0');
+    const running = await startImport(replica.url);
+    // A replica passes its primary's stream on, which has no further SELECT.
+    await primary.run('SET a 2');
+    await cluster.waitFor(
+      'the write',
+      60_000,
+      async () => (await getTarget().redis.ask('GET {redis.db4}a')) === '2',
+    );
+    await replica.run(
+      'REPLICAOF NO ONE',
+      'CLIENT KILL TYPE replica',
+      'SELECT 4',
+      'FLUSHDB',
+      'SET a 3',
+    );
+    await running.expectEnd(1, /has failed over or restarted: the import is incomplete/);
+    await quorate.expect(argv`redis import ${replica.url} ${to} --follow`, 2, /already has some/);
+    const again = await startImport(replica.url, '--replace', '--delete');
+    await again.waitFor(/deleted: \{redis.db4\}b/);
+    await replica.run('FLUSHDB');
+    await again.expectEnd(1, /has executed FLUSHDB/);
+  });
+
+  it('follows all primaries of a Redis Cluster, while a node of Quorate is killed', async function () {
+    const { cluster } = getTarget();
+    const [bus, otherBus] = await freePorts(2);
+    const start = (port = 0): ReturnType<typeof startServer> =>
+      startServer(
+        this,
+        'redis-7',
+        argv`--cluster-enabled yes --cluster-port ${port} --cluster-announce-ip 127.0.0.1`,
+      );
+    const [low, high] = [await start(bus), await start(otherBus)];
+    await low.run(
+      'CLUSTER ADDSLOTSRANGE 0 8191',
+      `CLUSTER MEET 127.0.0.1 ${high.port} ${otherBus}`,
+    );
+    await high.run('CLUSTER ADDSLOTSRANGE 8192 16383');
+    for (const { run } of [low, high])
+      await cluster.waitFor('Redis Cluster', 60_000, async () =>
+        String(await run('CLUSTER INFO')).includes('cluster_state:ok'),
+      );
+    // These four keys are in the four quarters of the slots.
+    const push = (count: number): Promise<unknown> =>
+      Promise.all(
+        [...'bcda'].map((key, n) =>
+          (n < 2 ? low : high).run(repeatCall(count, `'rpush','${key}',i`)),
+        ),
+      );
+    await push(300);
+    const running = await startImport(low.url);
+    const writer = setInterval(() => void push(1), 10);
+    try {
+      await running.waitFor(/, [1-9]\d* updates/);
+      await cluster.kill(2);
+    } finally {
+      clearInterval(writer);
+    }
+    await push(1);
+    await finishAndVerify(running, low.url);
+    await cluster.startNode(2);
+  });
+
+  it('says so if the source does not allow PSYNC', async function () {
+    const { quorate, to } = getTarget();
+    const { url } = await startServer(this, 'redis-7', ['--rename-command', 'PSYNC', '']);
+    await quorate.expect(argv`redis import ${url} ${to} --follow`, 1, /--follow needs PSYNC/);
+  });
+});

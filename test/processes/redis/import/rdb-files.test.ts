@@ -1,0 +1,140 @@
+import { expect } from 'chai';
+import { copyFileSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { gzipSync } from 'node:zlib';
+import {
+  hasFieldExpiry,
+  laterMs,
+  listSampleCommands,
+  locateSample,
+  readSample,
+  sampleServers,
+} from '../../../rdb/sample-data.js';
+import { argv } from '../../support/quorate-command.js';
+import { describeServer, listLargeValues, repeatCall, useServers, useTarget } from './support.js';
+
+describe('RDB files', function () {
+  this.timeout(180_000);
+  const [getTarget, startServer] = [useTarget({ nodes: 3, shards: 4 }), useServers()];
+
+  for (const server of sampleServers) {
+    it(`are imported from and exported to ${describeServer(server)}`, async function () {
+      const { quorate, to } = getTarget();
+      const { run, url, file } = await startServer(this, server, [
+        '--maxmemory-policy',
+        server === 'redis-6' ? 'allkeys-lru' : 'allkeys-lfu',
+      ]);
+      await run(...listSampleCommands(server), 'SAVE');
+      if (process.env['REWRITE'] === '1') copyFileSync(file, locateSample(server));
+      await run(...listLargeValues(server === 'redis-8' ? 11_000 : 300), 'PFADD sketch a b c');
+      if (hasFieldExpiry(server))
+        await run(`HPEXPIREAT H ${laterMs} FIELDS 1 m7`, 'SETRANGE big 5000000 x');
+      // The streams of an export need Redis 7.
+      if (server === 'redis-6') await run('DEL stream X');
+      const digest = await run('SAVE', 'DEBUG DIGEST');
+      await quorate.expect(argv`redis import ${file} ${to}`, 0, /^\d+ keys copied\n$/);
+      await quorate.expect(argv`redis import ${url} ${to} --verify-only`, 0, /^\d+ keys equal\n$/);
+
+      const flavour = server === 'valkey-9' ? ['--valkey'] : [];
+      await quorate.expect(argv`redis export ${file} ${flavour}`, 0, /^\d+ keys exported/);
+      await run('CONFIG SET sanitize-dump-payload yes', 'DEBUG RELOAD NOSAVE');
+      expect(await run('DEBUG DIGEST')).to.equal(digest);
+      // The digest covers neither the groups of streams nor the times of expiries.
+      await quorate.expect(argv`redis import ${url} ${to} --verify-only`, 0, /^\d+ keys equal\n$/);
+    });
+
+    it(`arrive as payloads through MIGRATE of ${describeServer(server)}`, async function () {
+      const { quorate, to, plainPort, redis } = getTarget();
+      const { run, url } = await startServer(this, server);
+      await run(...listSampleCommands(server), ...listLargeValues(300), 'PERSIST \xfe{');
+      const keys = (await run('KEYS *')) as readonly string[];
+      await run(`MIGRATE 127.0.0.1 ${plainPort}  0 60000 COPY KEYS ${keys.join(' ')}`);
+      expect(await redis.ask('DBSIZE')).to.equal(keys.length);
+      await quorate.expect(
+        argv`redis import ${url}/0 ${to} --verify-only --partial`,
+        0,
+        /^\d+ keys equal\n/,
+      );
+    });
+  }
+
+  it('change nothing if they are damaged, and may be gzipped (D460)', async function () {
+    const { quorate, to, redis, directory } = getTarget();
+    const { run, file } = await startServer(this);
+    await run(repeatCall(4200, `'set','k'..i,'value'`), 'SAVE');
+    const [good, path] = [readFileSync(file), join(directory, 'a dump')];
+    await redis.ask('SET mine 1');
+    for (const [bytes, cause] of [
+      [good.subarray(0, -20), /a dump: the data is truncated/],
+      [Buffer.from(good).fill('V', good.length - 10, good.length - 9), /the checksum is wrong/],
+      [gzipSync(good).subarray(0, -4), /gzip data is truncated/],
+    ] as const) {
+      writeFileSync(path, bytes);
+      await quorate.expect(argv`redis import ${path} ${to} --replace --delete`, 1, cause);
+      expect(await redis.ask('KEYS *')).to.deep.equal(['mine']);
+    }
+    writeFileSync(path, gzipSync(readSample('redis-7')));
+    const shown = await quorate.inTerminal(argv`redis import ${path} ${to}`);
+    expect(shown).to.match(/checking .* 100%.*copying .* 100% \| 40 keys.*40 keys copied/s);
+  });
+
+  it('overwrite and delete only when told to, and only the selected keys', async () => {
+    const { quorate, to, redis } = getTarget();
+    const line = argv`redis import ${locateSample('redis-7')} ${to}`;
+    const some = [...line, '--match', 'hash:*'];
+    await redis.askAll(['SET hash:small mine', 'SET hash:extra mine', 'SET other mine']);
+    await quorate.expect(
+      some,
+      3,
+      /^1 key copied\n1 key different, --replace copies them: hash:small\n/,
+    );
+    await quorate.expect([...some, '--verify-only'], 3, /^1 key equal\n1 key missing/);
+    await quorate.expect([...some, '--replace', '--delete'], 0, /deleted: hash:extra\n$/);
+    expect(await redis.ask('KEYS *')).to.have.members(['hash:small', 'hash:plain', 'other']);
+    await quorate.expect(argv`${line} --match none --delete`, 1, /the source has none/);
+    await quorate.expect(
+      argv`${line} --from-database 3 --to-database 5`,
+      3,
+      /39 keys in database 0 not copied/,
+    );
+    expect(await redis.ask('GET {redis.db5}elsewhere')).to.equal('1');
+  });
+
+  it(`report all that Quorate cannot store from ${describeServer('redis-8')}`, async function () {
+    const { quorate, to, redis } = getTarget();
+    const { run, file } = await startServer(this, 'redis-8', ['--databases', '32']);
+    await run(
+      'VADD vectors VALUES 2 1 2 e',
+      'ARSET array 0 text 1 3.5',
+      'XADD s 1-1 a 1',
+      'XADD s IDMP producer id * a 2',
+      'XGROUP CREATE s g 0',
+      'XREADGROUP GROUP g c STREAMS s >',
+      'XNACK s g FAIL IDS 1 1-1',
+      'SETRANGE huge 70000000 x',
+      "FUNCTION LOAD #!lua\tname=l\nredis.register_function('f',function()end)",
+      'SELECT 20',
+      'SET far 1',
+      'SAVE',
+    );
+    const { out } = await quorate.expect(
+      argv`redis import ${file} ${to} --partial`,
+      3,
+      /differ in 3 keys/,
+    );
+    expect(out.trimEnd().split('\n')).to.have.members([
+      '1 key copied',
+      '1 key not copied, module type vectorset: vectors',
+      '1 key not copied, type array: array',
+      '1 key not copied, too large: huge (it has a string of 70000001 bytes)',
+      '1 key in database 20 not copied',
+      'Redis functions not copied',
+      'the records of XADD IDMP not copied',
+    ]);
+    expect(await redis.ask('XAUTOCLAIM s g d 3600000 - JUSTID')).to.deep.equal([
+      '0-0',
+      ['1-1'],
+      [],
+    ]);
+  });
+});
