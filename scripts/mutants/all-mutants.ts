@@ -11,6 +11,7 @@ import { historyMutants } from './history-mutants.js';
 import { importMutants } from './import-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
+import { largeValueMutants } from './large-value-mutants.js';
 import { leaseMutants } from './lease-mutants.js';
 import { lockRpcMutants } from './lock-rpc-mutants.js';
 import { lockGateMutants } from './lock-gate-mutants.js';
@@ -73,6 +74,7 @@ export const allMutants: readonly Mutant[] = [
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...largeValueMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...lockGateMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

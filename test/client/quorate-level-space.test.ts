@@ -192,7 +192,7 @@ describe('QuorateLevel (the LevelDB-style abstract-level adapter) on one node', 
     const value = await failureOf(
       level.batch([
         { type: 'put', key: numbered(1), value: 'fits' },
-        { type: 'put', key: numbered(2), value: 'x'.repeat(1024 * 1024 + 1) },
+        { type: 'put', key: numbered(2), value: 'x'.repeat(4 * 1024 * 1024 + 1) },
       ]),
     );
     for (const error of [many, big, value]) {

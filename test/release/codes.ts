@@ -51,6 +51,8 @@ import {
 } from '../../src/shard/values/field-expiry/field-codec.js';
 import { encodeIndexId } from '../../src/shard/values/field-expiry/field-index.js';
 import { packScanParts } from '../shard/support/pack-scan-parts.js';
+import { encodeChunkId } from '../../src/shard/values/string/chunk-codec.js';
+import { prependUndoEntry } from '../../src/shard/values/string/undo-log.js';
 
 /**
  * Maps names to encodings: constants as numbers, bytes as hexadecimal, and metadata commands as
@@ -538,6 +540,22 @@ export function codesNow(): Codes {
         expiresAtMs: 0,
         bytes: value,
         lease: { key, revision: 5 },
+      }),
+    ),
+    'mutations of an expanded string': hex(
+      encodeCommit({
+        readSet: [],
+        writeSet: [
+          { kind: 'store', key, type: 'string', isExpanded: true, value, expiresAtMs: 0 },
+          { kind: 'put', key: encodeChunkId(3), type: 'string', content: value },
+        ],
+      }),
+    ),
+    'undo log of an expanded string': hex(
+      prependUndoEntry(Buffer.alloc(0), {
+        previousLength: 9,
+        offset: 2,
+        overwritten: Buffer.from(value),
       }),
     ),
     'mutation leasedStore': hex(

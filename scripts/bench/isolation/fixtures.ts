@@ -9,7 +9,18 @@ const headroom = 16;
 const itemsPerCommand = 1000;
 
 export type Sizes = Readonly<
-  Record<'keys' | 'elements' | 'pairs' | 'triples' | 'operations' | 'bytes' | 'blobs', number>
+  Record<
+    | 'keys'
+    | 'elements'
+    | 'pairs'
+    | 'triples'
+    | 'operations'
+    | 'bytes'
+    | 'blobs'
+    | 'stringBytes'
+    | 'bits',
+    number
+  >
 >;
 
 /** Derives the size of every request from the limits. */
@@ -24,6 +35,8 @@ export function computeSizes(scale: number): Sizes {
     triples: shrink(elements / 3),
     operations: shrink(defaultLimits.batchLengthMax),
     bytes: shrink(defaultLimits.valueBytesMax - headroom),
+    stringBytes: shrink(defaultLimits.redisStringBytesMax - headroom),
+    bits: shrink(8 * (defaultLimits.redisStringBytesMax - headroom)),
     blobs: shrink(defaultLimits.largeReplyBytesMax / defaultLimits.valueBytesMax - 1),
   };
 }
@@ -109,6 +122,10 @@ export const fixtures: ReadonlyMap<string, Fixture> = new Map(
     blob: {
       listKeys: () => ['blob'],
       listPipelines: ({ bytes }) => [[['SET', 'blob', '\0'.repeat(bytes)]]],
+    },
+    bitmap: {
+      listKeys: () => ['bitmap'],
+      listPipelines: ({ stringBytes }) => [[['SET', 'bitmap', 'v'.repeat(stringBytes)]]],
     },
     hash: defineCollection(['HSET', 'hash'], 'pairs', field),
     list: defineCollection(['RPUSH', 'list'], 'elements', member),

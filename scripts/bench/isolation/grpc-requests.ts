@@ -84,6 +84,7 @@ const largeReplyHeader = { mapVersion: 1 };
 const prefix = Buffer.from('k:');
 const onKeys = { fixture: 'keys' };
 const onBlobs = { fixture: 'blobs', key: 'b:0' };
+const onBitmap = { fixture: 'bitmap', key: 'bitmap' };
 const shardId = 1;
 
 const operationBuilders: Readonly<Record<string, (key: Buffer) => OperationMessage>> = {
@@ -279,6 +280,7 @@ const rangeRequests = [
     onKeys,
   ),
   defineCall(rpc.range, 'of large values', () => ({ prefix: Buffer.from('b:') }), onBlobs),
+  defineCall(rpc.range, 'of a bitmap', () => ({ prefix: Buffer.from('bitmap') }), onBitmap),
 ];
 
 const oneRecord = 'It changes one record.';
@@ -286,7 +288,10 @@ const topologyOnly = 'Its work depends on the size of the cluster, and not on th
 
 /** For each RPC, lists the heavy requests that exercise it, or gives the reason why it needs none. */
 export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | string>> = {
-  get: [defineCall(rpc.get, 'of a large value', () => ({ key: Buffer.from('b:0') }), onBlobs)],
+  get: [
+    defineCall(rpc.get, 'of a large value', () => ({ key: Buffer.from('b:0') }), onBlobs),
+    defineCall(rpc.get, 'of a bitmap', () => ({ key: Buffer.from('bitmap') }), onBitmap),
+  ],
   put: [
     defineCall(
       rpc.put,

@@ -54,13 +54,18 @@ const placeholders: Readonly<Record<string, Placeholder>> = {
   patterns: () => generate(defaultLimits.keyBytesMax / 4, (n) => `*${n.toString(36)}`),
   absent: ({ sizes }) => listScatteredKeys('a:', sizes.keys),
   value: ({ sizes }) => ['\0'.repeat(sizes.bytes)],
+  // Chunks of zeros would not be stored.
+  string: ({ sizes }) => ['v'.repeat(sizes.stringBytes)],
+  'swap-string': () => ["return redis.call('GETSET', KEYS[1], ARGV[1])"],
   text: () => ['ab'.repeat(2047)],
   glob: () => ['*?'.repeat(defaultLimits.keyBytesMax / 2)],
   'too-many-keys': () => listScatteredKeys('a:', jobBudget.keys + 1),
   'too-many-members': () => generate(jobBudget.records + 1, member).flat(),
   dump: async ({ redis, sizes }) => {
     // The payload is one value, in which a member takes about 12 bytes.
-    await redis.run([['SADD', 'dumped', ...generate(sizes.bytes / 12, member).flat()]]);
+    await redis.run([
+      ['SADD', 'dumped', ...generate(Math.min(sizes.bytes / 12, sizes.elements), member).flat()],
+    ]);
     return [(await redis.run([['DUMP', 'dumped']])).lastBulk?.toString('latin1') ?? ''];
   },
   'read-keys': () => [readKeysScript],

@@ -29,10 +29,7 @@ import type { QuorateClient } from '../quorate-client.js';
 import { detailToError } from '../../wire/status.js';
 
 const spaceNameBytesMax = 256;
-/**
- * The number of keys that `_getMany` reads in one batch. Even with values at the default limit of 1
- * MiB, the reply stays below its limit of 64 MiB.
- */
+/** The number of keys that `_getMany` reads in one batch. */
 const readsPerCall = 48;
 /** The default limit on the bytes that a reverse iterator buffers. */
 const reverseBytesMaxDefault = 16 * 1024 * 1024;
@@ -115,8 +112,11 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
         .slice(from, from + readsPerCall)
         .map((key): OperationMessage => ({ get: { key: this.addPrefix(key) } }));
       for (const { get, error } of await this.location.client.batch(reads)) {
-        if (error) throw detailToError(error);
-        values.push(get?.found === true && get.kv ? new Uint8Array(get.kv.value) : undefined);
+        const key = keys[values.length];
+        // A value for which the reply had no room is read alone.
+        if (error?.code === 'KV_TOO_LARGE' && key !== undefined) values.push(await this._get(key));
+        else if (error) throw detailToError(error);
+        else values.push(get?.found === true && get.kv ? new Uint8Array(get.kv.value) : undefined);
       }
     }
     return values;

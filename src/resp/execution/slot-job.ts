@@ -552,7 +552,7 @@ const wireElementBytes = 8;
  * the reply can hold each key's value about once, but not one value repeated thousands of times.
  */
 function getReplyBytesMax(keys: number): number {
-  return (6 + 2 * keys) * MiB;
+  return (40 + 2 * keys) * MiB;
 }
 
 async function executeHandler(

@@ -163,7 +163,7 @@ describe('edge-case values (empty, binary or of maximum size)', function () {
     }
   });
 
-  it('are dumped from a list whose elements range from one byte to the maximum size', async () => {
+  it('are dumped from a list whose elements range from one byte to 1 MiB', async () => {
     const key = bytes('growing');
     const words = [
       ...Array.from({ length: 3 }, () => Buffer.from('x')),

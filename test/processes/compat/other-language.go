@@ -57,7 +57,7 @@ func unary(kv pb.KVClient) {
 	check(err == nil, "1 MiB", err)
 	got, err = kv.Get(soon(), &pb.GetRequest{Key: []byte("large")})
 	check(err == nil && len(got.Kv.Value) == 1<<20, "1 MiB back", err)
-	for _, size := range []int{1<<20 + 1, 6 << 20} {
+	for _, size := range []int{4<<20 + 1, 6 << 20} {
 		large.Value = make([]byte, size)
 		_, err = kv.Put(soon(), large)
 		said := status.Convert(err)

@@ -104,12 +104,12 @@ describe('bad input to a running cluster', function () {
   it('is rejected if it is too large, with an error that states its size and the limit, and nothing is applied', async () => {
     await withCluster({ nodes: 1 }, async ({ client, cluster }) => {
       const big = await errorOf(
-        client.put({ key: bytes('k'), value: Buffer.alloc(1024 * 1024 + 1) }),
+        client.put({ key: bytes('k'), value: Buffer.alloc(4 * 1024 * 1024 + 1) }),
       );
       expect([big.code, big.fields.limit, big.fields.size]).to.deep.equal([
         'KV_TOO_LARGE',
-        1024 * 1024,
-        1024 * 1024 + 1,
+        4 * 1024 * 1024,
+        4 * 1024 * 1024 + 1,
       ]);
       const longKey = await errorOf(
         client.put({ key: Buffer.alloc(4097, 'k'), value: bytes('v') }),

@@ -86,7 +86,7 @@ describe('Redis clients of a cluster', function () {
         expect(await first?.ask(command)).to.equal(
           '-ERR key length in bytes is 5000, the limit is 4096 (--key-bytes-max)',
         );
-      expect(await first?.ask(`SET k ${'v'.repeat(2 ** 20 + 1)}`)).to.match(/^-ERR .*1048576/);
+      expect(await first?.ask(`RPUSH k ${'v'.repeat(2 ** 22 + 1)}`)).to.match(/^-ERR .*4194304/);
       for (const each of clients) each.close();
     }));
 

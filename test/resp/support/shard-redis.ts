@@ -49,6 +49,7 @@ export class ShardRedis {
   static async open(
     context: Partial<Omit<DispatchContext, 'client'>> = {},
     routing: Partial<DispatchOptions> = {},
+    connectionLimits: Partial<typeof limits> = {},
   ): Promise<ShardRedis> {
     const served = ServedShard.leading();
     const { clock, shard, link } = served;
@@ -95,7 +96,7 @@ export class ShardRedis {
         clusterLevel: () => served.level,
         ...context,
       },
-      limits,
+      limits: { ...limits, ...connectionLimits },
     });
     return new ShardRedis(served, listener, dispatch, jobs);
   }

@@ -385,8 +385,6 @@ export class SimNode {
       watchRetain: plan.watchRetain,
       bulkMibPerSecond: 100,
       keyBytesMax: 4 * KiB,
-      valueBytesMax: MiB,
-      requestBytesMax: 4 * MiB,
       batchLengthMax: 1000,
       uncommittedMib: 1,
       stopDelayMs: 0,

@@ -30,6 +30,7 @@ final class Cluster {
             // Pings detect a node that stops answering without closing its connections.
             .keepAliveTime(10, SECONDS)
             .keepAliveTimeout(2, SECONDS)
+            .maxInboundMessageSize(64 << 20)
             .keepAliveWithoutCalls(true)
             .build());
   }

@@ -19,6 +19,8 @@ def connect():
         ("grpc.http2.ping_timeout_ms", 2_000),
         ("grpc.http2.max_pings_without_data", 0),
         ("grpc.max_reconnect_backoff_ms", 5_000),
+        # A reply with a value of the maximum size exceeds the default of 4 MiB.
+        ("grpc.max_receive_message_length", 64 << 20),
     ]
     target = os.environ.get("QUORATE_TARGET", "127.0.0.1:7400")
     return kv_pb2_grpc.KVStub(grpc.insecure_channel(target, options))

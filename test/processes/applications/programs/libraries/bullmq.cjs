@@ -121,4 +121,14 @@ async function stalledJobs() {
   show('stalled', [result, job.stalledCounter]);
 }
 
-run(orderAndCleanUp, resultsAndRetries, flows, schedules, stalledJobs);
+async function largeJob() {
+  const text = 'x'.repeat(2_000_000);
+  await openQueue('large').add('page', { text });
+  const [, result] = await once(
+    startWorker('large', async ({ data }) => data.text),
+    'completed',
+  );
+  show('large', result === text);
+}
+
+run(orderAndCleanUp, resultsAndRetries, flows, schedules, stalledJobs, largeJob);
