@@ -465,13 +465,13 @@ export class Dispatch {
     const call = changesData(routed)
       ? routed.call
       : { deadlineMs, forwarded, ended, mayHaveApplied: false };
-    const { path, encodeRequest, decodeReply, blocking } = buildForwarded();
+    const { path, encodeRequest, tail, decodeReply, blocking } = buildForwarded();
     // A client that has stopped waiting between two attempts must consume no element (rule D66).
     if (blocking?.signal.aborted === true) {
       done(waitCancelledError(), undefined);
       return;
     }
-    const sent = { node, address, path, request: encodeRequest(), call, blocking };
+    const sent = { node, address, path, request: encodeRequest(), tail, call, blocking };
     this.options.forwarder.forward(sent, (error, reply) => {
       if (error !== undefined) this.learnOwner(destination.hashSlot, error.fields);
       let read: T | undefined;

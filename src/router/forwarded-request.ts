@@ -40,6 +40,8 @@ import {
 export interface ForwardedRequest<T> {
   readonly path: string;
   readonly encodeRequest: () => Uint8Array;
+  /** See `ForwardRequest.tail`. */
+  readonly tail?: Uint8Array | undefined;
   /** Decodes the reply, and throws if it is malformed. */
   readonly decodeReply: (reply: Uint8Array) => T;
   /** Set only for a blocking command, such as BLPOP, so that it can be unblocked early. */

@@ -22,6 +22,8 @@ export interface ForwardRequest {
   /** The gRPC method path, such as "/quorate.v1.KV/Put". */
   readonly path: string;
   readonly request: Uint8Array;
+  /** The rest of a large request. It stays separate, because joining the two would block the event loop. */
+  readonly tail?: Uint8Array | undefined;
   readonly call: CallContext;
   /**
    * True if the request originates on this node, so that the receiver may still forward it once.
@@ -122,7 +124,7 @@ export class Forwarder implements RpcForwarder {
 
   private send(
     connections: NodeConnections,
-    { address, path, request, call, asOrigin = false }: ForwardRequest,
+    { address, path, request, tail, call, asOrigin = false }: ForwardRequest,
     done: UnaryDone,
   ): void {
     const remainingMs = call.deadlineMs - this.clock.monotonicMs();
@@ -154,7 +156,8 @@ export class Forwarder implements RpcForwarder {
     // Set this even while still connecting: the request may be sent at any moment, so a later
     // timeout must not report `notApplied`.
     call.mayHaveApplied = true;
-    sent.finish(request);
+    if (tail === undefined) sent.finish(request);
+    else sent.finishInParts([request, tail]);
   }
 
   /** Closes all connections. Requests in flight and all later ones fail. */
@@ -181,7 +184,10 @@ export function sendUnblockOnAbort(
     const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
     // Ignore errors of the unblock request, which a leader on version 0.2.0 rejects. The blocked
     // RPC then times out and reports the outcome.
-    send({ ...request, request: blocking.encodeUnblockRequest(), call }, () => undefined);
+    send(
+      { ...request, request: blocking.encodeUnblockRequest(), tail: undefined, call },
+      () => undefined,
+    );
   };
   blocking.signal.addEventListener('abort', unblock);
   return (error, reply) => {

@@ -116,7 +116,12 @@ export class PeerForwarder {
     const method = peerMethodPaths.indexOf(request.path);
     if (caller?.isPeerStopping === true)
       done(unreachableError(request.address, 'it is shutting down'), undefined);
-    else if (caller === undefined || method < 0 || !caller.canSend(request.request.length))
+    else if (
+      caller === undefined ||
+      method < 0 ||
+      request.tail !== undefined ||
+      !caller.canSend(request.request.length)
+    )
       this.options.fallback.forward(request, done);
     else {
       this.forwarded++;

@@ -3,7 +3,7 @@
  * exactly once how the call ended.
  */
 import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
-import { framePrefixBytes, frameMessage } from './grpc-frame.js';
+import { framePrefixBytes, frameMessage, encodeFramePrefix } from './grpc-frame.js';
 import type { NodeConnection } from './node-connection.js';
 import { explainTlsFailure } from './tls-problem.js';
 
@@ -124,6 +124,12 @@ export class GrpcCall {
     }
     if (frame !== undefined) this.write(frame);
     this.write(undefined);
+  }
+
+  /** Works like `finish` for a message that consists of these parts, and copies none of them. */
+  finishInParts(parts: readonly Uint8Array[]): void {
+    const prefix = encodeFramePrefix(parts.reduce((sum, { length }) => sum + length, 0));
+    for (const part of [prefix, ...parts, undefined]) this.write(part);
   }
 
   /** Stops reading, so that HTTP/2 flow control holds the node back. Messages of the current chunk still arrive. */

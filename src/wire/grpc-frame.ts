@@ -15,6 +15,13 @@ export function frameMessage(message: Uint8Array): Buffer {
   return framed;
 }
 
+/** Returns only the prefix, for a message that is too long to be copied. */
+export function encodeFramePrefix(messageBytes: number): Buffer {
+  const prefix = Buffer.alloc(framePrefixBytes);
+  prefix.writeUInt32BE(messageBytes, 1);
+  return prefix;
+}
+
 /** A received message. If it is compressed, the `grpc-encoding` header names the algorithm. */
 export interface FramedMessage {
   readonly bytes: Uint8Array;

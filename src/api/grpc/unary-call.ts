@@ -27,6 +27,10 @@ import { adaptErrorToAttempt, type CallAttempt } from './retried-call.js';
 import { rpc, rpcsByPath } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
 import type { CallContext } from '../../router/unary.js';
+import { MiB } from '../../bytes.js';
+
+/** The chunks of a request up to this size are joined in one step, once it is complete. */
+const joinedAtEndBytesMax = 16 * MiB;
 
 /**
  * Creates the error for a call whose deadline has passed. The outcome is `unknown` if the write may
@@ -137,6 +141,8 @@ export class UnaryCall
   private unreadBytes = 0;
   private firstChunk: Buffer | undefined;
   private laterChunks: Buffer[] | undefined;
+  /** The buffer for the whole of a large request. `firstChunk` is the part that has been filled. */
+  private largeBody: Buffer | undefined;
   private receivedBytes = 0;
   private encoding: string | undefined;
   readonly replyFlow: ReplyFlowControl;
@@ -182,7 +188,7 @@ export class UnaryCall
     if (this.ended) return;
     this.receivedBytes += chunk.length;
     if (this.firstChunk === undefined) this.firstChunk = chunk;
-    else (this.laterChunks ??= []).push(chunk);
+    else this.addLaterChunk(this.firstChunk, chunk);
     if (this.receivedBytes > this.method.messageBytesMax + framePrefixBytes) {
       // Report the size from the length prefix, because the rest of the message has not arrived.
       const prefix = Buffer.concat(
@@ -195,6 +201,23 @@ export class UnaryCall
       );
     } else if (!isLast && this.receivedBytes > uncountedBytesMax)
       this.requestBudget.setHeldBytes(this, this.receivedBytes);
+  }
+
+  /** A large request is joined as it arrives, because joining 64 MiB at its end would block the event loop. */
+  private addLaterChunk(firstChunk: Buffer, chunk: Buffer): void {
+    const { receivedBytes } = this;
+    const bodyBytesMax = this.method.messageBytesMax + framePrefixBytes;
+    (this.laterChunks ??= []).push(chunk);
+    if (receivedBytes <= joinedAtEndBytesMax || receivedBytes > bodyBytesMax) return;
+    if (this.largeBody === undefined) {
+      // The operating system provides the pages only as they are written.
+      this.largeBody = Buffer.allocUnsafeSlow(bodyBytesMax);
+      firstChunk.copy(this.largeBody);
+    }
+    let offset = firstChunk.length;
+    for (const each of this.laterChunks) offset += each.copy(this.largeBody, offset);
+    this.firstChunk = this.largeBody.subarray(0, offset);
+    this.laterChunks = undefined;
   }
 
   /**
@@ -319,6 +342,7 @@ export class UnaryCall
     this.receivedBytes = 0;
     this.firstChunk = undefined;
     this.laterChunks = undefined;
+    this.largeBody = undefined;
   }
 
   /**

@@ -9,6 +9,8 @@ import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../shard/values
 import { rpc } from '../../wire/rpc.js';
 import type { Argv } from '../command.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
+import { asBuffer } from '../../bytes.js';
+import { recordValueBytesMax } from '../../config/limits.js';
 
 const wireTypes = { varint: 0, fixed64: 1, delimited: 2, fixed32: 5 } as const;
 const commandTag = (2 << 3) | wireTypes.delimited;
@@ -74,8 +76,8 @@ export async function decodeLargeRequest(
   received: Uint8Array,
   work: WorkMeter,
 ): Promise<readonly [CommandRequest, readonly Argv[]]> {
-  // The receive buffer is reused after this turn.
-  const bytes = Buffer.from(received);
+  // The receive buffer is reused after this turn, but a request of megabytes has a buffer of its own.
+  const bytes = received.length > recordValueBytesMax ? asBuffer(received) : Buffer.from(received);
   const rest = Buffer.alloc(bytes.length);
   let restLength = 0;
   const commands: Argv[] = [];

@@ -9,7 +9,7 @@
 import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/access.js';
-import { MiB, noBytes } from '../../bytes.js';
+import { noBytes } from '../../bytes.js';
 import { hasFeature } from '../../config/level.js';
 import {
   type ApiLimits,
@@ -521,18 +521,7 @@ async function executeJobCommands(
       'size of the replies in bytes',
       bytes,
       bytesMax,
-      'read less in one transaction or command',
-    );
-    // A handler that encodes its own reply has charged each byte to the job's read limit.
-    const wireBytesMax =
-      reply.kind === 'encoded'
-        ? bytesMax
-        : getReplyBytesMax(extractKeys(step.command, step.argv).length);
-    checkSize(
-      'size of the reply in bytes',
-      estimateReplyBytes(reply, wireElementBytes),
-      wireBytesMax,
-      'read it in parts, for example with a smaller range or count, or with HSCAN, SSCAN or ZSCAN',
+      'read less in one transaction or command, for example with a smaller range or count',
     );
     if (bytes <= smallReplyBytesMax || !isAggregate(reply)) replies.push(reply);
     else
@@ -542,17 +531,6 @@ async function executeJobCommands(
       });
   }
   return replies;
-}
-
-/** The approximate RESP framing of one element: its length prefix and line endings. */
-const wireElementBytes = 8;
-
-/**
- * Returns the size limit of one command's reply. The limit grows with the number of keys, so that
- * the reply can hold each key's value about once, but not one value repeated thousands of times.
- */
-function getReplyBytesMax(keys: number): number {
-  return (40 + 2 * keys) * MiB;
 }
 
 async function executeHandler(
@@ -603,12 +581,14 @@ function buildForwardedRequest(
   { mapVersion, onMapVersion }: ForwardingContext,
 ): ForwardedRequest<readonly Reply[]> {
   const sent = new SentCommands(sendsHashes, encoded === undefined ? commands : []);
+  const tail = (encoded?.bytes.length ?? 0) > recordValueBytesMax ? encoded?.bytes : undefined;
   const addEncoded = (rest: Uint8Array): Uint8Array =>
-    encoded === undefined ? rest : Buffer.concat([rest, encoded.bytes]);
+    encoded === undefined || tail !== undefined ? rest : Buffer.concat([rest, encoded.bytes]);
   const signal = wait?.signal;
   const waitId = signal === undefined ? noBytes : randomBytes(waitIdBytes);
   return {
     path: rpc.command.path,
+    tail,
     blocking: signal && {
       signal,
       encodeUnblockRequest: () => rpc.command.request.encode({ endWaitId: waitId }),

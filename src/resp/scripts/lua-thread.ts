@@ -20,6 +20,9 @@ export interface ThreadRequest {
   readonly timeLeftMs: number;
 }
 
+/** A long argument is sent before its request, in which an empty string takes its place. */
+export type EarlyArgument = [index: number, text: string];
+
 /** The main thread's answer to a call. */
 export type ThreadReply =
   { readonly kind: 'reply'; readonly value: PackedValue } | { readonly kind: 'abort' };
@@ -90,6 +93,14 @@ function runScript({ script, timeLeftMs }: ThreadRequest): ThreadMessage {
   }
 }
 
-port.on('message', (request: ThreadRequest) => {
-  port.postMessage(runScript(request));
+const earlyArguments = new Map<number, string>();
+
+port.on('message', (message: ThreadRequest | EarlyArgument) => {
+  if (Array.isArray(message)) {
+    earlyArguments.set(...message);
+    return;
+  }
+  const args = message.script.args.map((text, index) => earlyArguments.get(index) ?? text);
+  earlyArguments.clear();
+  port.postMessage(runScript({ ...message, script: { ...message.script, args } }));
 });

@@ -11,6 +11,7 @@ import { systemClock } from '../../observe/clock.js';
 import type { Pause } from '../../observe/time-slice.js';
 import type { LuaResult } from './lua-interpreter.js';
 import type {
+  EarlyArgument,
   Stopped,
   ThreadFlags,
   ThreadMessage,
@@ -19,6 +20,7 @@ import type {
 } from './lua-thread.js';
 import { packValue, unpackValue, type Steps } from './lua-transfer.js';
 import type { LuaValue } from './lua-values.js';
+import { MiB } from '../../bytes.js';
 
 /**
  * Limits memory use, because each thread's script may reach the Lua memory limit. Further scripts wait
@@ -65,8 +67,7 @@ class ScriptThread {
     const { worker } = this;
     worker.ref();
     try {
-      worker.postMessage(request);
-      let message = await this.receive(worker);
+      let [message] = await Promise.all([this.receive(worker), postRequest(worker, request)]);
       while (message.kind === 'call') {
         let reply: ThreadReply = { kind: 'abort' };
         try {
@@ -99,6 +100,18 @@ class ScriptThread {
       },
     );
   }
+}
+
+/** Sends each long argument in an event-loop tick of its own, because `postMessage` copies it. */
+async function postRequest(worker: Worker, { script, timeLeftMs }: ThreadRequest): Promise<void> {
+  const args = [...script.args];
+  for (const [index, text] of script.args.entries()) {
+    if (text.length < MiB) continue;
+    worker.postMessage([index, text] satisfies EarlyArgument);
+    args[index] = '';
+    await new Promise<void>((resolve) => systemClock.atEndOfTick(resolve));
+  }
+  worker.postMessage({ script: { ...script, args }, timeLeftMs } satisfies ThreadRequest);
 }
 
 /** The idle threads form a stack, so that further workers are started only when scripts run concurrently. */

@@ -7,8 +7,8 @@ import type { LuaValue } from './lua-values.js';
 import { runLua } from './lua.js';
 import { callCommand, mayCallCommand, type CallScope } from './script-calls.js';
 import { ReplyConverter } from './script-replies.js';
-import { cheapStepUnits } from '../../shard/values/work-meter.js';
 import { findRedisVersion } from '../commands/server/server-report.js';
+import { cheapStepUnits, bytesPerUnit } from '../../shard/values/work-meter.js';
 
 export interface ScriptExecution extends CallScope {
   /** The script's Lua source, without its shebang line. */
@@ -29,11 +29,15 @@ export async function runScript(execution: ScriptExecution): Promise<Reply> {
   const pause = (): Promise<void> => work.pause();
   const converter = new ReplyConverter(pause);
   const host = new ScriptHost(execution, converter);
+  const convertArgument = (arg: Buffer): string => {
+    work.charge(arg.length / bytesPerUnit);
+    return toLatin1String(arg);
+  };
   const result = await runLua(
     {
       source: code,
       keys: await work.map(keys, toLatin1String, cheapStepUnits),
-      args: await work.map(args, toLatin1String, cheapStepUnits),
+      args: await work.map(args, convertArgument, cheapStepUnits),
       seed: keyspace.random(),
       redisVersion: findRedisVersion(keyspace.clusterLevel),
     },

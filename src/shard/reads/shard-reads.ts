@@ -35,6 +35,8 @@ import type { ReplyBudget } from '../base/reply-budget.js';
 import { isServing, type SlotState } from '../migration/slot-state.js';
 import { readJoinedValue } from './joined-reads.js';
 import type { ShardCall } from '../base/shard-call.js';
+import { recordValueBytesMax } from '../../config/limits.js';
+import { readStringLength } from '../values/string/chunk-codec.js';
 
 /**
  * The approximate number of value bytes read per event-loop tick. Reading 1 MiB takes 1 to 5 ms.
@@ -102,7 +104,7 @@ interface KeyLookup {
    * from one point in time. It is 0 before that read, and if a FLUSHALL was being applied during it.
    */
   fetch: number;
-  /** Set while the key waits for a transaction's lock. It becomes an error if the wait fails. */
+  /** Set while the key waits for a transaction's lock. It becomes an error if the wait fails, or if the key is omitted. */
   lock: 'waiting' | KvError | undefined;
 }
 
@@ -210,8 +212,7 @@ export class ShardReads {
           else if (!this.machine.isInitialized) failRead(read, notBootstrappedError());
           else if (hasMetLocks && read.lookups.some(isWaitingForLock))
             void this.resumeAfterLocks(read, loadCount);
-          else if (read.lookups.some(isUnjoined))
-            this.joining = this.joining.then(() => this.joinStrings(read, loadCount));
+          else if (read.lookups.some(isUnjoined)) this.queueJoin(read, loadCount);
           else this.answerRead(read, logTimeMs);
         }
         reads = left;
@@ -235,6 +236,13 @@ export class ShardReads {
     if (read.lookups.some(({ lock }) => lock === lockedAtFollowerError))
       failRead(read, lockedAtFollowerError);
     else await this.fetchAndAnswer([read], loadCount);
+  }
+
+  private queueJoin(read: ActiveRead, loadCount: number): void {
+    omitLongStrings(read);
+    if (read.lookups.some(isUnjoined))
+      this.joining = this.joining.then(() => this.joinStrings(read, loadCount));
+    else this.answerRead(read, this.dependencies.nowMs());
   }
 
   /** Reads the keys that hold expanded strings again, with their chunks. Other reads do not wait for it. */
@@ -401,6 +409,25 @@ function findCommonError(errors: ReadonlyMap<number, KvError>): KvError | undefi
 function failRead({ done, lookups }: ActiveRead, error: KvError): void {
   lookups.forEach(releaseBudget);
   done(error, undefined);
+}
+
+/**
+ * Fails the keys whose expanded strings do not fit the reply, before any chunk is read. A merged read has
+ * less room, so that its other callers do not wait. The caller of such a key reads it again alone.
+ */
+function omitLongStrings({ lookups, budget, isMerged }: ActiveRead): void {
+  const bytesMax =
+    isMerged && lookups.length > 1 ? recordValueBytesMax : (budget?.bytesMax ?? Infinity);
+  let bytes = 0;
+  let omission: KvError | undefined;
+  for (const lookup of lookups) {
+    const metadata = lookup.visible?.kv?.unjoined;
+    if (metadata === undefined) continue;
+    const total = bytes + readStringLength(metadata);
+    if (total <= bytesMax) bytes = total;
+    else
+      [lookup.visible, lookup.lock] = [undefined, (omission ??= replyFullError(total, bytesMax))];
+  }
 }
 
 function chargeBudget(lookup: KeyLookup, bytes: number): void {

@@ -106,6 +106,17 @@ describe('Redis commands on an expanded string', function () {
     expect(await client.ask('EXISTS l s')).to.equal(0);
   });
 
+  it('answer all clients whose GETs of long and short strings share a read', async () => {
+    await client.ask(`SETRANGE page ${4 * MiB} x`);
+    const clients = [client, redis.client(), redis.client()];
+    for (const each of clients) await each.ask('PING');
+    const replies = await Promise.all(
+      clients.map((each, n) => each.ask(n === 1 ? 'GET page' : 'GET k')),
+    );
+    for (const [n, reply] of replies.entries())
+      expect(reply).to.have.length(n === 1 ? 4 * MiB + 1 : initial.length);
+  });
+
   it('give the same replies as redis-server', async function () {
     if (!isInstalled) this.skip();
     const real = await RealRedis.start();

@@ -75,7 +75,8 @@ export async function openForwardingRedis(
       findRoute: () => ({ kind: 'remote', shard }),
       findAddress: () => 'leader',
       forwarder: {
-        forward: ({ path, request }, done) => {
+        forward: ({ path, request: head, tail }, done) => {
+          const request = tail === undefined ? head : Buffer.concat([head, tail]);
           requests.push(request);
           const call = { deadlineMs: Infinity, forwarded: true, ended: false };
           (links.shift() ?? deliver)((onReply, sent = request) => {

@@ -2,7 +2,7 @@
 import { copyBytes } from '../../../bytes.js';
 import { isRedirect, KvError } from '../../../errors.js';
 import { overloadError } from '../../../router/admission/admission-queue.js';
-import { frameMessage } from '../../../wire/grpc-frame.js';
+import { frameMessage, encodeFramePrefix } from '../../../wire/grpc-frame.js';
 import { toGrpcStatusName, toStatusTrailers } from '../../../wire/status.js';
 import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js';
 import type { UnaryRow } from '../method-table.js';
@@ -11,6 +11,7 @@ import type { RequestBudget } from '../request-budget.js';
 import { UnaryCall, type UnaryResponder } from '../unary-call.js';
 import type { FragmentBudget } from './fragment-budget.js';
 import { encodeTrailersOnlyResponse, okHeaders, okTrailers } from './header-blocks.js';
+import { recordValueBytesMax } from '../../../config/limits.js';
 
 const overloadResponse = encodeTrailersOnlyResponse(toStatusTrailers(overloadError));
 
@@ -74,7 +75,9 @@ export class UnaryStream implements StreamConsumer, UnaryResponder {
   reply(message: Uint8Array): void {
     this.recordStatus('OK');
     this.stream.sendHeaders(okHeaders);
-    this.stream.sendBody(frameMessage(message));
+    if (message.length <= recordValueBytesMax) this.stream.sendBody(frameMessage(message));
+    else
+      for (const part of [encodeFramePrefix(message.length), message]) this.stream.sendBody(part);
     this.stream.end(okTrailers);
   }
 

@@ -28,6 +28,8 @@ export type Lane = 'start' | 'startOne' | 'exempt';
 export interface BudgetUser {
   /** The memory that closing the connection would free. */
   readonly heldBytes: number;
+  /** The input that the connection holds, and the rest of the argument that it is receiving. */
+  readonly expectedInputBytes: number;
   /** Called when it is the turn of a waiting connection. */
   grant(need: Need): void;
   /** Called periodically while memory is short. Returns for how long the client has been stalled. */
@@ -47,7 +49,7 @@ export interface BufferBudgetOptions {
 
 /** A connection may hold this much whatever the others do, so small requests are always served (D77). */
 export const allowanceBytes = 64 * KiB;
-/** A small budget may be overdrawn briefly, so that one pipeline can read 128 values of 1 MiB. */
+/** A small budget may be overdrawn briefly, so that it holds the largest request, or 128 replies of 1 MiB. */
 const ceilingBytesMin = 160 * MiB;
 /** The fractions of the budget at which each kind of backpressure begins. */
 const shares = { running: 1 / 16, unread: 1 / 8, read: 1 / 2, start: 5 / 8 } as const;
@@ -56,6 +58,8 @@ const shares = { running: 1 / 16, unread: 1 / 8, read: 1 / 2, start: 5 / 8 } as 
  * commands could fill the budget and wait for each other.
  */
 const completingMax = 4;
+/** No further connection joins them once their commands have this size together. */
+const completingBytesMax = 16 * MiB;
 export const sweepIntervalMs = 250;
 /** While others wait for memory, a client that has been stalled for this long is evicted. */
 export const stalledMsMax = 2000;
@@ -121,10 +125,15 @@ export class BufferBudget {
           this.laneBytes.start < this.runningBytesMax && (!this.isFull || this.acceptsUnreadReplies)
         );
       case 'complete':
-        return this.hasRoom('readAhead') || this.completing.size < completingMax;
+        return this.hasRoom('readAhead') || this.mayAnotherComplete;
       case 'readAhead':
         return this.bytes < this.options.bytesMax * shares.read;
     }
+  }
+
+  private get mayAnotherComplete(): boolean {
+    const bytes = [...this.completing].reduce((sum, user) => sum + user.expectedInputBytes, 0);
+    return this.completing.size < completingMax && bytes < completingBytesMax;
   }
 
   add(user: BudgetUser): void {

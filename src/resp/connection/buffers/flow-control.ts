@@ -110,8 +110,12 @@ export class FlowControl implements BudgetUser, AdmissionWaiter {
     return this.input.bytes + this.connection.transaction.memoryBytes;
   }
 
+  get expectedInputBytes(): number {
+    return this.inputBytes + this.input.reader.missingArgumentBytes;
+  }
+
   private get hasLargeInput(): boolean {
-    return this.inputBytes + this.input.reader.missingArgumentBytes > allowanceBytes;
+    return this.expectedInputBytes > allowanceBytes;
   }
 
   private get runningBytes(): number {
