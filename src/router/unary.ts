@@ -49,6 +49,8 @@ export interface CallContext {
    * Limits the total size of the values in the reply. Undefined for a reply with a single value.
    */
   replyBudget?: ReplyBudget;
+  /** See `ShardCall.ignoresValues`. */
+  ignoresValues?: boolean;
   /** True if independent callers share the reply, so that a blocked slot must not delay it (D243). */
   isMerged?: boolean;
   /** The call's part of the node's memory, if it is counted. */

@@ -126,6 +126,7 @@ export class KvService {
     const positions = decodeToken(request.header, this.dispatch.clusterId, destination.hashSlot);
     const level = parseReadLevel(request, positions);
     const { redirect, mapVersion, wantPositions } = readRequestOptions(request.header, call);
+    if (request.withoutValue === true) call.ignoresValues = true;
     this.dispatch.read(
       {
         // List the fields explicitly: an object spread here costs 8 % of a read's CPU time.

@@ -37,8 +37,11 @@ export class LuaAbort extends Error {
 
 /** The size limit of a value that is copied out of Lua. */
 export const copiedValueBytesMax = 64 * 2 ** 20;
-/** The memory limit of an interpreter. It holds the largest request, whose strings are copied on their way in. */
-export const memoryBytesMax = 2 * copiedValueBytesMax;
+/**
+ * The memory limit of an interpreter. It holds two strings of the maximum size, and the temporary copy
+ * through which each enters Lua.
+ */
+export const memoryBytesMax = 144 * 2 ** 20;
 
 /** The number of values that the Lua stack of a C function can hold (`LUAI_MAXCSTACK`). */
 export const stackSlotsMax = 8000;

@@ -11,6 +11,8 @@ export interface ShardCall {
    * Limits the total size of the values in the reply. Undefined for a reply with a single value.
    */
   readonly replyBudget?: ReplyBudget;
+  /** True for a read that only asks whether its keys exist, which need not join an expanded string. */
+  readonly ignoresValues?: boolean;
   /** True if independent callers share the reply, so that a blocked slot must not delay it (D243). */
   readonly isMerged?: boolean;
 }

@@ -73,8 +73,8 @@ interface PendingRead {
   readonly budget: ReplyBudget | undefined;
   /** True if the keys have independent callers, who must not wait long for each other's locks. */
   readonly isMerged: boolean;
-  /** The request, so that no string is joined for one that has ended. */
-  readonly call: Pick<ShardCall, 'ended'>;
+  /** No string is joined for a request that has ended, or that ignores values. */
+  readonly call: Pick<ShardCall, 'ended' | 'ignoresValues'>;
   readonly done: ReadCallback;
 }
 
@@ -212,7 +212,8 @@ export class ShardReads {
           else if (!this.machine.isInitialized) failRead(read, notBootstrappedError());
           else if (hasMetLocks && read.lookups.some(isWaitingForLock))
             void this.resumeAfterLocks(read, loadCount);
-          else if (read.lookups.some(isUnjoined)) this.queueJoin(read, loadCount);
+          else if (read.call.ignoresValues !== true && read.lookups.some(isUnjoined))
+            this.queueJoin(read, loadCount);
           else this.answerRead(read, logTimeMs);
         }
         reads = left;

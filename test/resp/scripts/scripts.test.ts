@@ -207,7 +207,7 @@ describe('Redis Lua scripts', () => {
     const redis = new MemoryRedis();
     const script = 'local text = "x" while true do text = text .. text end';
     const problem: unknown = await run(redis, script).catch((error: unknown) => error);
-    expect(String(problem)).to.include('over the limit of 134217728 bytes of memory');
+    expect(String(problem)).to.include('over the limit of 150994944 bytes of memory');
     expect(await run(redis, 'return #string.rep("x", 1000000)')).to.equal(':1000000\r\n');
   });
 
