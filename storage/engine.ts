@@ -80,16 +80,19 @@ export interface EngineSnapshot {
    * promise only if it yields. An engine without tombstones omits this method.
    */
   pageInSteps?(options: SnapshotPageOptions): readonly Pair[] | Promise<readonly Pair[]>;
-  /** Promises that only this part of the snapshot will still be read, so the rest need not be preserved. */
+  /**
+   * Restricts the snapshot to `range`. The caller must read nothing outside it afterwards, so the
+   * engine need not preserve the rest.
+   */
   narrow?(range: KeyRange): void;
   close(): void;
 }
 
 /** These options affect only the cost of an engine snapshot, and never what it reads. */
 export interface SnapshotOptions {
-  /** Pass false for a one-time scan, to spare the block cache. */
+  /** A one-time scan sets this to false, so that it evicts nothing from the block cache. */
   readonly fillsCache?: boolean;
-  /** Promises that no page is read in reverse, which saves an iterator. */
+  /** A caller that never reads in reverse sets this, which saves an iterator. */
   readonly isForwardOnly?: boolean;
   /** True if a client decides how long the snapshot stays open, so that it must use little memory. */
   readonly isLongLived?: boolean;

@@ -13,7 +13,10 @@ import { toKeyText } from './key-text.js';
 
 /** Once its undo log has reached this size, a snapshot stops adding to it, and holds iterators instead. */
 export const undoLogBytesMax = 32 * 1024 * 1024;
-/** Each long-lived snapshot may have an undo log of the first size. Larger ones share the second. */
+/**
+ * Each long-lived snapshot may have an undo log of `smallUndoLogBytes`. All larger undo logs share
+ * a budget of `sharedUndoLogBytes`.
+ */
 const [smallUndoLogBytes, sharedUndoLogBytes] = [64 * 1024, 16 * 1024 * 1024];
 
 /** Call this before any of the operations takes effect. */
@@ -43,8 +46,9 @@ export function preserveSnapshots(
 }
 
 /**
- * Keeps the undo logs of long-lived snapshots small, because thousands may be open. One whose range has
- * many tombstones would stall the node by opening iterators, so it may use their shared budget first.
+ * Bounds the undo logs of long-lived snapshots, of which thousands may be open, by making those
+ * with a large log open iterators instead. That would stall the node if the range has many
+ * tombstones, so such a snapshot waits until `sharedUndoLogBytes` is used up.
  */
 function limitLongLivedSnapshots(snapshots: ReadonlySet<RocksSnapshot>): void {
   let totalBytes = 0;

@@ -87,7 +87,8 @@ export class RocksEngine implements Engine {
   private readonly reclaimHost: ReclaimHost = {
     readProperty: (name) => this.runSync('read', () => this.db.getProperty(`rocksdb.${name}`)),
     writeUnbuffered: (operations) => {
-      // Ranges must skip the dummy deletes within a key index. Keys that start with FF belong to no replica.
+      // Dummy deletes leave tombstones that range reads of a key index must skip, so they are
+      // sampled too. Keys that start with 0xFF are left out, because they belong to no replica.
       for (const { key } of operations)
         if (key[0] !== 0xff) this.tombstones.recordDelete(key, hashKey(key));
       this.runSync('write', () => {

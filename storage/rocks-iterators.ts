@@ -96,7 +96,8 @@ export class RocksSnapshot implements EngineSnapshot {
   }
 
   narrow(range: KeyRange): void {
-    // Held iterators keep their bounds, and need no further preserving.
+    // A snapshot that holds iterators keeps its range, because their bounds are fixed, and they
+    // already isolate it from writes.
     if (!this.holdsIterators) this.range = range;
   }
 

@@ -31,8 +31,8 @@ export interface RetriedCallOptions {
   /** Lengthens the timeout of each attempt for a request that is known to be slow. */
   readonly attemptMsMin?: number;
   /**
-   * The timeout of each attempt of a request that waits at its node. If the node ends the wait, the
-   * request is repeated, and that does not count as a failure of the node.
+   * Makes the request a long poll, with this timeout for each attempt. If the node answers
+   * KV_DEADLINE, the request is repeated, and that does not count as a failure of the node.
    */
   readonly longPollMs?: number;
   /** Rejects at once with KV_OVERLOADED instead of retrying, for a caller that has a fallback. */

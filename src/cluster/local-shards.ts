@@ -61,7 +61,7 @@ export interface LocalShardsOptions {
   readonly metadata: MetadataReplica;
   /** Holds the recent events of all local shards. */
   readonly historyRing: HistoryRing;
-  /** Keeps their older events on disk. */
+  /** Keeps the watch history of the local shards on disk. */
   readonly retention?: HistoryRetention;
   /** Limits the rank caches of all local shards together. */
   readonly rankMemory?: RankMemory;

@@ -42,7 +42,10 @@ export interface MemoryBudget {
   readonly grpcCallBytes: number;
   /** Events that watchers have not yet read. */
   readonly watchOutputBytes: number;
-  /** The one read of the watch history on disk that a node runs at a time. */
+  /**
+   * A read of the watch history on disk may use this much memory. A node runs one such read at a
+   * time.
+   */
   readonly historyReadBytes: number;
   /** The rank caches of large sorted sets. */
   readonly rankCacheBytes: number;

@@ -8,15 +8,18 @@ const prefixBytesMax = 255;
 const ageMsMin = 1000;
 
 export interface RetentionRule {
-  /** The prefix as the operator wrote it. */
+  /** Logs and metrics identify the rule by this name, which is its prefix as the operator wrote it. */
   readonly name: string;
   readonly prefix: Uint8Array;
   readonly ageMs: number;
-  /** The size limit of the rule's records, for all replicas of the node together. */
+  /** The rule's records may take this many bytes, summed over all replicas of the node. */
   readonly bytesMax: number;
 }
 
-/** Accepts rules that are separated by semicolons, or an array of the TOML file, and returns the first form. */
+/**
+ * Validates the rules, given as a semicolon-separated string or as an array, and returns them as
+ * such a string.
+ */
 export const watchRetainOption = z.unknown().transform((value, context) => {
   const text = [value].flat().join(';');
   const problem = findProblem(splitRules(text));

@@ -1,9 +1,11 @@
 /**
- * Executes one call of Lock or TryLock. All state of a contender is in its lease and its ticket, so any
- * node can continue where another attempt with the same id has stopped, or even run beside it.
+ * Executes one call of Lock or TryLock. A contender is a client that holds or waits for a lock, and
+ * its ticket is its key in the lock's queue. All its state is in that ticket and its lease, so a
+ * retry with the same id can run on any node, even concurrently with an earlier attempt.
  *
- * Invariant (K2): an attempt never undoes the success of another. For example, a call that is cancelled
- * leaves its ticket in the queue, because its retry may already hold the lock through another node.
+ * Invariant (K2): an attempt never undoes the success of another. For example, a call that is
+ * cancelled leaves its ticket in the queue, because its retry may already hold the lock through
+ * another node.
  */
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
@@ -20,7 +22,7 @@ const renewalBatchesPerTtl = 24;
 export interface AcquisitionRequest extends ContenderKeys {
   readonly value: Uint8Array;
   readonly ttlMs: number;
-  /** The contender's lease, if the caller has granted it and renews it. */
+  /** This lease is set if the caller grants and renews it. Otherwise the node does both. */
   readonly callersLease: LeaseId | undefined;
 }
 
@@ -34,11 +36,14 @@ export interface AcquisitionHost {
 
 export interface HeldLock {
   readonly ticket: Ticket;
-  /** The TTL that the final renewal has started, or 0 if the caller renews the lease. */
+  /**
+   * The lease was renewed for this TTL when the lock was acquired. It is 0 if the caller renews the
+   * lease.
+   */
   readonly ttlMs: number;
 }
 
-/** A contender's place in the queue. */
+/** A contender keeps its place in the queue for as long as its ticket and its lease exist. */
 interface Place {
   readonly ticket: Ticket;
   readonly lease: LeaseId;
@@ -47,7 +52,10 @@ interface Place {
 export class Acquisition {
   private readonly request: AcquisitionRequest;
   private readonly host: AcquisitionHost;
-  /** The monotonic time of the next renewal. A lease from an earlier attempt is due at once. */
+  /**
+   * The lease must be renewed at this monotonic time. A lease from an earlier attempt is renewed at
+   * once, because its remaining TTL is unknown.
+   */
   private renewalDueMs: number;
 
   constructor(request: AcquisitionRequest, host: AcquisitionHost) {
@@ -71,25 +79,30 @@ export class Acquisition {
   }
 
   /**
-   * Acquires the lock if it is free. The tries of one node take turns, so all but the first find the
-   * holder, and fail without a write.
+   * Acquires the lock if it is free. Concurrent TryLock calls on one node join the queue one at a
+   * time, so all but the first find the lock held, and fail without a write.
    */
   async tryLock(): Promise<HeldLock> {
     const { mirror } = this.host;
     const place = await this.findPlace();
     if (place !== undefined) return this.confirmOrWithdraw(place);
     do {
-      await mirror.pendingTry;
+      await mirror.runningTryLock;
       const holder = await mirror.readHolder();
       if (holder !== undefined && Buffer.compare(holder.key, this.request.ticketKey) !== 0)
         throw lockHeldError;
-    } while (mirror.pendingTry !== undefined);
+    } while (mirror.runningTryLock !== undefined);
     const attempt = this.joinQueue().then((joined) => this.confirmOrWithdraw(joined));
-    mirror.pendingTry = Promise.allSettled([attempt]).then(() => (mirror.pendingTry = undefined));
+    mirror.runningTryLock = Promise.allSettled([attempt]).then(
+      () => (mirror.runningTryLock = undefined),
+    );
     return attempt;
   }
 
-  /** Decides a try whose ticket is in the queue, where a contender from another node may precede it. */
+  /**
+   * Completes a TryLock call that has written its ticket. If another contender's ticket precedes
+   * it, the call deletes its own ticket and rejects with KV_LOCK_HELD.
+   */
   private async confirmOrWithdraw(place: Place): Promise<HeldLock> {
     const { store, mirror, waiter } = this.host;
     const { ticket } = place;
@@ -99,14 +112,17 @@ export class Acquisition {
         if (await store.withdrawTicket(ticket, first)) throw lockHeldError;
         mirror.forgetTicket(first);
       } else if ((await store.readTicket(ticket.key))?.revision !== ticket.revision) {
-        // Another attempt of this try has withdrawn the ticket.
+        // Another attempt of the same TryLock call has deleted the ticket.
         throw lockHeldError;
       } else if (mirror.first === first) await waiter.sleep();
     }
     return this.confirmLock(place);
   }
 
-  /** Returns the place that an earlier attempt has taken, which spares a repeated call all writes. */
+  /**
+   * Returns the ticket and lease that an earlier attempt has written, so that a retry need not
+   * write them again.
+   */
   private async findPlace(): Promise<Place | undefined> {
     const { ticketKey, leaseKey, callersLease } = this.request;
     const stored = await this.host.store.readTicket(ticketKey);
@@ -145,7 +161,10 @@ export class Acquisition {
     return ttlMs;
   }
 
-  /** Gives the first ticket of the mirror a full TTL, and checks that it still exists (K1). */
+  /**
+   * Called once the ticket is first in the mirror. Renews its lease unless the caller does that,
+   * and checks with a linearizable read that the ticket still exists (K1).
+   */
   private async confirmLock({ ticket, lease }: Place): Promise<HeldLock> {
     const ttlMs = this.request.callersLease === undefined ? await this.renewLease(lease) : 0;
     await this.host.store.requireTicket(ticket);

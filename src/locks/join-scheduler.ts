@@ -1,7 +1,8 @@
 /**
- * Limits the joins that a node runs at once. A join is the pair of writes that adds a contender to a queue.
- * Lock calls bypass the admission queue, so a crowd of them could otherwise delay the renewals of other
- * clients until their leases expire (D384). Queues take turns, and each may use half of the node's limit.
+ * Limits the joins that a node runs at once. A join adds a contender to a lock's queue, by granting
+ * its lease and writing its ticket. Lock calls bypass the admission queue, so a burst of them could
+ * otherwise delay the renewals of other clients until their leases expire (D384). The queues are
+ * served round-robin, and each may use half of the node's limit.
  */
 import { MiB } from '../bytes.js';
 import type { Clock } from '../observe/clock.js';
@@ -10,10 +11,16 @@ import type { Waiter } from './waiter.js';
 
 const nodeBytesMax = 2 * MiB;
 const queueBytesMax = nodeBytesMax / 2;
-/** The most joins that run for one queue. Each join is charged a minimum size, which enforces this count. */
-export const concurrentJoinsMax = 64;
-const joinBytesMin = queueBytesMax / concurrentJoinsMax;
-/** After this time, a join counts only toward its queue's limit, so that a dead shard does not block other queues. */
+/**
+ * At most this many contenders join one lock's queue at once. The queue's byte limit enforces this,
+ * because every join counts as at least `joinBytesMin`.
+ */
+export const runningJoinsPerLockMax = 64;
+const joinBytesMin = queueBytesMax / runningJoinsPerLockMax;
+/**
+ * A join that has run for this long stops counting toward the node's limit, so that an unavailable
+ * shard does not block the locks on other shards.
+ */
 export const stalledJoinMs = 1000;
 
 interface WaitingJoin {
@@ -30,7 +37,7 @@ interface QueueJoins {
 export class JoinScheduler {
   private readonly clock: Clock;
   private readonly queues = new Map<string, QueueJoins>();
-  /** The queues that may be able to start a join, in the order of their turns. */
+  /** These queues may be able to start a join, and are tried in insertion order. */
   private readonly turns = new Set<QueueJoins>();
   private runningBytes = 0;
 
@@ -38,7 +45,10 @@ export class JoinScheduler {
     this.clock = clock;
   }
 
-  /** Runs `join` when it is its turn. Rejects with the waiter's error if the waiter fails before that. */
+  /**
+   * Runs `join` once the limits allow it. Rejects with the waiter's error if the waiter fails
+   * before that.
+   */
   runInTurn<T>(
     waiter: Waiter,
     { prefix, value }: { readonly prefix: Uint8Array; readonly value: Uint8Array },

@@ -22,7 +22,7 @@ interface LockName {
 }
 
 export interface ContenderKeys {
-  /** The common prefix of the lock's tickets. */
+  /** All keys in the lock's queue (its tickets) start with this prefix. */
   readonly prefix: Uint8Array;
   readonly ticketKey: Uint8Array;
   readonly leaseKey: Uint8Array;
@@ -48,7 +48,8 @@ export function parseContenderKeys(
   limits: ApiLimits,
 ): ContenderKeys {
   const prefix = parseQueuePrefix(request, limits);
-  // Listings in the client library, and the check of new pins, recognize a ticket by its hex digits.
+  // The id's format is fixed, because the client library's key listings and the validation of new
+  // pins recognize a ticket by its hex digits.
   if (!/^(?:[\da-f]-?){24}(?:(?:[\da-f]-?){8})?$/i.test(request.id))
     throw invalid('id must be a UUID, or 24 or 32 hex digits: use a new one for each acquisition');
   const id = request.id.replaceAll('-', '').toLowerCase();

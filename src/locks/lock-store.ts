@@ -22,12 +22,16 @@ import type { ReadResult, ScanPage } from '../shard/shard.js';
 import { slotOf } from '../slots/slot.js';
 import { toKvError } from '../wire/status.js';
 
-/** A ticket is a contender's key in the queue of a lock. Its revision is its place and its fencing token. */
+/**
+ * A ticket is a contender's key in the queue of a lock. Its revision determines its position in the
+ * queue, and is its fencing token.
+ */
 export type Ticket = Pick<KeyValue, 'key' | 'revision'>;
 
 /**
- * The timeouts of the attempts of one step. The first is short, so that a leader that hangs does not
- * cost a waiter its lease. The others leave time for a shard that is merely slow.
+ * Each read or write is attempted with these timeouts in turn. The first is short, so that a
+ * waiter's lease does not expire while a leader hangs. The others leave time for a shard that is
+ * merely slow.
  */
 const attemptTimeoutsMs = [2000, 4000, 8000];
 const scanPageBytes = 64 * KiB;

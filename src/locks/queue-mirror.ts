@@ -1,10 +1,12 @@
 /**
- * Keeps a copy of one lock's queue in memory, from a watch of its prefix. All calls for that lock on this
- * node share it, and a handover wakes only the next contender, so its cost does not grow with the queue.
+ * A mirror is an in-memory copy of one lock's queue, which a watch keeps up to date. The queue has
+ * one key, called a ticket, for each contender. All calls for that lock on this node share the
+ * mirror. Releasing the lock wakes only the next contender, so its cost does not grow with the
+ * queue.
  *
- * Invariant (K1): the mirror may lag, but it receives tickets in the order of their revisions. So if it
- * shows a ticket as the first, all earlier ones are gone for good. That ticket holds the lock if a
- * linearizable read still finds it.
+ * Invariant (K1): the mirror may lag, but it receives tickets in the order of their revisions. So
+ * if it shows a ticket as the first, all earlier ones are gone for good. That ticket holds the lock
+ * if a linearizable read still finds it.
  */
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
 import { copyBytes } from '../bytes.js';
@@ -14,26 +16,36 @@ import { toMapKey } from '../shard/values/packed.js';
 import type { LockStore, Ticket } from './lock-store.js';
 import type { Waiter } from './waiter.js';
 
-/** The memory of a mirrored ticket, apart from the two copies of its key. */
+/** A ticket takes about this much memory, in addition to the two copies of its key. */
 const ticketOverheadBytes = 256;
-/** Waiters that follow the holder are listed under this name, which no ticket can have. */
-const holderTopic = '';
+/**
+ * GetLeader calls have no ticket, so `waiters` lists them under this key, which no ticket can have.
+ */
+const leaderObserversKey = '';
 
 export class QueueMirror {
   readonly prefix: Uint8Array;
-  /** The estimated memory of the tickets. */
+  /** The tickets take about this much memory. */
   bytes = 0;
-  /** False while the watch lists the existing tickets, which arrive in key order. */
+  /**
+   * The mirror is synced once the watch has listed all existing tickets, which arrive in key order.
+   */
   isSynced = false;
-  /** Settles when the TryLock call that has found the queue empty knows its result. */
-  pendingTry: Promise<unknown> | undefined;
-  /** The tickets by key. Once the mirror is synced, their order in the map is that of the queue. */
+  /**
+   * This promise is set while a TryLock call that has found the queue empty is acquiring the lock.
+   * Other TryLock calls wait for it.
+   */
+  runningTryLock: Promise<unknown> | undefined;
+  /** Maps each key to its ticket. Once the mirror is synced, the map's order is that of the queue. */
   private tickets = new Map<string, Ticket>();
   private firstTicket: Ticket | undefined;
-  /** The waiters by the key of their ticket, or under `holderTopic`. */
+  /** Maps each ticket's key, or `leaderObserversKey`, to the calls that wait for it to change. */
   private readonly waiters = new Map<string, Set<Waiter>>();
-  /** The read of the holder that has not begun yet. A call that arrives now can still share it. */
-  private nextHolderRead: Promise<KeyValue | undefined> | undefined;
+  /**
+   * All calls of `readHolder` in one event-loop tick share this read. The field is cleared when the
+   * read starts, because its result could be stale for a later call.
+   */
+  private scheduledHolderRead: Promise<KeyValue | undefined> | undefined;
   private readonly store: Pick<LockStore, 'readTicket'>;
   private readonly clock: Clock;
 
@@ -43,7 +55,9 @@ export class QueueMirror {
     this.clock = clock;
   }
 
-  /** The ticket with the lowest revision, or undefined if the mirror is empty or not synced. */
+  /**
+   * Returns the ticket with the lowest revision, or undefined if the mirror is empty or not synced.
+   */
   get first(): Ticket | undefined {
     return this.firstTicket;
   }
@@ -61,7 +75,7 @@ export class QueueMirror {
    * is woken whenever the first ticket changes. Returns a function that removes the waiter.
    */
   addWaiter(waiter: Waiter, ticketKey: Uint8Array | undefined): () => void {
-    const topic = ticketKey === undefined ? holderTopic : toMapKey(ticketKey);
+    const topic = ticketKey === undefined ? leaderObserversKey : toMapKey(ticketKey);
     const waiters = this.waiters.get(topic) ?? new Set();
     this.waiters.set(topic, waiters.add(waiter));
     return () => {
@@ -95,7 +109,10 @@ export class QueueMirror {
     }
   }
 
-  /** Removes a ticket that a read or a write has found to be gone, ahead of its event. */
+  /**
+   * Removes a ticket that a read or a write has found deleted, without waiting for the watch to
+   * report that.
+   */
   forgetTicket({ key, revision }: Ticket): void {
     if (this.findRevision(key) === revision) this.replaceTicket(key, undefined);
   }
@@ -106,12 +123,12 @@ export class QueueMirror {
    */
   readHolder(): Promise<KeyValue | undefined> {
     if (this.first === undefined) return Promise.resolve(undefined);
-    return (this.nextHolderRead ??= this.startHolderRead());
+    return (this.scheduledHolderRead ??= this.readHolderAtEndOfTick());
   }
 
-  private async startHolderRead(): Promise<KeyValue | undefined> {
+  private async readHolderAtEndOfTick(): Promise<KeyValue | undefined> {
     await new Promise<void>((resolve) => this.clock.atEndOfTick(resolve));
-    this.nextHolderRead = undefined;
+    this.scheduledHolderRead = undefined;
     for (let ticket = this.first; ticket !== undefined && this.hasWaiters; ticket = this.first) {
       const stored = await this.store.readTicket(ticket.key, { withoutValue: false });
       if (stored?.revision === ticket.revision) return stored;
@@ -138,7 +155,7 @@ export class QueueMirror {
     const [first] = this.tickets.values();
     if (first === this.firstTicket) return;
     this.firstTicket = first;
-    this.wakeWaiters(holderTopic);
+    this.wakeWaiters(leaderObserversKey);
     if (first !== undefined) this.wakeWaiters(toMapKey(first.key));
   }
 

@@ -1,7 +1,8 @@
 /**
- * Opens a mirror for each lock that has callers on this node, and bounds the mirrors and their waiters.
- * Both count toward the memory of gRPC calls. They may stay for long, so each gets only a share of it,
- * which leaves room for the requests of other clients (D380).
+ * Opens a mirror (an in-memory copy of the queue) for each lock that has callers on this node. The
+ * mirrors and the waiting calls count toward the memory budget of gRPC calls. Both can be
+ * long-lived, so each may use only a fraction of that budget, which leaves room for other requests
+ * (D380).
  */
 import { KiB } from '../bytes.js';
 import { KvError } from '../errors.js';
@@ -21,19 +22,23 @@ import {
 import { QueueMirror } from './queue-mirror.js';
 import type { Waiter } from './waiter.js';
 
-/** The most calls of Lock, TryLock and GetLeader that a node serves at once. */
+/** A node serves at most this many calls of Lock, TryLock and GetLeader at once. */
 export const lockWaitersMax = 10_000;
 const [waiterMemoryShare, mirrorMemoryShare] = [1 / 4, 1 / 8];
 /**
- * The share of the limits up to which each kind of call is admitted. New waiters leave room for the repeated
- * calls of queued contenders, and both leave room for calls that do not wait (D383).
+ * Each kind of call is admitted until this fraction of the limits is in use. New waiters thus leave
+ * room for the retries of contenders that are already queued, and both leave room for calls that do
+ * not wait (D383).
  */
 export const admissionShares = { newWaiter: 3 / 4, queuedWaiter: 7 / 8, immediate: 1 } as const;
 /** The calls for one lock may use this share of what the node admits. */
 export const queueShare = 1 / 2;
-/** The memory of a waiting call, apart from its request. */
+/** A waiting call takes about this much memory, in addition to its request. */
 const waiterOverheadBytes = 4 * KiB;
-/** A mirror outlives its last call, so that a lock that is used again soon needs no new listing. */
+/**
+ * A mirror stays open for this long after its last call, so that the queue of a frequently used
+ * lock is not read again for every call.
+ */
 export const idleMirrorMs = 5000;
 const idleMirrorsMax = 256;
 
@@ -44,14 +49,14 @@ export interface QueueMirrorsOptions extends LockStoreOptions {
 
 export interface WaiterRequest {
   readonly prefix: Uint8Array;
-  /** The waiter's own ticket. It is absent for a waiter that follows the holder. */
+  /** The call waits for the ticket with this key. A GetLeader call has none. */
   readonly ticketKey?: Uint8Array;
   readonly requestBytes: number;
-  /** False for TryLock, and for GetLeader without a known fence. */
+  /** This is false for the calls that answer at once: TryLock, and GetLeader without `knownFence`. */
   readonly waits: boolean;
 }
 
-/** The number and the memory of the open calls, for one queue or for the node. */
+/** Counts the open calls and their memory, for one queue or for the node. */
 interface CallUsage {
   count: number;
   bytes: number;
@@ -68,7 +73,7 @@ export class QueueMirrors {
   private readonly options: QueueMirrorsOptions;
   private readonly store: LockStore;
   private readonly open = new Map<string, OpenMirror>();
-  /** The mirrors without waiters, oldest first, with the timers that will close them. */
+  /** Maps each mirror without waiters, oldest first, to the function that cancels its idle timer. */
   private readonly idle = new Map<OpenMirror, Cancel>();
   private readonly usage: CallUsage = { count: 0, bytes: 0 };
   private mirrorBytes = 0;
@@ -154,13 +159,15 @@ export class QueueMirrors {
     const watch = watches.open(
       { key: prefix, prefix: true, current: true, keysOnly: true },
       {
-        // A mirror needs only the present queue, which is cheaper to list than its history is to replay.
+        // A mirror needs only the current queue, and listing it is cheaper than replaying missed
+        // events.
         prefersReset: true,
         send: (reply) => {
           this.applyReply(opened, reply);
           return true;
         },
-        // A node ends its watches when it stops or is cut off, and so ends its waiting calls too.
+        // A node ends its watches when it stops or is partitioned. The waiting calls must then fail
+        // too, because nothing would wake them.
         end: ({ message }) => {
           this.failMirror(opened, lockUnavailableError(message));
         },
@@ -183,7 +190,8 @@ export class QueueMirrors {
     reservation.grow(addedBytes);
     this.mirrorBytes += addedBytes;
     if (this.mirrorBytes <= this.mirrorBytesMax) return;
-    // Only the largest queue is given up, so that it cannot keep the node from serving other locks.
+    // Only the largest mirror is closed, so that one long queue cannot keep the node from serving
+    // other locks.
     const largest = [...this.open.values()].reduce((a, b) =>
       b.mirror.bytes > a.mirror.bytes ? b : a,
     );

@@ -29,8 +29,9 @@ export interface ReadinessSources {
 
 const readRetryDelayMs = 50;
 /**
- * How long after its start a node waits for a group without a leader. The other groups serve without it,
- * so its outage must not keep restarted nodes from clients. Only `/readyz` waits longer, and only for shards.
+ * After its start, a node waits this long for a Raft group without a leader, and then serves the
+ * other groups. Otherwise one group's outage would keep clients away from every restarted node.
+ * Only `/readyz` waits longer, and only for shards.
  */
 const leaderWaitMs = 10_000;
 /**
@@ -78,8 +79,9 @@ export class Readiness {
   }
 
   /**
-   * Returns the reason why gRPC clients should avoid the node, or undefined if they can use it. A node that
-   * starts beside a shard without a quorum is not ready, but it serves the other shards (D386).
+   * Returns the reason why gRPC clients should avoid the node, or undefined if they can use it. A
+   * node that starts while one of its shards has no quorum is not ready, but it serves the other
+   * shards (D386).
    */
   notServingReason(): string | undefined {
     let reason = this.notReadyReason();

@@ -75,7 +75,7 @@ export class DiskSpace {
   full = false;
   /** Returns the size of the data in this node's replicas. */
   private getStoredBytes: () => number = () => 0;
-  /** Returns the size of the watch history, which is on the disk in addition to that data. */
+  /** Returns the size of the watch history on disk, which `getStoredBytes` does not include. */
   private getHistoryBytes: () => number = () => 0;
   private readonly options: DiskSpaceOptions;
   private stopPolling: Cancel = () => undefined;

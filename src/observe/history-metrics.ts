@@ -1,12 +1,12 @@
 /** Defines the metrics of the watch history on disk. */
 import type { MetricFamily } from './metric-family.js';
 
-/** What all replicas of a node keep for one rule of `--watch-retain`. */
+/** Describes the history that all replicas of a node keep for one rule of `--watch-retain`. */
 interface RuleSample {
   readonly name: string;
   readonly bytes: number;
   readonly bytesMax: number;
-  /** The age of the oldest record, or 0 without one. */
+  /** The rule's oldest record has this age. It is 0 if there is no record. */
   readonly ageMs: number;
 }
 

@@ -11,7 +11,7 @@ import type { Dispatch, Done, RoutedRequest, WriteRequest } from './dispatch.js'
 import { buildForwardedWrites } from './forwarded-request.js';
 import { roundNeeded, toWriteResults, type WriteResults } from './outcomes.js';
 
-/** Executes the only write of a request, in a round if it needs one. */
+/** Executes the only write of a request, as a distributed transaction if it needs one. */
 export function routeWrite(
   dispatch: Dispatch,
   request: WriteRequest,

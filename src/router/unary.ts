@@ -34,7 +34,10 @@ export interface CallContext {
    * True if another node forwarded the request, which must then not be forwarded again (rule D41).
    */
   readonly forwarded: boolean;
-  /** How often the client's gRPC library has sent this call before. Only the first node knows it. */
+  /**
+   * The client's gRPC library has sent this call so many times before. The count is not forwarded
+   * to other nodes.
+   */
   readonly previousAttempts?: number;
   /** The caller's permissions, or undefined if the caller is unrestricted. */
   readonly access?: UserPermissions | undefined;

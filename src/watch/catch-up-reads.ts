@@ -15,8 +15,8 @@ import { toKvError } from '../wire/status.js';
 import { yieldToEventLoop, type Gap } from './event-source.js';
 import { PageShares } from './page-shares.js';
 import {
-  absenceMsMax,
-  absenceRetryMs,
+  replicaWaitMsMax,
+  replicaRetryMs,
   type ReadEffort,
   type ReadResult,
   type ReplicaPage,
@@ -26,10 +26,16 @@ import type { Subscriptions } from './subscriptions.js';
 import type { Subscriber, Track } from './track.js';
 import type { WatchedKeys } from './watch-types.js';
 
-/** One read from disk serves at most this many different keys and prefixes, of this total size. */
+/**
+ * One read from disk serves at most `sharedWatchesMax` watches, whose keys total about
+ * `sharedKeyBytesMax` at most.
+ */
 const [sharedWatchesMax, sharedKeyBytesMax] = [1000, 64 * KiB];
 
-/** The tracks that wait for one kind of read, oldest first. */
+/**
+ * Holds the tracks that wait for one kind of read, oldest first. A track is one watcher's position
+ * in one shard.
+ */
 class ReadQueue {
   readonly effort: ReadEffort;
   readonly source: 'memory' | 'disk';
@@ -56,13 +62,15 @@ class ReadQueue {
   }
 }
 
-/** A read, and the tracks that were waiting when it began. */
+/** Describes one read, and the waiting tracks that may share its result. */
 interface SharedRead {
   readonly queue: ReadQueue;
   readonly after: number;
-  /** The `round` of each track that is at or after the read's position. */
+  /**
+   * Maps each track at or after the read's position to the `round` that it had when the read began.
+   */
   readonly rounds: ReadonlyMap<Track, number>;
-  /** The watches that a read from disk asks for, with their positions in the request. */
+  /** Maps each watch that a read from disk asks for to its position in the request. */
   readonly watches: ReadonlyMap<WatchedKeys, number>;
 }
 
@@ -145,7 +153,8 @@ export class CatchUpReads {
   private deliverPage({ queue, rounds, watches }: SharedRead, page: ReplicaPage): Promise<void> {
     const { retainedPrefix, through, isAtHead } = page;
     const shares = new PageShares<Subscriber>(page, this.options.subscriptions.tree);
-    // A page from disk lacks the events of other watches, and of keys outside its rule (H3).
+    // A page from disk has events only for the requested watches, and only within the prefix of one
+    // retention rule (H3).
     const isCovered = (watch: WatchedKeys): boolean =>
       retainedPrefix === undefined || (watches.has(watch) && startsWith(watch.key, retainedPrefix));
     const served: Track[] = [];
@@ -176,11 +185,12 @@ export class CatchUpReads {
       if (!queue.tracks.delete(track)) continue;
       if (queue === this.recent) this.leaveRecentQueue(track);
       else if (queue === this.stored) this.enqueue(this.storedSearch, track);
-      // The track goes to the end of the queue while an absent replica may still return (D390).
+      // The track goes to the end of the queue while an unreachable replica may still return with
+      // its events (D390).
       else if (isProvisional && this.mayWaitForReplica(track)) queue.tracks.add(track);
       else track.subscriber.onGap(track, result.kind === 'removed');
     }
-    if (isProvisional) await new Promise<void>((resolve) => clock.after(absenceRetryMs, resolve));
+    if (isProvisional) await new Promise<void>((resolve) => clock.after(replicaRetryMs, resolve));
   }
 
   private leaveRecentQueue(track: Track): void {
@@ -194,7 +204,8 @@ export class CatchUpReads {
     const nowMs = clock.monotonicMs();
     track.gapSinceMs ??= nowMs;
     return (
-      reader.isRetained(track.subscriber.subscription) && nowMs - track.gapSinceMs < absenceMsMax
+      reader.isRetained(track.subscriber.subscription) &&
+      nowMs - track.gapSinceMs < replicaWaitMsMax
     );
   }
 }
@@ -220,7 +231,10 @@ function planRead(queue: ReadQueue, first: Track): SharedRead {
   return { queue, after, rounds, watches };
 }
 
-/** Returns whether a gap concerns a track. On disk, each watch has the floor of its own rules (H3). */
+/**
+ * Returns whether a track needs events that the gap reports as lost. On disk, that depends on the
+ * retention rules that cover its watch (H3).
+ */
 function isInGap(track: Track, { after, rounds, watches }: SharedRead, gap: Gap): boolean {
   if (gap.watchFloors === undefined || watches.size === 0)
     return track.index < gap.floor || (track.index === after && rounds.has(track));

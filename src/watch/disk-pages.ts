@@ -1,20 +1,21 @@
 /**
- * Limits the pages of stored history that one watcher holds or has requested, however many shards it
- * follows (D415). A track needs a permit from its request until its page is delivered or dropped.
+ * Limits the pages of stored history that one watcher holds or has requested, however many shards
+ * it follows (D415). It works like a semaphore: each track (the watcher's position in one shard)
+ * holds a permit from the time it requests a page until that page is delivered or dropped.
  */
 import { pageBytesMax } from '../shard/watch/stored/history-tasks.js';
 import type { TrackPage } from './page-shares.js';
 
 const permitsMax = 4;
 
-/** The members of a `Track` that concern its permit. */
+/** `DiskPages` needs only these members of a `Track`. */
 interface PageHolder {
   page: TrackPage | undefined;
   readonly isWithinEntry: boolean;
 }
 
 export class DiskPages {
-  /** The tracks that have a permit, each with the size of its page, which is 0 until the page arrives. */
+  /** Maps each track that has a permit to the size of its page, which is 0 until the page arrives. */
   private readonly permits = new Map<PageHolder, number>();
 
   get bytes(): number {
@@ -25,7 +26,10 @@ export class DiskPages {
     return this.permits.has(track);
   }
 
-  /** A track that has sent a part of an entry always gets a permit, because all other tracks wait for it. */
+  /**
+   * Gives the track a permit, or returns false if none is left. A track that has sent a part of a
+   * log entry always gets one, because all other tracks wait for it.
+   */
   acquirePermit(track: PageHolder): boolean {
     if (this.permits.size >= permitsMax && !track.isWithinEntry) return false;
     this.permits.set(track, 0);
@@ -36,7 +40,10 @@ export class DiskPages {
     this.permits.delete(track);
   }
 
-  /** Counts a page that has arrived. A small one counts as full, because its events may alias a shared reply. */
+  /**
+   * Records the size of a page that has arrived. It counts as at least `pageBytesMax`, because its
+   * events may keep the buffer of a larger reply in memory.
+   */
   countPage(track: PageHolder, { entries }: TrackPage): void {
     const bytes = entries.reduce((sum, entry) => sum + entry.bytes, 0);
     this.permits.set(track, Math.max(bytes, pageBytesMax));

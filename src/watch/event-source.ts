@@ -42,9 +42,12 @@ export interface Gap {
    * position, that position lies beyond the end of the log, so no other replica can have it.
    */
   readonly floor: number;
-  /** If the replica keeps events on disk, this holds its floor for each of the query's `storedWatches`. */
+  /**
+   * If the replica keeps events on disk, this lists the oldest position that it can serve for each
+   * of the query's `storedWatches`.
+   */
   readonly watchFloors?: readonly number[];
-  /** True if some replica has not answered, and may still have the events. */
+  /** A gap is provisional if some replica has not answered, and may still have the events. */
   readonly isProvisional?: boolean;
 }
 

@@ -28,9 +28,9 @@ const retryDelayMs = 50;
 /** The timeout for one replica, in addition to the long poll's `waitMs`. */
 const attemptTimeoutMs = 2000;
 /** A watcher waits this long for a replica that may have its events on disk, such as one that is restarting (D390). */
-export const absenceMsMax = 30_000;
-/** During that wait, the replicas are asked again after this pause. */
-export const absenceRetryMs = 500;
+export const replicaWaitMsMax = 30_000;
+/** While a watcher waits for an unreachable replica, it asks all replicas again at this interval. */
+export const replicaRetryMs = 500;
 
 export type ReadEffort = 'quick' | 'thorough';
 
@@ -116,19 +116,25 @@ export class ReplicaReader {
     );
   }
 
-  /** Asks every replica, and waits for absent ones before it reports a gap, as long as `mayWait` allows it. */
+  /**
+   * Asks every replica. Before it reports a gap, it waits up to `replicaWaitMsMax` for unreachable
+   * ones, as long as `mayWait` returns true.
+   */
   async readOrWait(query: EventQuery, mayWait: () => boolean): Promise<ReadResult> {
     const { clock } = this.options;
-    const untilMs = clock.monotonicMs() + absenceMsMax;
+    const untilMs = clock.monotonicMs() + replicaWaitMsMax;
     for (;;) {
       const result = await this.read(query);
       const isFinal = result.kind !== 'gap' || result.isProvisional !== true;
       if (isFinal || clock.monotonicMs() >= untilMs || !mayWait()) return result;
-      await new Promise<void>((resolve) => clock.after(absenceRetryMs, resolve));
+      await new Promise<void>((resolve) => clock.after(replicaRetryMs, resolve));
     }
   }
 
-  /** Returns whether replicas are configured to keep these keys' events, so that an absent one is worth waiting for (D390). */
+  /**
+   * Returns whether a retention rule covers these keys, so that an unreachable replica may have
+   * their events on disk (D390).
+   */
   isRetained(keys: WatchedKeys): boolean {
     return this.options.isRetained(keys);
   }

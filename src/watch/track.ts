@@ -4,7 +4,7 @@ import type { DiskPages } from './disk-pages.js';
 import type { TrackPage } from './page-shares.js';
 import type { Subscription } from './subscriptions.js';
 
-/** A `ShardFeed`, as its tracks see it. */
+/** A track needs only these members of its `ShardFeed`. */
 interface TrackFeed {
   readonly shard: number;
   readonly generation: number;
@@ -13,10 +13,13 @@ interface TrackFeed {
   remove(track: Track): void;
 }
 
-/** A watcher, as its feeds see it. */
+/** A feed delivers events and errors to a watcher through this interface. */
 export interface Subscriber {
   readonly subscription: Subscription<Subscriber>;
-  /** See `WatchSink.prefersReset`. */
+  /**
+   * This is true if the watcher takes a reset instead of reading old events from disk
+   * (`WatchSink.prefersReset`).
+   */
   readonly prefersReset: boolean;
   readonly diskPages: DiskPages;
   /** Called when one of the watcher's tracks has a page, or may become live. */
@@ -26,18 +29,27 @@ export interface Subscriber {
   fail(error: KvError): void;
 }
 
-/** The position of one watcher in one shard. */
+/**
+ * Holds the position of one watcher in one shard. A track is *live* while it is up to date, and
+ * then advances with the feed.
+ */
 export class Track {
   readonly subscriber: Subscriber;
   readonly feed: TrackFeed;
-  /** All events up to this log index have been delivered. While live, see `position`. */
+  /**
+   * All events up to this log index have been delivered. A live track may be further ahead, which
+   * `position` accounts for.
+   */
   index: number;
   isLive = false;
   page: TrackPage | undefined;
-  /** True once the track has reached a read index that was requested since `round` last increased. */
+  /**
+   * A track is confirmed once it has reached a Raft read index that was requested after the last
+   * call of `requireConfirmation`. `round` counts those calls.
+   */
   isConfirmed = false;
   round = 0;
-  /** The index of the latest entry at which the track had to wait for another shard. */
+  /** The track last had to wait for another shard at this log index. */
   blockedIndex = 0;
   /** True while only some fragments of the track's next entry have been sent. */
   isWithinEntry = false;
@@ -45,7 +57,7 @@ export class Track {
   needsDisk = false;
   /** While the track catches up from a disk, this is the node that supplied its last page. */
   diskNode: number | undefined;
-  /** The time since which only an absent replica can have the track's next events. */
+  /** Since this monotonic time, no reachable replica has had the track's next events. */
   gapSinceMs: number | undefined;
 
   constructor(subscriber: Subscriber, feed: TrackFeed, index: number) {

@@ -182,7 +182,10 @@ export class WatchService {
     this.limitUnreadBytes();
   }
 
-  /** Drops the pages from disk for which the stalled watchers' replies leave no room in the budget (D415). */
+  /**
+   * Drops the pages that stalled watchers have read from disk, where those pages and the unread
+   * replies together exceed `unreadWatchBytesMax` (D415).
+   */
   private limitDiskPages(): void {
     const stalled = [...this.watchers.keys()].filter(({ isStalled }) => isStalled);
     let bytes = stalled.reduce((sum, { lastReplyBytes }) => sum + lastReplyBytes, 0);

@@ -16,8 +16,8 @@ export interface WatchReply {
 /** The destination of a watch's replies. `send` and `end` must not throw. */
 export interface WatchSink {
   /**
-   * True for a consumer such as a cache, which a prompt reset serves better than old events. Its watch
-   * never reads the history on disk, and does not wait for an absent replica.
+   * A consumer such as a cache sets this if an immediate reset serves it better than old events.
+   * Its watch never reads the history on disk, and does not wait for an unreachable replica.
    */
   readonly prefersReset?: boolean;
   /** Takes a reply. After it has returned false, the watch pauses until `Watch.resume`. */

@@ -78,7 +78,9 @@ export interface StatusTrailers {
   readonly message: string;
   /** An encoded google.rpc.Status. */
   readonly details: Uint8Array;
-  /** How long a gRPC library must wait before it retries. -1 forbids the retry (gRFC A6). */
+  /**
+   * A gRPC library must wait this long before it retries. The value -1 forbids the retry (gRFC A6).
+   */
   readonly pushbackMs: number | undefined;
 }
 
@@ -177,7 +179,10 @@ export function toStatusTrailers(error: KvError): StatusTrailers {
   return { code, message, details, pushbackMs: choosePushbackMs(error) };
 }
 
-/** A full disk has the same status as an overload, but outlasts the retries of one call (D402). */
+/**
+ * Returns the retry delay for an error. It forbids retries for a full disk, which has the same gRPC
+ * status as an overload, but lasts longer than a call's retries (D402).
+ */
 function choosePushbackMs({ code, fields: { retryAfterMs = 0 } }: KvError): number | undefined {
   if (code === 'KV_DISK_FULL') return -1;
   return retryAfterMs > 0 ? Math.ceil(retryAfterMs) : undefined;

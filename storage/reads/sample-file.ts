@@ -11,7 +11,10 @@ export class SampleFile {
   failures = 0;
   private readonly path: string;
   private writesEnded: Promise<void> = Promise.resolve();
-  /** The keys for the next write. A later call of `write` replaces them, so that at most one write waits. */
+  /**
+   * These keys are written next. A later call of `write` replaces them, so that at most one write
+   * waits.
+   */
   private waitingKeys: Iterable<string> | undefined;
 
   constructor(directory: string) {

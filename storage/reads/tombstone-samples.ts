@@ -17,7 +17,10 @@ const samplesPerSegment = 8;
 const samplesMax = 8192;
 /** Longer keys are truncated, which limits the sample to 8 MiB. */
 const sampleBytesMax = 1024;
-/** The sample is saved once it has this many new keys, and they are this share of all its keys. */
+/**
+ * The sample is saved once it has at least `unsavedSamplesMin` new keys, and they make up at least
+ * `unsavedShareMin` of its keys.
+ */
 const [unsavedSamplesMin, unsavedShareMin] = [32, 1 / 32];
 
 export class TombstoneSamples {

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { LockRequest } from '../../proto/messages.js';
 import { Caller } from '../../src/auth/access.js';
 import { KiB, MiB } from '../../src/bytes.js';
-import { concurrentJoinsMax, stalledJoinMs } from '../../src/locks/join-scheduler.js';
+import { runningJoinsPerLockMax, stalledJoinMs } from '../../src/locks/join-scheduler.js';
 import { idleMirrorMs, lockWaitersMax } from '../../src/locks/queue-mirrors.js';
 import { toSlotOrPin } from '../../src/slots/slot.js';
 import { unavailableError } from '../../src/watch/event-source.js';
@@ -90,7 +90,7 @@ describe('the lock service', () => {
     a.delayed.add('put');
     const calls = Array.from({ length: 200 }, (_, n) => a.send(rpc.lock, createRequest(n)));
     await world.clock.settle();
-    expect(world.requests).to.deep.equal(Array(concurrentJoinsMax).fill('grant'));
+    expect(world.requests).to.deep.equal(Array(runningJoinsPerLockMax).fill('grant'));
     for (const call of calls.slice(100, 150)) call.cancel();
     await a.catchUp();
     expect(world.list(prefix)).to.have.length(150);

@@ -14,7 +14,7 @@ export interface CallStatus {
   readonly message: string;
   /** The encoded error details, which include the outcome of a write. */
   readonly details?: Uint8Array;
-  /** The delay before a retry, or -1 to forbid one. */
+  /** The client must wait this long before it retries. The value -1 forbids a retry. */
   readonly pushbackMs?: number | undefined;
 }
 

@@ -12,8 +12,9 @@ import type { RpcEnvironment } from '../../router/unary.js';
 import { TransientMap, TransientSet } from '../../transient-map.js';
 
 /**
- * The limit on concurrent unauthenticated calls, apart from each connection's first health watch.
- * It is about half the limit on further watches, so that the rest remain for authenticated callers.
+ * A node serves at most this many unauthenticated calls at once, apart from each connection's first
+ * health watch. That is about half of `extraHealthWatchesMax`, so the other half remains for
+ * authenticated callers.
  */
 export const anonymousCallsMax = 512;
 /**

@@ -43,7 +43,9 @@ export interface LockServiceOptions extends QueueMirrorsOptions {
   readonly limits: ApiLimits;
   /** Lists the pins that were split off a hash slot. */
   readonly listPins: (hashSlot: Slot) => readonly PinRule[];
-  /** False with `--watch-history-mib 0`, where no watch can follow a queue. */
+  /**
+   * This is false with `--watch-history-mib 0`, which disables the watches that waiting calls need.
+   */
   readonly canWatch: boolean;
 }
 
@@ -105,7 +107,8 @@ export class LockService {
     authorizeContender(call, keys);
     const lease = await store.findLease(keys.leaseKey);
     if (lease === undefined) throw ticketGoneError();
-    // The first check keeps a wrong fence from renewing (D385). The second finds a ticket deleted meanwhile.
+    // The ticket is checked before the renewal, so that a wrong fencing token cannot renew the
+    // lease (D385). It is checked again afterwards, because it may have been deleted meanwhile.
     const ticket = { key: keys.ticketKey, revision: request.fence };
     await store.requireTicket(ticket);
     const ttlMs = await store.renewLease(lease);
@@ -119,7 +122,8 @@ export class LockService {
   ): Promise<UnlockReply> {
     const keys = parseContenderKeys(request, this.options.limits);
     authorizeContender(call, keys);
-    // An ended call starts no further write, and a put in flight needs the lease that is revoked here (D382).
+    // The contender's open calls are ended first, so that they start no further write. A put that
+    // is already in flight cannot leave a ticket behind, because its lease is revoked here (D382).
     this.mirrors.endContenderCalls(keys);
     const lease = await store.findLease(keys.leaseKey);
     if (lease !== undefined) await store.revokeLease(lease);
@@ -150,7 +154,10 @@ export class LockService {
     });
   }
 
-  /** Throws KvError if the caller may not use the queue, or if this node cannot follow it. */
+  /**
+   * Creates the waiter for a call. Throws KvError if the caller lacks a permission, a pin divides
+   * the queue, or watches are disabled.
+   */
   private createWaiter(call: CallContext, prefix: Uint8Array, checkAccess: () => void): Waiter {
     const { listPins, canWatch, clock } = this.options;
     checkAccess();
@@ -196,7 +203,10 @@ function authorizeContender(
   access?.requireKey('read', prefix);
 }
 
-/** A call that fails after a write may leave a ticket behind, unless the error says that there is none (D04). */
+/**
+ * Sets the error's outcome to `unknown` if the call has sent a write, which may have left a ticket
+ * in the queue (D04). Errors that rule out such a ticket stay as they are.
+ */
 function withCallOutcome(error: KvError, { mayHaveApplied }: CallContext): KvError {
   const hasNoTicket = error.code === 'KV_LOCK_HELD' || error.code === 'KV_LEASE_GONE';
   if (!mayHaveApplied || hasNoTicket) return error;

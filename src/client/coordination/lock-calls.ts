@@ -27,7 +27,7 @@ export interface LockCallsOptions {
   readonly createContext: (options: OperationOptions) => RequestContext;
 }
 
-/** The lock calls of each client. They are kept here because they are not part of its public type. */
+/** Maps each client to its `LockCalls`. A field on the client would become part of its public type. */
 export const lockCallsByClient = new WeakMap<object, LockCalls>();
 
 export function getLockCalls(client: object): LockCalls {
@@ -39,7 +39,10 @@ export function getLockCalls(client: object): LockCalls {
 /** Each method takes the prefix of the lock's queue as `key`, and prefers the leader of its shard. */
 export class LockCalls {
   private readonly options: LockCallsOptions;
-  /** The version of the topology at which a node lacked the RPCs. An upgrade changes that version. */
+  /**
+   * A node answered KV_UNIMPLEMENTED at this topology version. The RPCs are tried again when the
+   * version changes, as it does in a cluster upgrade.
+   */
   private unsupportedAtVersion: number | undefined;
 
   constructor(options: LockCallsOptions) {

@@ -172,7 +172,10 @@ class Contender<V> {
   private readonly prefix: Buffer;
   /** Aborts when the caller cancels, or `waitMs` has passed. */
   private readonly controller = new AbortController();
-  /** True once a lease was granted. From then on, a waiter outlasts outages. */
+  /**
+   * This becomes true once a lease has been granted. From then on, a waiting call retries during an
+   * outage instead of failing.
+   */
   private hasReachedCluster = false;
 
   constructor(scope: Scope<V>, request: LockRequest) {
@@ -233,9 +236,9 @@ class Contender<V> {
       this.controller.signal.throwIfAborted();
       const key = Buffer.concat([prefix, Buffer.from(id)]);
       const entry = { id, lease, key };
-      let revision = await this.queueAtNode(entry, waits, callOptions);
+      let revision = await this.acquireWithRpc(entry, waits, callOptions);
       if (revision === 'unsupported')
-        revision = await this.queueWithKeys(entry, waits, callOptions);
+        revision = await this.acquireWithKeys(entry, waits, callOptions);
       lease.signal.throwIfAborted();
       if (revision !== undefined) lock = new Lock(scope, { ...entry, revision });
       return lock;
@@ -248,8 +251,11 @@ class Contender<V> {
     }
   }
 
-  /** Acquires the lock with an RPC. Returns the fencing token, or undefined if a try finds the lock held. */
-  private async queueAtNode(
+  /**
+   * Acquires the lock with an RPC. Returns the fencing token, or undefined if TryLock finds the
+   * lock held.
+   */
+  private async acquireWithRpc(
     { id, lease }: Omit<Ticket, 'revision'>,
     waits: boolean,
     options: OperationOptions,
@@ -269,8 +275,8 @@ class Contender<V> {
     }
   }
 
-  /** Works like `queueAtNode` without the lock RPCs. A key that an earlier Lock call has written keeps its place. */
-  private async queueWithKeys(
+  /** Works like `acquireWithRpc` without the lock RPCs. A key that an earlier Lock call has written keeps its place. */
+  private async acquireWithKeys(
     { id, lease, key }: Omit<Ticket, 'revision'>,
     waits: boolean,
     options: OperationOptions,

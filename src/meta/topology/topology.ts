@@ -284,10 +284,12 @@ export interface Topology {
   /** The pins, sorted by slot. A key matches at most one pin. */
   readonly pins: readonly PinRecord[];
   /**
-   * The ids of the removed shards; below cluster level 5, only the last 1,000. Nodes delete their
-   * replicas of these shards, and abort their transactions (T6). Absence from `shards` is not enough
-   * for that, because a forced recovery of the metadata group (D07) can lose the record of a shard
-   * that still owns slots.
+   * Lists the ids of the removed shards; below cluster level 5, only the last 1,000. Nodes delete
+   * their replicas of these shards, and abort their transactions (T6). Absence from `shards` is not
+   * enough for that, because a forced recovery of the metadata group (D07) can lose the record of a
+   * shard that still owns slots. From level 5 on, the list is never trimmed, because a node or a
+   * prepared transaction can return from an outage of any length and still refer to a removed
+   * shard.
    */
   readonly removedShards: readonly GroupId[];
   /**

@@ -1,11 +1,11 @@
 /**
- * One build or one sweep of a replica's key index, in short steps between which writes continue.
- * A build adds entries for the keys that are older than the index. A sweep removes the stale entries
- * that migrations have left. After a restart, either begins again from its start.
+ * An index job builds or sweeps a replica's key index, in short steps between which writes
+ * continue. A build adds entries for the keys that are older than the index. A sweep removes the
+ * stale entries that migrations have left. After a restart, either begins again from its start.
  *
- * Invariant: a sweep deletes an entry only between two apply batches, and only if its slot instance has
- * no keys then (D375). For example, a slot that arrives during a sweep keeps its entries, although the
- * worker thread does not know of it and lists them as candidates.
+ * Invariant: a sweep deletes an entry only between two apply batches, and only if its slot instance
+ * has no keys then (D375). For example, a slot that arrives during a sweep keeps its entries,
+ * although the worker thread does not know of it and lists them as candidates.
  */
 import {
   decodeIndexEntry,
@@ -25,9 +25,12 @@ export interface IndexedReplica {
 }
 
 export interface StepLimits {
-  /** The number of keys that one engine task indexes, or lists for a sweep. */
+  /** One engine task indexes at most this many keys, or lists this many entries for a sweep. */
   readonly keysPerTask: number;
-  /** The number of entries that a sweep checks and deletes while the apply loop waits. */
+  /**
+   * A sweep checks and deletes at most this many entries at a time, because the apply loop waits
+   * meanwhile.
+   */
   readonly deletesPerStep: number;
 }
 
@@ -62,7 +65,10 @@ export class IndexJob {
     return step.done === true ? undefined : step.value;
   }
 
-  /** True once a snapshot install or a flush has deleted the index, and the job's progress with it (D376). */
+  /**
+   * A job is obsolete once a snapshot install or a flush has deleted the index that it works on
+   * (D376).
+   */
   private get isObsolete(): boolean {
     return this.group.isRestoring || this.machine.keyIndex.generation !== this.generation;
   }
@@ -103,7 +109,8 @@ export class IndexJob {
         start,
         keysMax: this.limits.keysPerTask,
       };
-      // No reader uses the index during a build, so no engine snapshot has to be preserved.
+      // `writtenRanges` is empty because no reader uses the index during a build, so open engine
+      // snapshots need no protection from these writes.
       const options = { range: { start, end }, writtenRanges: [], bytes };
       const progress: TaskProgress = await engine.runTask(addIndexEntries, request, options);
       start = progress.next;
@@ -147,7 +154,10 @@ export class IndexJob {
     });
   }
 
-  /** Fills and writes a batch while nothing is applied, unless the job is obsolete. Returns its size. */
+  /**
+   * Fills and writes an engine batch while the apply loop is paused, unless the job is obsolete.
+   * Returns the batch's size in bytes.
+   */
   private writeBetweenBatches(fill: (batch: EngineBatch) => Promise<void> | void): Promise<number> {
     const { engine } = this.machine;
     return this.group.runBetweenBatches(async () => {

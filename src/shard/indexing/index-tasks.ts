@@ -1,4 +1,4 @@
-/** The engine tasks that build and sweep a key index. A worker thread runs them on a large shard. */
+/** These engine tasks build and sweep a key index. On a large shard, they run in a worker thread. */
 import {
   decodeIndexEntry,
   decodeSlotKey,
@@ -15,18 +15,18 @@ import { MiB, noBytes } from '../../bytes.js';
 /** A task ends after it has read this much, so that other tasks get the thread. */
 const taskBytesMax = 4 * MiB;
 
-/** The progress of a task that continues where the previous one has ended. */
+/** A task reports its progress, so that the next one can continue where it has stopped. */
 export interface TaskProgress {
   readonly bytesRead: number;
-  /** The engine key at which the next task continues, or undefined if nothing is left. */
+  /** The next task starts at this engine key. It is undefined if nothing is left. */
   readonly next: Uint8Array | undefined;
 }
 
 export interface BuildRequest {
-  /** The prefix of all engine keys of the replica. */
+  /** All engine keys of the replica start with this prefix. */
   readonly prefix: Uint8Array;
   readonly indexPrefix: Uint8Array;
-  /** The slots whose keys need entries, in ascending order. */
+  /** The task indexes the keys of these slots, which must be in ascending order. */
   readonly slots: readonly SlotInstance[];
   /** Values before this engine key have their entries already. */
   readonly start: Uint8Array;
@@ -54,7 +54,7 @@ export const addIndexEntries: EngineTask<BuildRequest, TaskProgress> = {
 };
 
 export interface SweepRequest {
-  /** The part of the index that the sweep has yet to read. */
+  /** The sweep has yet to read this part of the index. */
   readonly range: KeyRange;
   /** Holds the instance of each slot that has keys, at the slot's number, and -1 for other slots. */
   readonly instances: Float64Array;
@@ -62,11 +62,17 @@ export interface SweepRequest {
 }
 
 export interface SweepCandidates extends TaskProgress {
-  /** The engine keys of the entries, in Latin-1, because strings are cheap to pass between threads. */
+  /**
+   * The entries' engine keys are Latin-1 strings here, because strings are cheap to pass between
+   * threads.
+   */
   readonly entries: readonly string[];
 }
 
-/** Lists the entries that `instances` does not match. Their slots may gain keys meanwhile, so the caller checks again. */
+/**
+ * Lists the index entries whose slot instance had no keys when the sweep began. It may have gained
+ * keys since, so the caller checks again before it deletes them.
+ */
 export const listSweepCandidates: EngineTask<SweepRequest, SweepCandidates> = {
   module: import.meta.url,
   name: 'listSweepCandidates',

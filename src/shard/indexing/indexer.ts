@@ -23,15 +23,15 @@ export interface IndexerOptions {
 export const indexCheckIntervalMs = 1000;
 /** A sweep reads the whole index. It starts after this delay, so that it covers many steps of a migration. */
 export const sweepDelayMs = 10_000;
-/** The indexer rests for as long as a step took, but no longer than this. */
+/** After each step, the indexer sleeps for as long as the step took, but no longer than this. */
 const restMsMax = 200;
 
 interface ReplicaWork {
   readonly replica: IndexedReplica;
   job?: IndexJob | undefined;
-  /** The monotonic time at which the next sweep starts, if the index has stale entries. */
+  /** The next sweep starts at this monotonic time, if the index has stale entries. */
   sweepAtMs?: number | undefined;
-  /** The latest step, which may still be running. */
+  /** This promise resolves when the job's latest step has ended. `remove` waits for it. */
   step?: Promise<unknown>;
 }
 
@@ -77,7 +77,10 @@ export class Indexer {
     this.isRunning = false;
   }
 
-  /** Chooses builds before sweeps, and small replicas first, so that most ranges become fast early. */
+  /**
+   * Chooses builds before sweeps, and builds small replicas first, so that range reads become fast
+   * on most shards early.
+   */
   private chooseWork(): ReplicaWork | undefined {
     // Even a sweep needs disk space at first, for its tombstones.
     if (this.options.isDiskFull()) return undefined;
@@ -115,7 +118,8 @@ export class Indexer {
       if (job.kind === 'build' && machine.keyIndex.phase === 'complete' && machine.keys > 0)
         this.options.log('info', { group: group.id, keys: machine.keys }, 'key index built');
     } catch (error) {
-      // A step also fails if the node closes its engine meanwhile. The replica is no longer listed then.
+      // A step also fails if the node shuts down and closes its engine. That is not fatal, and
+      // `close` has already removed the replica in that case.
       if (this.replicas.delete(group.id))
         this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
     }

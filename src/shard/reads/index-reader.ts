@@ -16,7 +16,10 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 
 /** The first page is short, because many readers want only a few keys. Later pages double in length. */
 const [pageLengthMin, pageLengthMax] = [16, 256];
-/** A prefix with more keys than this is likely to be in most slots, so a scan wastes few seeks on it. */
+/**
+ * `findSlotsOfPrefix` gives up after this many index entries. A prefix with more keys is likely to
+ * be in most slots, so a scan could skip few of them.
+ */
 export const prefixEntriesMax = 8192;
 
 export class IndexReader {

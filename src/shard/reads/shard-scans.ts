@@ -246,7 +246,10 @@ export class ShardScans {
     return spansSlots && prefix.length > 0 && this.machine.keyIndex.phase === 'complete';
   }
 
-  /** Asks the key index which slots have the prefix, so that even its first scan seeks in no others. */
+  /**
+   * Asks the key index which slots have keys with the prefix, so that even the first scan of that
+   * prefix skips all other slots.
+   */
   private narrowByIndex(prefix: Uint8Array): Promise<void> {
     const { machine, pause } = this;
     return machine.prefixBitmaps.narrow(prefix, () => findSlotsOfPrefix(machine, prefix, pause));

@@ -40,7 +40,10 @@ export class EventHistory implements RingUser {
   lastIndex: LogIndex = 0;
   /** True once the replica was removed or the node stops. Every read then reports a gap. */
   isClosed = false;
-  /** The replica's older events on disk. The other members of this class concern only the ring. */
+  /**
+   * Holds the replica's older events on disk. The other members of this class concern only the ring
+   * buffer in memory.
+   */
   readonly stored: StoredHistory | undefined;
   private readonly ring: HistoryRing;
   /** The highest index whose events may be missing, not counting those still in `indexes`. */

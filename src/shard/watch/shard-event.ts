@@ -111,7 +111,10 @@ const kinds = [
   'piece',
 ] as const;
 
-/** Event kinds below the first number are changes of keys. The second is the offset of such an event's key length. */
+/**
+ * An encoded event is a key change if its kind is below `changeKindCount`. Its key length then
+ * follows a header of `changeHeaderBytes`.
+ */
 const [changeKindCount, changeHeaderBytes] = [3, 22];
 
 export function isKeyChange(event: ShardEvent): event is KeyChange {
@@ -233,7 +236,10 @@ function decodeName<T>(reader: ByteReader, names: readonly T[]): T {
   return name;
 }
 
-/** Selects keys. It must not keep `key`, whose bytes will be overwritten. */
+/**
+ * A filter returns true for the wanted keys. It must not keep `key`, whose bytes will be
+ * overwritten.
+ */
 export type KeyFilter = (key: Uint8Array) => boolean;
 
 /** Encodes the wanted events into new memory. Returns undefined if there are none. */
@@ -252,8 +258,9 @@ export function copyWantedEvents(
 }
 
 /**
- * Returns the marks among encoded events, and the changes of keys with a prefix. It runs for every
- * write and retention rule, so it skips over changes without decoding them.
+ * Returns the encoded events without the changes of keys outside a prefix. All other events, such
+ * as flushes, are kept. It runs for every write and retention rule, so it does not decode the
+ * changes.
  */
 export function selectEventsByPrefix(bytes: Buffer, prefix: Uint8Array): Uint8Array {
   if (prefix.length === 0) return bytes;

@@ -129,7 +129,8 @@ export class ShardWrites {
   private markBusyClient(writes: readonly Write[]): readonly Write[] {
     const [first] = writes;
     if (first?.session === undefined || writes.length < busyClientWritesMin) return writes;
-    // A one-shot session acknowledges nothing, and would occupy the buffer for a single result (D405).
+    // A session that is used for a single write never acknowledges its result, so it does not get
+    // the session buffer (D405).
     if (first.session.firstUnacknowledged === 0) return writes;
     if (!hasFeature(this.options.level(), 'sessionBuffer')) return writes;
     return writes.with(0, { ...first, opensSessionBuffer: true });

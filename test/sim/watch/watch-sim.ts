@@ -6,7 +6,7 @@ import { KiB } from '../../../src/bytes.js';
 import { KvError } from '../../../src/errors.js';
 import type { HistoryRetention } from '../../../src/shard/watch/stored/history-retention.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
-import { absenceMsMax } from '../../../src/watch/replica-reader.js';
+import { replicaWaitMsMax } from '../../../src/watch/replica-reader.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { Coverage } from '../coverage.js';
 import { ClientCalls } from '../node/clients/client-calls.js';
@@ -24,7 +24,7 @@ import { drawWatchPlan, watchCovered, WatchWorld } from './watch-world.js';
 const watcherCount = 12;
 const firstPlace = 960;
 /** After healing, the watchers catch up and the leases end within this time. */
-const catchUpMsMax = 30_000 + absenceMsMax;
+const catchUpMsMax = 30_000 + replicaWaitMsMax;
 
 /** The events of the node simulator that matter here. */
 export const clusterCovered: readonly NodeCovered[] = [

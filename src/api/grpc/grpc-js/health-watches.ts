@@ -14,7 +14,10 @@ export const healthWatchPath = '/grpc.health.v1.Health/Watch';
 export const extraHealthWatchesMax = 1000;
 
 export class HealthWatches {
-  /** The connections that have their first watch. A connection is identified by its flow control. */
+  /**
+   * These connections have their first health watch open. Each is identified by its
+   * `ReplyFlowControl` object.
+   */
   private readonly connections = new Set<ReplyFlowControl>();
   private readonly extraWatches = new Set<AdmittedCall>();
 

@@ -90,9 +90,10 @@ export async function applyFlush(
 }
 
 /**
- * Removes the flushed keys from the key index. The entries of a numbered database form one range. Other
- * entries lie between those of keys that stay, such as the keys of a migrating slot. Only few slots
- * usually stay, so the whole index is deleted, and built again for them (D374).
+ * Removes the flushed keys from the key index. The entries of a database other than 0 form one
+ * range, which is deleted. In other flushes, the entries are interleaved with those of keys that
+ * remain, such as the keys of a migrating slot. Usually few keys remain, so the whole index is
+ * deleted and rebuilt (D374).
  */
 async function dropIndexEntries({ engine, state }: FlushContext, database: number): Promise<void> {
   const { keyIndex } = state;

@@ -35,15 +35,18 @@ const markerVersion = 1;
 export class KeyIndex {
   phase: KeyIndexPhase = 'absent';
   /**
-   * Counts how often the index has started anew. Each generation has its own range of engine keys, so
-   * readers need not skip the deleted entries of earlier ones.
+   * Counts how often the index has been reset. Each generation has its own range of engine keys, so
+   * readers need not skip the tombstones of earlier ones.
    */
   generation = 0;
   /** The engine keys of this generation's entries start with these bytes. */
   prefix: Uint8Array;
-  /** The engine keys of all generations. */
+  /** This range contains the entries of all generations. */
   readonly range: KeyRange;
-  /** A slot that is dropped during a sweep makes another sweep `due`. */
+  /**
+   * Tracks the removal of stale entries. If a slot is dropped while a sweep is `running`, the state
+   * returns to `due`, because the sweep may have passed that slot's entries.
+   */
   private sweep: 'none' | 'due' | 'running' = 'none';
   private readonly replica: Uint8Array;
   private readonly markerKey: Uint8Array;
@@ -96,7 +99,10 @@ export class KeyIndex {
     this.writeMarker(batch);
   }
 
-  /** The caller must write `batch` before another log entry is applied. */
+  /**
+   * Changes the phase, and stores it in `batch`. The caller must write `batch` before another log
+   * entry is applied.
+   */
   enterPhase(batch: EngineBatch, phase: KeyIndexPhase): void {
     this.phase = phase;
     this.writeMarker(batch);

@@ -30,8 +30,11 @@ export interface SlotFilter {
 interface Bitmap {
   readonly prefix: Buffer;
   readonly bits: Uint8Array;
-  /** Set by the first call of `narrow`, and resolves when that call has cleared its bits. */
-  narrowed?: Promise<void>;
+  /**
+   * The first call of `narrow` sets this promise. It resolves once the key index has been searched
+   * for the prefix, and the result has been applied to `bits`.
+   */
+  indexLookup?: Promise<void>;
 }
 
 export const allSlotsFilter: SlotFilter = { mayMatch: () => true, markEmpty: () => undefined };
@@ -59,8 +62,9 @@ export class PrefixBitmaps {
   }
 
   /**
-   * Clears the bits of all slots except those that `findSlots` returns, or none if it returns undefined.
-   * This happens once for each bitmap, and later callers only wait for the first.
+   * Restricts a prefix's bitmap to the slots that `findSlots` finds in the key index, and those
+   * that change during that lookup. The bitmap stays as it is if `findSlots` returns undefined. The
+   * lookup runs once for each bitmap, and later callers wait for it.
    */
   narrow(
     prefix: Uint8Array,
@@ -68,7 +72,7 @@ export class PrefixBitmaps {
   ): Promise<void> {
     const bitmap = this.useBitmap(prefix);
     const startedAt = this.changeCount;
-    return (bitmap.narrowed ??= findSlots().then((slots) => {
+    return (bitmap.indexLookup ??= findSlots().then((slots) => {
       if (slots === undefined || !this.bitmaps.includes(bitmap)) return;
       for (let slot = 0 as Slot; slot < slotCount; slot++)
         if (!slots.has(slot) && this.isUnchangedSince(slot, startedAt))

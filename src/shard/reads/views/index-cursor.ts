@@ -34,7 +34,7 @@ export interface IndexCursorOptions {
   readonly instances: SlotSurvey['instances'];
 }
 
-/** An index entry whose value has yet to be read. */
+/** A lookup locates the value of an index entry, which has yet to be read. */
 interface Lookup {
   readonly slot: Slot;
   readonly key: Uint8Array;
@@ -42,7 +42,7 @@ interface Lookup {
   readonly slotInstance: SlotInstance;
 }
 
-/** Captures the replica's state, so it must be called between two apply batches. */
+/** Opens a cursor on the replica's current state. It must be called between two apply batches. */
 export function openIndexCursor(options: IndexCursorOptions): RecordSource {
   for (const slot of iterateSlots(options.spans))
     if (options.machine.live.slotState(slot).keys > 0) return new IndexCursor(options, slot);
@@ -55,7 +55,7 @@ class IndexCursor implements RecordSource {
   private readonly values: EngineSnapshot;
   private readonly getSlotTime: (slot: Slot) => number;
   private lookups: readonly Lookup[] = [];
-  /** The position of the next element of `lookups`. */
+  /** `advance` reads the element of `lookups` at this position next. */
   private position = 0;
 
   constructor(options: IndexCursorOptions, firstSlotWithKeys: Slot) {

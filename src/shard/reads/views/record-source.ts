@@ -1,12 +1,15 @@
-/** The interface of the two ways to read a view in key order: by the key index, or by merging slots. */
+/**
+ * A record source supplies a view's records in key order. `IndexCursor` does so from the key index,
+ * and `SlotMerge` by merging the slots.
+ */
 import type { RecordOrigin } from '../joined-reads.js';
 
-/** A stored value, which may have expired. */
+/** A record holds a key and its stored value, which may have expired. */
 export interface ViewRecord extends RecordOrigin {
   readonly key: Uint8Array;
   /** The encoded value, or undefined if the key has none. */
   readonly stored: Uint8Array | undefined;
-  /** The log time by which the value is judged as expired. */
+  /** The value's expiry time is compared with this log time. */
   readonly logTimeMs: number;
 }
 

@@ -38,7 +38,7 @@ export interface SlotMergeOptions {
 export class SlotMerge implements RecordSource {
   private readonly options: SlotMergeOptions;
   private readonly filter: SlotFilter;
-  /** The slots that may have keys in the interval, and have no cursor yet. */
+  /** These slots may have keys in the interval, and have no cursor yet. */
   private readonly slots: ViewSlot[] = [];
   private readonly snapshot: EngineSnapshot | undefined;
   private readonly heap: MergeHeap<SlotCursor>;
@@ -57,7 +57,8 @@ export class SlotMerge implements RecordSource {
         const { keys, instance, change, pins } = machine.live.slotState(slot);
         if (keys === 0) continue;
         const logTimeMs = getSlotTime(machine, slot);
-        // Keys move into a pin without a new change number.
+        // Keys move into a pin without a new change number, so a slot with pins gets -1, which
+        // makes `wasFoundEmpty` treat it as changed.
         slots.push({ slot, instance, logTimeMs, change: pins.length > 0 ? -1 : change });
       }
     this.loadCount = machine.loadCount;
@@ -104,8 +105,9 @@ export class SlotMerge implements RecordSource {
   }
 
   /**
-   * Returns true if another reader has meanwhile found no key in the slot, which is still as in this
-   * view. Concurrent first readers of a prefix, as after a failover, so share their seeks.
+   * Returns true if another reader has found no key with the prefix in the slot, and the slot has
+   * not changed since this view was opened. Concurrent readers of a new prefix, as after a
+   * failover, thus avoid repeating each other's seeks.
    */
   private wasFoundEmpty({ slot, change }: ViewSlot): boolean {
     const { machine, gate } = this.options;
@@ -131,6 +133,7 @@ function openFilter(machine: ShardMachine, range: KeyInterval): SlotFilter {
   const filter = machine.prefixBitmaps.openFilter(prefix);
   const { start, end } = prefixInterval(prefix);
   const isWholePrefix = start.length === range.start.length && !Buffer.compare(end, range.end);
-  // A slot without keys in a part of the prefix may still have others.
+  // A read of only a part of the prefix must not mark a slot as empty, because the slot may have
+  // keys in the rest of the prefix.
   return isWholePrefix ? filter : { ...filter, markEmpty: () => undefined };
 }

@@ -1,13 +1,15 @@
-/** Determines the log time by which a view judges the keys of a slot as expired. */
+/** Determines the log time with which a view compares the expiry times of a slot's keys. */
 import type { Slot } from '../../../slots/slot.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import { SlotOwnership } from '../../migration/slot-state.js';
 
 export function getSlotTime(machine: ShardMachine, slot: Slot): number {
   const { ownership, migration } = machine.live.slotState(slot);
-  // The target of a migration continues at the time of the freeze, not at this shard's time.
+  // A slot that a migration has frozen uses the time of the freeze, because the target shard
+  // continues from that time.
   const frozenAtMs = ownership === SlotOwnership.frozen ? migration?.logTimeMs : undefined;
-  // A locked slot uses the time of its prepare, because the round may remove a TTL (D173).
+  // A locked slot uses the time at which its transaction was prepared, because that transaction may
+  // still remove a TTL (D173).
   return frozenAtMs ?? machine.locks.get(slot)?.preparedAtMs ?? machine.logTimeMs;
 }
 

@@ -1,5 +1,5 @@
 /**
- * The engine keys and values of a replica's stored history. The keys lie among the replica's markers,
+ * Encodes the keys and values of a replica's stored history. The keys lie among the replica's markers,
  * which snapshots, backups and state hashes exclude.
  *
  *   "ws"                          = generation u64, applied index u64, count u32, then each: prefix, the numbers of `Chain` as u64
@@ -21,28 +21,34 @@ const checksumBytes = 4;
 const [eventsTag, activationTag] = [0x65, 0x61];
 
 /**
- * The records that one replica keeps for one retention rule. Each record names the last log index of
- * the record before it, so that a reader notices a missing one.
+ * A chain is the sequence of records that one replica keeps for one rule of `--watch-retain`. Each
+ * record stores the last log index of the record before it, so that a reader notices a missing one.
  */
 export interface Chain {
-  /** The prefix of the user keys whose events the chain holds. */
+  /** The chain holds the events of the user keys with this prefix. */
   readonly prefix: Uint8Array;
   /** The chain has every event after this log index (H1). */
   floor: LogIndex;
-  /** No record remains up to this log index. It is below `floor` while unusable records await trimming. */
+  /**
+   * The records up to this log index have been deleted. It is below `floor` while unusable records
+   * await deletion.
+   */
   trimmedIndex: LogIndex;
-  /** The last log index of the newest record, which the next record will name. */
+  /** The newest record ends at this log index, which becomes the next record's `previousIndex`. */
   headIndex: LogIndex;
-  /** The size of the records, including their keys. */
+  /** The records take this many bytes, including their keys. */
   bytes: number;
-  /** The wall-clock time at which the oldest record was written. */
+  /** The oldest record was written at this wall-clock time. */
   oldestMs: number;
 }
 
 export interface HistoryState {
-  /** The generation of the replica's log, which a forced recovery changes. */
+  /**
+   * The history belongs to this generation of the replica's log. A forced recovery starts a new
+   * one.
+   */
   readonly generation: number;
-  /** The log index up to which the chains are complete. */
+  /** The chains are complete up to this log index. */
   readonly appliedIndex: LogIndex;
   readonly chains: readonly Chain[];
 }
@@ -52,7 +58,7 @@ export interface Activation {
   readonly epoch: number;
 }
 
-/** The events of one log entry, in the encoding of shard-event.ts. */
+/** Holds the events of one log entry, in the encoding of shard-event.ts. */
 export interface EncodedEntry {
   readonly index: LogIndex;
   readonly events: Uint8Array;
@@ -62,7 +68,10 @@ export interface HistoryRecord {
   /** The chain has no events between this log index and the record's first entry. */
   readonly previousIndex: LogIndex;
   readonly timeMs: number;
-  /** The activations among the events, whose keys are deleted together with the record. */
+  /**
+   * Lists the record's activations: the events with which the shard began to serve a slot. Each has
+   * its own engine key, which is deleted together with the record.
+   */
   readonly activations: readonly Activation[];
   readonly entries: readonly EncodedEntry[];
 }

@@ -1,7 +1,8 @@
 /**
- * Keeps the stored histories of a node's replicas within the rules of `--watch-retain`, and deletes
- * them when the disk runs low. All replicas share a rule's size, and the oldest records go first,
- * whichever replica has them. A busy shard thus reaches about as far back as a quiet one.
+ * Keeps the watch histories on a node's disk within the rules of `--watch-retain`, and deletes them
+ * when disk space runs low. All replicas share a rule's size limit, and the oldest records are
+ * deleted first, whichever replica has them. A busy shard thus retains about as much time as a
+ * quiet one.
  */
 import { EngineClosed, type Engine } from '../../../../storage/index.js';
 import { MiB, startsWith } from '../../../bytes.js';
@@ -17,13 +18,20 @@ import { StoredHistory, type HistoryHost } from './stored-history.js';
 
 const trimIntervalMs = 1000;
 /**
- * Trimming by age waits until a record is overdue by this fraction of the age, or by this time if that
- * is less. A node with few writes then needs a worker thread only now and then.
+ * Trimming by age starts once a record exceeds its rule's age limit by `overdueFractionMax` of that
+ * limit, or by `overdueMsMax` if that is less. The delay batches the deletes, so that a node with
+ * few writes rarely needs a worker thread.
  */
 const [overdueFractionMax, overdueMsMax] = [1 / 16, 60_000];
-/** One step of trimming by size takes at most this fraction of the retained time from one replica. */
+/**
+ * When a rule exceeds its size limit, one step deletes at most this fraction of the retained time
+ * span, so that the replicas are trimmed evenly.
+ */
 const trimmedTimeFraction = 1 / 16;
-/** The largest rule is suspended when the free space falls below this multiple of the disk reserve (D417). */
+/**
+ * When free space falls below this multiple of the disk reserve, the rule with the most data is
+ * suspended: its history is deleted and no longer recorded (D417).
+ */
 const suspendBelowReserves = 2;
 /** The next rule is suspended if space stays low for this long, which gives compactions time to free some. */
 const suspendIntervalMs = 30_000;
@@ -31,8 +39,11 @@ const suspendIntervalMs = 30_000;
 const suspendAllBelowReserves = 1.25;
 /** Suspended rules record again when the free space reaches this multiple of the disk reserve. */
 const resumeAboveReserves = 3;
-/** A smaller disk reserve counts as this much, so that the history never fills the disk. */
-const reserveBytesMin = 16 * MiB;
+/**
+ * The thresholds above assume a disk reserve of at least this size. With a configured reserve of 0,
+ * they would otherwise all be 0, and the history could fill the disk.
+ */
+const assumedDiskReserveBytesMin = 16 * MiB;
 
 const damageWarning =
   'a record of the watch history is damaged or missing: watches that need it use another replica, or are reset; check the disk';
@@ -45,7 +56,7 @@ export interface RetentionOptions {
   readonly clock: Clock;
   readonly log: Log;
   readonly disk: Pick<DiskSpace, 'freeBytes' | 'reserveBytes'>;
-  /** The memory for one read, which holds a record and a copy of its events. */
+  /** One read may use this much memory for a record and a copy of its events. */
   readonly readBytesMax: number;
   /** Returns whether the cluster level allows a stored history. */
   readonly isSupported: () => boolean;
@@ -63,7 +74,7 @@ export class HistoryRetention {
   private readonly readTurns: ReadTurns;
   private readonly counts = { writtenBytes: 0, reads: 0, damagedRecords: 0 };
   private stopTimer: Cancel | undefined;
-  /** The prefixes of the rules whose history is deleted, and not recorded, for lack of disk space. */
+  /** Holds the prefixes of the rules that are suspended for lack of disk space. */
   private readonly suspended = new Set<Uint8Array>();
   private nextSuspensionAtMs = 0;
   private isTrimming = false;
@@ -73,12 +84,15 @@ export class HistoryRetention {
     this.readTurns = new ReadTurns(options.clock);
   }
 
-  /** The size of the records of all rules and replicas. */
+  /** Returns the size of the records of all rules and replicas. */
   get bytes(): number {
     return [...this.histories].reduce((sum, { bytes }) => sum + bytes, 0);
   }
 
-  /** Returns whether a rule contains a key or prefix, even if this node has suspended that rule. */
+  /**
+   * Returns whether `key` starts with the prefix of a rule, even if this node has suspended that
+   * rule.
+   */
   hasRuleFor(key: Uint8Array): boolean {
     const { rules, isSupported } = this.options;
     return isSupported() && rules.some(({ prefix }) => startsWith(key, prefix));
@@ -136,7 +150,7 @@ export class HistoryRetention {
     const { disk, clock, log, isSupported } = this.options;
     if (!isSupported()) return;
     const { freeBytes, reserveBytes } = disk;
-    const reserves = freeBytes / Math.max(reserveBytes, reserveBytesMin);
+    const reserves = freeBytes / Math.max(reserveBytes, assumedDiskReserveBytesMin);
     const nowMs = clock.monotonicMs();
     if (reserves < suspendAllBelowReserves) this.suspendLargestRules(Infinity);
     else if (reserves < suspendBelowReserves) {
@@ -198,7 +212,8 @@ export class HistoryRetention {
   ): Promise<boolean> {
     const chains = this.listChains(rule);
     const nowMs = this.readWallMs();
-    // A record that a wrong clock has stamped in the future begins to age now.
+    // A timestamp in the future comes from a wrong clock. It is reset to now, so that the record
+    // still expires.
     for (const { chain } of chains) chain.oldestMs = Math.min(chain.oldestMs, nowMs);
     const oldestMs = chains.reduce((ms, { chain }) => Math.min(ms, chain.oldestMs), nowMs);
     const ageMs = nowMs - oldestMs;

@@ -1,6 +1,6 @@
 /**
- * The engine tasks that read the stored history. They run in a worker thread unless the chain is
- * small, fill neither the record cache nor the block cache, and write nothing.
+ * These engine tasks read the watch history on disk. They run in a worker thread unless there are
+ * few records, fill neither the record cache nor the block cache, and write nothing.
  */
 import type { LogIndex } from '../../../../raft/index.js';
 import type { EngineTask, KeyRange } from '../../../../storage/engine.js';
@@ -14,22 +14,25 @@ import {
   type EncodedEntry,
 } from './history-codec.js';
 
-/** A task stops after the record with which it has read this many bytes. */
+/** A task reads no further record once it has read this many bytes. */
 export const scannedBytesMax = 4 * MiB;
-/** A page ends with the log entry that takes its events to this size, so it can be larger by one entry. */
+/**
+ * A page ends once its events reach this size. A log entry is never split, so a page can be larger
+ * by one entry.
+ */
 export const pageBytesMax = 256 * KiB;
 /** One step of trimming deletes about this many keys, which takes the event loop a few milliseconds. */
 const trimmedKeysMax = 1000;
 
 interface PageRequest {
-  /** The engine keys of the records whose log indexes are above `after`, up to `headIndex`. */
+  /** This range contains the records whose log indexes are above `after`, up to `headIndex`. */
   readonly range: KeyRange;
   readonly after: LogIndex;
   readonly headIndex: LogIndex;
   /** The page includes no entry after this log index. */
   readonly until: LogIndex;
   readonly watches: readonly WatchedKeys[];
-  /** The page ends after the record with which the task has read this many bytes. */
+  /** The task ends the page once it has read this many bytes of records. */
   readonly scanBytes: number;
 }
 
@@ -38,7 +41,10 @@ type PageResult =
   /** A record is missing or damaged, so the chain is usable only after `floor`. */
   | { readonly kind: 'broken'; readonly floor: LogIndex };
 
-/** Reads the marks and the watched changes after a log index, and checks that no record is missing (H1). */
+/**
+ * Reads the events after a log index, without the changes of keys that are not watched. It also
+ * checks that no record is missing (H1).
+ */
 export const readHistoryPage: EngineTask<PageRequest, PageResult> = {
   module: import.meta.url,
   name: 'readHistoryPage',
@@ -80,22 +86,29 @@ export interface TrimLimits {
 interface TrimRequest extends TrimLimits {
   readonly range: KeyRange;
   readonly nowMs: number;
-  /** See `Chain.oldestMs`. */
+  /**
+   * This is the chain's `oldestMs`. It replaces the timestamps of the oldest records if those lie
+   * in the future.
+   */
   readonly oldestMs: number;
 }
 
 interface OldRecords {
-  /** The last log index of each record, in ascending order. */
+  /** Lists the last log index of each record, in ascending order. */
   readonly indexes: readonly LogIndex[];
   readonly activations: readonly Activation[];
   readonly bytes: number;
-  /** The time of the first record that is kept, or undefined if the range has no further record. */
+  /**
+   * The oldest remaining record was written at this time. It is undefined if none remains in the
+   * range.
+   */
   readonly nextMs: number | undefined;
 }
 
 /**
- * Lists the oldest records of a chain, for one step of trimming. A damaged record counts as old. Records
- * that a wrong clock has stamped in the future age from the time at which they became the chain's oldest.
+ * Lists the oldest records of a chain, for one step of trimming. A damaged record counts as old. If
+ * a record's timestamp lies in the future, its age is measured from the time at which it became the
+ * chain's oldest.
  */
 export const listOldRecords: EngineTask<TrimRequest, OldRecords> = {
   module: import.meta.url,

@@ -7,7 +7,10 @@ import { KiB } from '../../../bytes.js';
 import type { Clock } from '../../../observe/clock.js';
 import { scannedBytesMax } from './history-tasks.js';
 
-/** A read gives up its place after this long, so that its caller does not take the replica for dead. */
+/**
+ * A read waits at most this long for its turn, so that its caller gets an answer before it
+ * considers the replica unreachable.
+ */
 const turnWaitMsMax = 500;
 /** On a slow disk, scans shrink until they take about this long, so that they end before their callers time out. */
 const scanMsTarget = 400;
@@ -15,7 +18,7 @@ const scanBytesMin = 64 * KiB;
 
 export class ReadTurns {
   private readonly clock: Clock;
-  /** The functions that start the waiting reads, oldest first. */
+  /** Holds a function for each waiting read, oldest first, that starts the read. */
   private readonly waiting = new Set<() => void>();
   private isTaken = false;
   private scanBytes = scannedBytesMax;

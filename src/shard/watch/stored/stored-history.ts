@@ -1,8 +1,9 @@
 /**
- * The events of one replica on disk, from which a watch resumes once the ring buffer has lost them.
- * Each retention rule has its own chain of records, with the changes under its prefix and all marks.
+ * Stores the events of one replica on disk, so that a watch can resume after the ring buffer has lost
+ * them. Each retention rule has its own sequence of records, called a chain. It holds the key changes
+ * under the prefix of the rule, and all other kinds of events, such as flushes and slot transfers.
  *
- * Invariant (H1): a chain has every event after its floor. Records are written in the engine batch
+ * Invariant (H1): a chain has every event after the log index `floor`. Records join the engine batch
  * that holds the applied index, so a crash loses both or neither, and the replay writes them again.
  *
  * Invariant (H2): a chain never continues across entries that it has not seen. For example, if the
@@ -34,17 +35,20 @@ import {
 import { listOldRecords, readHistoryPage, type TrimLimits } from './history-tasks.js';
 import type { ReadTurns } from './read-turns.js';
 
-/** A record ends with the log entry that takes it to this size. An entry is never divided. */
+/** A record ends once it reaches this size. It can be larger, because a log entry is never split. */
 const recordBytesTarget = 256 * KiB;
 
-/** What a replica's stored history needs from its node. */
+/** The node provides these settings and services to the stored history of each replica. */
 export interface HistoryHost {
   readonly engine: Engine;
-  /** The generation of the replica's log. */
+  /** The replica's log has this generation, which a forced recovery changes. */
   readonly generation: number;
-  /** The prefixes of the retention rules. */
+  /** Lists the prefix of each retention rule. */
   readonly prefixes: readonly Uint8Array[];
-  /** A log entry with more bytes of events is not stored, because a read would have to hold it whole. */
+  /**
+   * A log entry whose events exceed this size is not stored, because a read would have to hold them
+   * all in memory.
+   */
   readonly entryBytesMax: number;
   readonly readTurns: ReadTurns;
   readonly counts: { writtenBytes: number; reads: number };
@@ -57,7 +61,7 @@ export interface HistoryHost {
 
 export interface StoredPage {
   readonly entries: readonly EntryEvents[];
-  /** The log index up to which the page is complete. */
+  /** The page is complete up to this log index. */
   readonly through: LogIndex;
   /** The page is complete only for the requested watches within this prefix (H3). */
   readonly retainedPrefix: Uint8Array;
@@ -66,11 +70,14 @@ export interface StoredPage {
 export class StoredHistory {
   private chains: readonly Chain[] = [];
   private appliedIndex: LogIndex = 0;
-  /** The number of range deletes in progress, which would also delete the records of a new chain. */
-  private runningClears = 0;
+  /**
+   * Counts the range deletes in progress. No chain may begin during one, because its records could
+   * be deleted too.
+   */
+  private runningRangeDeletes = 0;
   private isClosed = false;
   private readonly host: HistoryHost;
-  /** The prefix of all engine keys of the replica. */
+  /** All engine keys of the replica start with this prefix. */
   private readonly replica: Uint8Array;
   private readonly stateKey: Uint8Array;
 
@@ -91,7 +98,10 @@ export class StoredHistory {
     return this.chains.reduce((sum, { bytes }) => sum + bytes, 0);
   }
 
-  /** `prefix` must be one of the host's `prefixes`, because it is compared by identity. */
+  /**
+   * Returns the chain of a rule. `prefix` must be one of the host's `prefixes`, because it is
+   * compared by identity.
+   */
   findChain(prefix: Uint8Array): Chain | undefined {
     return this.chains.find((chain) => chain.prefix === prefix);
   }
@@ -99,7 +109,7 @@ export class StoredHistory {
   /** Called after a restart or a snapshot install. Deletes the chains that cannot continue (H2). */
   async load(appliedIndex: LogIndex): Promise<void> {
     const { engine, prefixes, generation } = this.host;
-    const isBeingDropped = this.runningClears > 0;
+    const isBeingDropped = this.runningRangeDeletes > 0;
     this.chains = [];
     this.appliedIndex = appliedIndex;
     const [value] = await engine.getMany([this.stateKey]);
@@ -124,9 +134,9 @@ export class StoredHistory {
     const { engine } = this.host;
     if (!this.isCurrent(chain)) return;
     this.chains = this.chains.filter((each) => each !== chain);
-    this.runningClears++;
+    this.runningRangeDeletes++;
     await engine.clear(getHistoryRange(this.replica, this.chains.length > 0 ? chain : undefined));
-    this.runningClears--;
+    this.runningRangeDeletes--;
     if (!this.isClosed && this.chains.length > 0) await this.writeWithState(engine.batch());
   }
 
@@ -148,7 +158,7 @@ export class StoredHistory {
   }
 
   private beginChains(): void {
-    if (this.runningClears > 0) return;
+    if (this.runningRangeDeletes > 0) return;
     const floor = this.appliedIndex;
     const empty = { floor, trimmedIndex: floor, headIndex: floor, bytes: 0, oldestMs: 0 };
     this.chains = this.host.prefixes.flatMap(
@@ -226,7 +236,8 @@ export class StoredHistory {
     const batch = this.host.engine.batch();
     for (const index of old.indexes) batch.delete(encodeRecordKey(chainKey, index));
     for (const each of old.activations) batch.delete(encodeActivationKey(chainKey, each));
-    // Emptying the whole range also corrects the size of a chain that has lost records to damage.
+    // If no record remains in the range, its whole recorded size is subtracted. That corrects the
+    // size of a chain that has lost records to damage.
     const isEmptied = old.nextMs === undefined;
     chain.trimmedIndex = isEmptied ? headIndex : (old.indexes.at(-1) ?? chain.trimmedIndex);
     const freedBytes = isEmptied ? bytesBefore : Math.min(old.bytes, bytesBefore);
@@ -239,15 +250,18 @@ export class StoredHistory {
 
   // ---- Reading
 
-  /** Returns the lowest position from which a watch can be served, or Infinity if no rule contains it. */
+  /**
+   * Returns the lowest log index from which a watch can resume, or Infinity if no chain covers its
+   * keys.
+   */
   findFloor(watch: WatchedKeys): LogIndex {
     return Math.min(...this.listChains(watch).map(({ floor }) => floor));
   }
 
   /**
-   * Reads a page of the events from `after` up to `until`. It uses the longest rule that contains the
-   * first watch and reaches back far enough, and returns undefined if there is none. The page is empty
-   * and ends at `after` if the node is too busy with other reads.
+   * Reads a page of the events from `after` up to `until`. Of the chains that cover the first watch
+   * and still have those events, it uses the one with the longest prefix, and returns undefined if
+   * there is none. The page is empty and ends at `after` if the node is too busy with other reads.
    */
   async read(
     watches: readonly WatchedKeys[],
@@ -309,7 +323,10 @@ export class StoredHistory {
     return !this.isClosed && this.chains.includes(chain);
   }
 
-  /** Returns the keys of the records after a log index. Narrow bounds spare a task the tombstones of trimming. */
+  /**
+   * Returns the key range of the records after a log index. Its bounds are tight, so that a task
+   * need not skip the tombstones of trimmed records.
+   */
   private getRecordRange(chain: Chain, after: LogIndex): KeyRange {
     const chainKey = encodeChainKey(this.replica, chain);
     return {
