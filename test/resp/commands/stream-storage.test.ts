@@ -201,7 +201,7 @@ describe('a stream', function () {
     expect((await askList('XAUTOCLAIM s g bob 0 - COUNT 1000000 JUSTID'))[0]).to.equal('2001-0');
     for (const ms of range(1, 9)) await ask(`XADD {s}big ${ms} f ${'x'.repeat(1_000_000)}`);
     expect((await askList('XREAD STREAMS {s}big 0')).flat()[1]).to.have.length(5);
-    expect(await ask('XRANGE {s}big - +')).to.match(/limit/);
+    expect(await ask('XRANGE {s}big - +')).to.have.length(9);
   });
 
   it('names the limits of groups and consumers', async () => {

@@ -7,7 +7,6 @@
  */
 import { countKeysBelow, fromKeyText } from '../../../../storage/index.js';
 import { clamp } from '../../../config/memory-budget.js';
-import type { ElementId } from '../stored-elements.js';
 import { ChangeLog, type CountDelta, type LaterChanges } from './change-log.js';
 import { rankPageLength, type Landmark, type RankTarget } from './rank-search.js';
 
@@ -41,7 +40,7 @@ export class LandmarkTable {
   }
 
   /** Counts an entry that the slot's change with this number has added or removed. */
-  recordChange(change: number, entryId: ElementId, delta: CountDelta): void {
+  recordChange(change: number, entryId: Buffer, delta: CountDelta): void {
     const id = truncateId(entryId);
     const logLength = clamp(this.setSize / membersPerLogEntry, logLengthMin, logLengthMax);
     this.log.append({ change, id, delta }, logLength);
@@ -113,4 +112,4 @@ export class LandmarkTable {
   }
 }
 
-const truncateId = (id: ElementId): string => id.toString('latin1', 0, idBytesMax);
+const truncateId = (id: Buffer): string => id.toString('latin1', 0, idBytesMax);

@@ -8,18 +8,17 @@
  */
 import { fullPageBytesMin } from '../../../../storage/index.js';
 import { scoreBytes, successorId } from '../element-codec.js';
-import type { ElementId, ElementRange, StoredElements } from '../stored-elements.js';
 
 /** A position in the score index. The id need not belong to a member. */
 export interface Landmark {
-  readonly id: ElementId;
+  readonly id: Buffer;
   /** The number of entries whose ids are lower. */
   readonly rank: number;
 }
 
 /** A search looks for the rank of an id, or for an id with a given rank. */
 export type RankTarget =
-  | { readonly kind: 'id'; readonly id: ElementId }
+  | { readonly kind: 'id'; readonly id: Buffer }
   | { readonly kind: 'rank'; readonly rank: number };
 
 /** The state of a search, whose target lies between the two landmarks. */
@@ -39,13 +38,24 @@ export interface KnownLandmarks {
 export interface CountedPage {
   readonly count: number;
   /** The id that separates the counted entries from the rest of the range. */
-  readonly edge: ElementId;
+  readonly edge: Buffer;
   /** True if the range is known to have no further entries. */
   readonly isLast: boolean;
 }
 
-type ScorePages = Pick<StoredElements, 'prepareScorePage' | 'readScorePage'>;
-type ClosedRange = ElementRange & { readonly from: ElementId; readonly to: ElementId };
+/** Selects up to `lengthMax` ids from `from` up to, but not including, `to`. */
+interface ClosedRange {
+  readonly from: Buffer;
+  readonly to: Buffer;
+  readonly lengthMax: number;
+  readonly reverse?: boolean;
+}
+
+/** The methods of `StoredElements` that read the score index. */
+interface ScorePages {
+  prepareScorePage(range: ClosedRange): Promise<void> | undefined;
+  readScorePage(range: ClosedRange): readonly { readonly id: Buffer }[];
+}
 
 /** A search reads this many entries at a time, and leaves a landmark after each page. */
 export const rankPageLength = 128;
@@ -110,12 +120,12 @@ function compareWithTarget({ id, rank }: Landmark, target: RankTarget): number {
   return target.kind === 'id' ? id.compare(target.id) : rank - target.rank;
 }
 
-async function readIds(index: ScorePages, range: ElementRange): Promise<readonly ElementId[]> {
+async function readIds(index: ScorePages, range: ClosedRange): Promise<readonly Buffer[]> {
   await index.prepareScorePage(range);
   return index.readScorePage(range).map(({ id }) => id);
 }
 
-function summarizePage(ids: readonly ElementId[], range: ClosedRange): CountedPage {
+function summarizePage(ids: readonly Buffer[], range: ClosedRange): CountedPage {
   const { from, to, lengthMax, reverse = false } = range;
   const [count, last] = [ids.length, ids.at(-1)];
   // The engine may also cut a page short because of its size in bytes.
@@ -126,7 +136,7 @@ function summarizePage(ids: readonly ElementId[], range: ClosedRange): CountedPa
 }
 
 /** Returns the shortest id with a whole score that is above one of two ids, and not above the other. */
-function findSeparator(one: ElementId, other: ElementId): ElementId {
+function findSeparator(one: Buffer, other: Buffer): Buffer {
   let common = 0;
   while (common < one.length && one[common] === other[common]) common++;
   return (one.compare(other) > 0 ? one : other).subarray(0, Math.max(scoreBytes, common + 1));
