@@ -299,7 +299,7 @@ const redis: readonly Row[] = [
   [
     'new values per command, transaction or script',
     `${size(storedBytesMax)} held, ${size(copiedBytesMax)} built in total`,
-    '`ERR`. Each SETBIT, SETRANGE or APPEND copies its string',
+    '`ERR`. Each SETBIT, SETRANGE or APPEND copies a string that is not in chunks',
   ],
   ['elements in the result of SORT', count(resultElementsMax), '`ERR`: use LIMIT'],
   ['product of the lengths in LCS', count(tableCellsMax), '`ERR`'],

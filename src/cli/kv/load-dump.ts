@@ -41,6 +41,8 @@ import { recordValueBytesMax } from '../../config/limits.js';
 const batchItemsMax = 100;
 const batchBytesMax = 512 * 1024;
 const batchesInFlightMax = 4;
+/** A string of many megabytes takes seconds to commit, and its SET is not retried. */
+const longStringTimeoutMs = 45_000;
 const newline = 0x0a;
 const initialTailReadBytes = 64 * 1024;
 /**
@@ -301,7 +303,8 @@ class BatchLoader {
       type === undefined
         ? ['SET', key, value, ...(ttlMs > 0 ? ['PX', String(ttlMs)] : [])]
         : ['RESTORE', key, String(ttlMs), value, 'REPLACE'];
-    const reply = Buffer.from(await this.client.command(key, argv)).toString();
+    const options = type === undefined ? { timeoutMs: longStringTimeoutMs } : {};
+    const reply = Buffer.from(await this.client.command(key, argv, options)).toString();
     if (!reply.startsWith('+'))
       throw new UsageError(
         `${escapeControls(Buffer.from(key).toString())}: ${reply.slice(1).trim()}`,

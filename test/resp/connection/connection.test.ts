@@ -277,7 +277,12 @@ describe('a Redis connection', () => {
   });
 
   it('rejects an oversized command without affecting the rest of the pipeline', async () => {
-    const replies = await client.askAll(['SET a 1', 'INCR a', 'SETRANGE {a}b 1500000 x', 'INCR a']);
+    const replies = await client.askAll([
+      'SET a 1',
+      'INCR a',
+      'SETRANGE {a}b 40000000 x',
+      'INCR a',
+    ]);
     expect(replies.map((reply) => String(reply).slice(0, 12))).to.deep.equal([
       'OK',
       '2',

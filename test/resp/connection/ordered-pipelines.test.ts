@@ -111,7 +111,7 @@ describe('a pipeline on the plain port', () => {
     });
 
   it('D179: fails only the command that has an error or exceeds a limit', async () => {
-    const commands = ['SET a x', 'LPOP a', 'SETRANGE b 1500000 x', 'APPEND a y', 'GET a'];
+    const commands = ['SET a x', 'LPOP a', 'SETRANGE b 40000000 x', 'APPEND a y', 'GET a'];
     const replies = await client.askAll(commands);
     expect(replies.map((reply) => String(reply).slice(0, 10))).to.deep.equal([
       'OK',

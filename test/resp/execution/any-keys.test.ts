@@ -75,7 +75,7 @@ describe('Redis jobs over the keys of three shards', () => {
 
   it('count and delete keys of every type without reading their values', async () => {
     const strings = numbers(42).map((n) => `large${n}`);
-    for (const key of strings) await redis.run(`SETRANGE ${key} 1000000 x`);
+    for (const key of strings) await redis.run(['SET', key, 'x'.repeat(1e6)]);
     await redis.run(`HSET ${a} f v`, ['ZADD', b, ...pairs(300)], `XADD ${c} 1-1 f v`);
     await redis.run(`SET brief 1 PX 100`, `EXPIRE ${b} 100`);
     await world.pass(200);

@@ -113,7 +113,9 @@ describe('a heavy Redis job', () => {
   });
 
   it('needs no round for one large value, or to read many keys of one slot', async () => {
-    expect(await client.ask('SETRANGE {a}0 1048575 x')).to.equal(1_048_576);
+    expect(await evaluate("return redis.call('set', '{a}0', string.rep('x', 2^20))")).to.equal(
+      'OK',
+    );
     expect(await client.askAll(['EXPIRE {a}0 100', 'SET {a}2499 x'])).to.deep.equal([1, 'OK']);
     const replies = await client.askAll([
       'MULTI',
@@ -126,7 +128,7 @@ describe('a heavy Redis job', () => {
 
   it('changes nothing beyond its budget', async () => {
     const reply = await evaluate(
-      `for n = 1, 68 do redis.call('setrange', '{a}' .. n, 1e6, 'x') end`,
+      `redis.call('set', KEYS[1], string.rep('x', 1e6)) for n = 1, 68 do redis.call('copy', KEYS[1], '{a}' .. n) end`,
     );
     expect(reply).to.include(`may use ${jobBudget.bytes} bytes`);
     expect(await direct.ask('EXISTS {a}1')).to.equal(0);

@@ -34,7 +34,7 @@ describe('the codec of large forwarded jobs', () => {
       work,
     );
     expect(request).to.deep.equal(codec.decode(codec.encode(rest)));
-    expect(pauses).to.equal(5);
+    expect(pauses).to.equal(6);
     expect((await encodeCommands(decoded, work)).equals(expected)).to.equal(true);
   });
 

@@ -34,7 +34,7 @@ describe('Redis commands on one hash slot that execute together as a batch', () 
 
   it('are rolled back together when a value or the reply becomes too large', async () => {
     const mebibyte = Buffer.alloc(1024 * 1024);
-    expect(await messageOf(replies(mebibyte, 'INCR k', 'APPEND k x'))).to.contain(
+    expect(await messageOf(replies(mebibyte, 'INCR k', 'SETRANGE k 40000000 x'))).to.contain(
       'size of a value',
     );
     const gets = `MGET${' k'.repeat(50)}`;

@@ -95,7 +95,8 @@ describe('what scripts and transactions can reach', () => {
     const publish = 'local count = redis.call("publish", "news", ARGV[1]) ';
     // A scan makes the script run again under the slot's lock.
     expect(await redis.eval(`${publish} redis.call("dbsize") return count`, 0, 'a')).to.equal(1);
-    const tooLarge = 'redis.call("publish", "news", string.rep("x", 5e6))';
+    const tooLarge =
+      'local text = string.rep("x", 1e6) for _ = 1, 68 do redis.call("publish", "news", text) end';
     expect(await messageOf(redis.eval(publish + tooLarge, 0, 'lost'))).to.include('limit');
     await redis.multi().publish('news', 'b').eval(publish, 0, 'c').publish('news', 'd').exec();
     await connect().eval(publish, 0, 'e');

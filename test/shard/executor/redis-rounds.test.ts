@@ -173,7 +173,7 @@ describe('the executor of Redis jobs in rounds', () => {
 
   it('limits the writes of all slots together, and fails only a job that is too large alone', async () => {
     const write = (...keys: readonly string[]): string =>
-      keys.map((key) => `SETRANGE ${key} 1000000 x`).join(', ');
+      keys.map((key) => `SET ${key} ${'x'.repeat(1e6)}`).join(', ');
     const halved = await execute({}, write('a', 'b', 'c'), write('d', 'e', 'f'));
     expect(halved.outcomes).to.have.length(1);
     expect(listWrites(halved.parts)).to.have.length(3);

@@ -183,7 +183,7 @@ describe('jobs that load undeclared keys', () => {
 
   it('limits the bytes that one job loads', async () => {
     const keys = Array.from({ length: 41 }, (_, n) => `{s}${n}`);
-    for (const key of keys) await run(served, `setrange ${key} 1048575 x`);
+    for (const key of keys) await run(served, `set ${key} ${'x'.repeat(2 ** 20)}`);
     const job = createJob(async (keyspace) => keyspace.load(keys.map(bytes)));
     expect(String(await catchError(execute(job)))).to.include('bytes of undeclared keys');
   });
