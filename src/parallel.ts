@@ -1,6 +1,7 @@
-/** Runs a fixed number of workers that take items from a shared iterator. */
+/** Limits the concurrency of asynchronous work. */
 
 /**
+ * Runs a fixed number of workers that take items from a shared iterator.
  * Resolves when all items are processed. After a failure, the other workers get no more items. The
  * promise rejects only once they have finished, because work still in flight would interfere with a
  * retry.
@@ -25,4 +26,15 @@ export async function runWorkers<T>(
     });
   await Promise.all(Array.from({ length: workers }, runWorker));
   if (failures.length > 0) throw failures[0];
+}
+
+/** Runs tasks one at a time, in the order of their arrival. */
+export class Mutex {
+  private lastTask: Promise<unknown> = Promise.resolve();
+
+  run<T>(task: () => Promise<T>): Promise<T> {
+    const result = this.lastTask.then(task, task);
+    this.lastTask = result;
+    return result;
+  }
 }

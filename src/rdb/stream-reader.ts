@@ -9,7 +9,7 @@
  * when a consumer was last active, 4 the records of idempotent producers, and 5 the entries released by XNACK.
  */
 import { noBytes } from '../bytes.js';
-import { EntryFlag, RdbError, toBytes, type Element } from './format.js';
+import { EntryFlag, KeyRejected, RdbError, toBytes, type Element } from './format.js';
 import { readListpack, takeBytes, takeInteger, type PackedItems } from './packed-lists.js';
 import type { ScalarReader } from './scalar-reader.js';
 
@@ -30,7 +30,7 @@ export async function* readStream(reader: ScalarReader, revision: number): Async
     const [baseId, listpack] = [await reader.readString(), await reader.readString()];
     await reader.hooks.chargeBytes(0);
     if (reader.unsupported !== undefined) continue;
-    for (const { row, isDeleted } of readEntries(baseId, readListpack(listpack))) {
+    for (const { row, isDeleted } of readEntriesIfSupported(reader, baseId, listpack)) {
       if (isDeleted) await reader.hooks.chargeBytes(row.length * idBytes);
       else {
         entryCount++;
@@ -53,6 +53,19 @@ async function readId(reader: ScalarReader): Promise<string> {
   return `${await reader.readInteger()}-${await reader.readInteger()}`;
 }
 
+function* readEntriesIfSupported(
+  reader: ScalarReader,
+  baseId: Buffer,
+  listpack: Buffer,
+): ReturnType<typeof readEntries> {
+  try {
+    yield* readEntries(baseId, readListpack(listpack));
+  } catch (error) {
+    if (!(error instanceof KeyRejected)) throw error;
+    reader.unsupported = error;
+  }
+}
+
 function* readEntries(
   baseId: Buffer,
   items: PackedItems,
@@ -60,8 +73,8 @@ function* readEntries(
   requireIntact(baseId.length === idBytes, 'the ids');
   const takeFields = (stringsPerField: number): Buffer[] => {
     const count = Number(takeInteger(items));
-    if (count < 1 || count > entryFieldsMax)
-      throw new RdbError(`a stream entry has ${count} fields, and not 1 to ${entryFieldsMax}`);
+    requireIntact(count > 0, 'the entries');
+    if (count > entryFieldsMax) throw new KeyRejected('too large', `an entry has ${count} fields`);
     return Array.from({ length: count * stringsPerField }, () => takeBytes(items));
   };
   const takeIdPart = (offset: number): bigint =>

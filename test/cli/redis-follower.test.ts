@@ -75,6 +75,15 @@ describe('the rounds of a following import, from one redis-server to another', f
     expect(await countCopies()).to.equal(3);
   });
 
+  it('does not make a large value permanent that has expired before its new expiry is read', async () => {
+    await applyAndCompare(repeatCall(200, `'rpush','L',i`));
+    await from.run('EXPIRE L 9000');
+    const offset = await readOffset();
+    await from.run('DEL L');
+    await runRound(offset);
+    expect(await to.run('EXISTS L')).to.equal(0);
+  });
+
   it('drops the expiry of a large hash that was emptied and filled again within a round', async () => {
     await applyAndCompare(repeatCall(200, `'hset','H',i,i`), 'EXPIRE H 9000');
     await applyAndCompare(repeatCall(200, `'hdel','H',i`), 'HSET H 1 again');

@@ -2,22 +2,20 @@
  * Dumps and loads large collections. Each one is split into parts on consecutive lines, and a part
  * holds its elements as RESP bulk strings.
  */
-import { randomUUID } from 'node:crypto';
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import { KvError } from '../../errors.js';
+import { hasFeature } from '../../config/level.js';
+import { toBytes } from '../../rdb/format.js';
 import {
   buildAppendCommands,
   temporaryKeyExpiredMessage,
-  firstPageLength,
-  estimateNextPageLength,
   buildRenameCommands,
-  splitIntoAppendBatches,
+  groupIntoBatches,
   splitIntoElements,
   deriveTemporaryKey,
   type Argv,
 } from './collection-steps.js';
-import { buildExpiryTransactions, readFieldExpiries } from './field-expiries.js';
+import { getFieldExpiry, readPages, type ElementServer } from './element-reader.js';
 import { readStreamPages, type ExecuteCommand, type PlainReply } from './stream-pages.js';
 import { executeAsBytes, type RedisReply } from '../../client/store/redis.js';
 import { UsageError } from '../output.js';
@@ -37,7 +35,6 @@ interface CollectionPartItem {
   readonly expiresAtMs?: number;
 }
 
-const scanCommands = { hash: 'HSCAN', set: 'SSCAN', zset: 'ZSCAN' } as const;
 const lineEnd = '\r\n';
 /**
  * The size of the largest collection that is dumped as one line. Each element takes at least one
@@ -46,7 +43,7 @@ const lineEnd = '\r\n';
 const singleLineBytesMax = 5000;
 
 export function isCollectionType(type: string): type is CollectionType {
-  return type === 'list' || type === 'stream' || Object.hasOwn(scanCommands, type);
+  return ['list', 'hash', 'set', 'zset', 'stream'].includes(type);
 }
 
 /** Returns true if a collection is too large for a single dump line. */
@@ -68,36 +65,12 @@ export async function* readCollectionParts(
     yield* readStreamParts(client, key, expiresAtMs);
     return;
   }
-  let [offset, cursor, length] = [0, '0', firstPageLength];
-  const readPage = async (): Promise<Buffer[]> => {
-    const strings =
-      type === 'list'
-        ? ['LRANGE', key, String(offset), String(offset + length - 1)]
-        : [scanCommands[type], key, cursor, 'COUNT', String(length)];
-    try {
-      return parseBulkStrings(requireSuccessReply(key, await client.command(key, strings)));
-    } catch (error) {
-      // The page length was estimated from the previous page. If these elements are much larger,
-      // retry with a shorter page.
-      if (!(error instanceof KvError && error.code === 'KV_TOO_LARGE') || length === 1) throw error;
-      length = Math.ceil(length / 32);
-      return readPage();
-    }
-  };
-  for (let number = 1, isLast = false; !isLast; number++) {
-    const found = await readPage();
-    if (type !== 'list') cursor = String(found.shift());
-    isLast = type === 'list' ? found.length < length : cursor === '0';
-    const expiriesMs = type === 'hash' ? await readFieldExpiries(client, key, found) : [];
-    yield {
-      key,
-      type,
-      value: encodeBulkStrings(found),
-      part: addFieldExpiries({ type, number, isLast }, expiriesMs),
-      expiresAtMs,
-    };
-    offset += found.length;
-    length = estimateNextPageLength(found);
+  let number = 0;
+  const pages = readPages(await createElementServer(client), Buffer.from(key), type);
+  for await (const { elements, isLast } of pages) {
+    const part = addFieldExpiries({ type, number: ++number, isLast }, elements.map(getFieldExpiry));
+    const value = encodeBulkStrings(elements.flatMap((element) => element.slice(0, 2)));
+    yield { key, type, value, part, expiresAtMs };
   }
 }
 
@@ -115,7 +88,13 @@ async function* readStreamParts(
   }
 }
 
-export function createCommandExecutor(client: QuorateClient): ExecuteCommand {
+export async function createElementServer(client: QuorateClient): Promise<ElementServer> {
+  const { level = 0 } = await client.topology();
+  const hasFieldExpiry = hasFeature(level, 'fieldExpiry');
+  return { execute: createCommandExecutor(client), hasFieldExpiry, scan: { prefix: '', end: '0' } };
+}
+
+function createCommandExecutor(client: QuorateClient): ExecuteCommand {
   return async ([name, ...args]) => toPlainReply(await executeAsBytes(client, name, args));
 }
 
@@ -130,8 +109,6 @@ export class CollectionPartWriter {
   private readonly client: QuorateClient;
   private queueTail: Promise<unknown> = Promise.resolve();
   private previousPart = { key: Buffer.alloc(0), number: 0, offset: 0 };
-  /** This field keeps a temporary hash alive if all fields that were loaded so far expire. */
-  private readonly placeholderField = randomUUID();
 
   constructor(client: QuorateClient) {
     this.client = client;
@@ -162,26 +139,22 @@ export class CollectionPartWriter {
     if (fieldExpiriesMs !== undefined && 2 * fieldExpiriesMs.length !== strings.length)
       throw new UsageError(`${formatKey(key)}: part ${number} needs one expiry for each field`);
     let offset = number === 1 ? 0 : previousPart.offset;
-    for (const step of splitIntoAppendBatches(strings, type)) {
+    const elements = splitIntoElements(type, strings).map((element, at) =>
+      fieldExpiriesMs?.[at] ? [...element, toBytes(fieldExpiriesMs[at])] : element,
+    );
+    for await (const step of groupIntoBatches(type, elements)) {
       const [found] = await this.executeTransaction(
         key,
-        buildAppendCommands(copy, type, splitIntoElements(type, step), offset),
+        buildAppendCommands(copy, type, step, offset),
       );
       if (offset > 0 && found !== ':1')
         throw new UsageError(`${formatKey(key)}: ${temporaryKeyExpiredMessage}`);
       offset += step.length;
     }
-    for (const commands of buildExpiryTransactions(copy, strings, fieldExpiriesMs ?? []))
-      await this.executeTransaction(key, [['HSET', copy, this.placeholderField, ''], ...commands]);
     this.previousPart = { key: name, number, offset };
     if (!isLast) return false;
-    const cleanup: Argv[] = type === 'hash' ? [['HDEL', copy, this.placeholderField]] : [];
-    const replies = await this.executeTransaction(
-      key,
-      [...cleanup, ...buildRenameCommands(name, copy, expiresAtMs)],
-      true,
-    );
-    return replies.at(-1) === '+OK';
+    const commands = buildRenameCommands(name, copy, type, expiresAtMs);
+    return (await this.executeTransaction(key, commands, true)).includes('+OK');
   }
 
   private async executeTransaction(

@@ -4,7 +4,8 @@
  * until the new one is complete. The commands of a step run in one transaction, which is safe to
  * retry.
  */
-import type { Element } from '../../rdb/format.js';
+import { randomUUID } from 'node:crypto';
+import type { Element, ValueType } from '../../rdb/format.js';
 import { slotOf } from '../../slots/slot.js';
 import { decodeRows, type CollectionType } from '../../backup/dump-item.js';
 
@@ -17,6 +18,9 @@ const addElementCommands: Readonly<Record<CollectionType, string>> = {
   zset: 'ZADD',
   stream: 'XRESTORE',
 };
+
+/** This field keeps a temporary hash alive if all fields that were written so far expire. */
+const placeholderField = randomUUID();
 
 /** The time to live of the temporary key, so that an interrupted copy leaves nothing behind. */
 export const temporaryKeyTtlMs = 10 * 60_000;
@@ -47,31 +51,28 @@ export const appendBytesMax = 2 ** 20;
  */
 export const appendArgsMax = 4000;
 
-/** Each row of a stream, or expiry of a field, is a command that repeats the key, which may have 4 KiB. */
-export const appendRowsMax = 250;
+/** Each row of a stream is a command that repeats the key, which may have 4 KiB. */
+const appendRowsMax = 250;
 
-/**
- * Splits a page of elements into steps that each fit in one transaction. Pairs and the rows of a
- * stream stay together.
- */
-export function* splitIntoAppendBatches(
-  page: readonly Buffer[],
-  type?: CollectionType,
-): Generator<readonly Buffer[]> {
-  const [lengths, unitsMax] =
-    type === 'stream'
-      ? [Array.from(decodeRows(page), (row) => 1 + row.length), appendRowsMax]
-      : [Array.from({ length: Math.ceil(page.length / 2) }, () => 2), appendArgsMax / 2];
-  let [from, at, units, bytes] = [0, 0, 0, 0];
-  for (const length of lengths) {
-    const size = sumByteLengths(page.slice(at, at + length));
-    if (units > 0 && (units === unitsMax || bytes + size > appendBytesMax)) {
-      yield page.slice(from, at);
-      [from, units, bytes] = [at, 0, 0];
+/** As many elements as one transaction writes. */
+export type Batch = readonly Element[];
+
+export async function* groupIntoBatches(
+  type: ValueType,
+  elements: Iterable<Element> | AsyncIterable<Element>,
+): AsyncGenerator<Batch, undefined> {
+  const lengthMax = type === 'stream' ? appendRowsMax : appendArgsMax / 2;
+  let [batch, bytes]: [Element[], number] = [[], 0];
+  for await (const element of elements) {
+    const size = sumByteLengths(element);
+    if (batch.length === lengthMax || (batch.length > 0 && bytes + size > appendBytesMax)) {
+      yield batch;
+      [batch, bytes] = [[], 0];
     }
-    [at, units, bytes] = [at + length, units + 1, bytes + size];
+    batch.push(element);
+    bytes += size;
   }
-  if (from < page.length) yield page.slice(from);
+  if (batch.length > 0) yield batch;
 }
 
 export function sumByteLengths(strings: readonly Pick<Buffer, 'byteLength'>[]): number {
@@ -126,7 +127,7 @@ export function splitIntoElements(type: CollectionType, strings: readonly Buffer
 
 /**
  * Builds the commands that append elements to the temporary key.
- * `offset` counts the strings appended so far. If `offset` is not 0, the first command is
+ * `offset` counts the elements appended so far. If `offset` is not 0, the first command is
  * EXISTS, and a reply of 0 means that the temporary key has expired.
  */
 export function buildAppendCommands(
@@ -142,6 +143,7 @@ export function buildAppendCommands(
     ...(type === 'list' && !isFirst
       ? [['LTRIM', temporaryKey, '0', String(offset - 1)] as const]
       : []),
+    ...(type === 'hash' && isFirst ? [['HSET', temporaryKey, placeholderField, ''] as const] : []),
     ...buildAddCommands(temporaryKey, type, elements),
     ['PEXPIRE', temporaryKey, String(temporaryKeyTtlMs)],
   ];
@@ -154,6 +156,7 @@ export function buildAppendCommands(
 export function buildRenameCommands(
   key: Buffer,
   temporaryKey: Buffer,
+  type: CollectionType,
   expiresAtMs: number,
 ): readonly Argv[] {
   return [
@@ -161,5 +164,6 @@ export function buildRenameCommands(
       ? ['PERSIST', temporaryKey]
       : ['PEXPIREAT', temporaryKey, String(expiresAtMs)],
     ['RENAME', temporaryKey, key],
+    ...(type === 'hash' ? [['HDEL', key, placeholderField] as const] : []),
   ];
 }

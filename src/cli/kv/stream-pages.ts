@@ -24,7 +24,7 @@ const framingBytes = 16;
 const consumersPerPage = 1000;
 const idPartMax = 2n ** 64n - 1n;
 
-/** Yields no page if the stream does not exist. */
+/** The last page has only the row HEAD. It is missing if the stream does not exist, or no longer does. */
 export async function* readStreamPages(
   execute: ExecuteCommand,
   key: Buffer,
@@ -46,8 +46,10 @@ export async function* readStreamPages(
   );
   for (const group of groups) {
     yield* readGroup(execute, key, group);
-    yield* readPending(execute, key, toBuffer(group.get('name')));
+    yield* readPending(execute, key, toBuffer(group.get('name')), lastId);
   }
+  // A stream that is deleted meanwhile looks like one that has no more entries.
+  if ((await execute(['EXISTS', key])) === 0) return;
   // Redis before 7.0 knows neither the number of added entries nor the highest deleted id.
   const entriesAdded = toText(head.get('entries-added') ?? head.get('length'));
   yield encodeRow('HEAD', [
@@ -94,13 +96,14 @@ async function* readPending(
   execute: ExecuteCommand,
   key: Buffer,
   name: Buffer,
+  lastId: string,
 ): AsyncGenerator<readonly Buffer[]> {
   const listPending = (from: string, count: string): Argv => [
     'XPENDING',
     key,
     name,
     from,
-    '+',
+    lastId,
     count,
   ];
   yield* readRange(execute, listPending, ([id, consumer, idleMs, count]) =>

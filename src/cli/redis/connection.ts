@@ -35,10 +35,10 @@ const reconnectionsMax = 10;
 const keyErrorPattern = /^(ERR|EXECABORT|BUSYGROUP|NOGROUP|WRONGTYPE) /;
 /**
  * Matches transient errors: Quorate had no leader for the key in time, or does not know whether it
- * applied the write, or ioredis has lost the connection to a node.
+ * applied the write, a script blocks Redis, or ioredis has lost the connection to a node.
  */
 const transientErrorPattern =
-  /^(UNKNOWN|TRYAGAIN|CLUSTERDOWN|TIMEOUT|Connection is closed|Command aborted|Too many Cluster redirections)\b/;
+  /^(UNKNOWN|TRYAGAIN|CLUSTERDOWN|TIMEOUT|BUSY|Connection is closed|Command aborted|Too many Cluster redirections)\b/;
 const attemptsMax = 10;
 
 /** Returns true if a reply to INFO comes from a node of a cluster. Valkey has renamed the field. */

@@ -4,7 +4,7 @@
  */
 import type { ValueType } from '../../rdb/format.js';
 import type { RedisConnection, Reply } from './connection.js';
-import type { ElementServer } from './elements.js';
+import type { ElementServer } from '../kv/element-reader.js';
 
 /** The server-specific way to list keys and to read their types and expiry times. */
 export interface Dialect {
@@ -19,8 +19,7 @@ export interface Dialect {
    */
   readonly readType: (connection: RedisConnection, key: Buffer) => Promise<string>;
   /**
-   * Returns a key's expiry in Unix milliseconds. A result of 0 or less means that the key does not
-   * expire.
+   * Returns a key's expiry in Unix milliseconds, -1 if it has none, or -2 if the key is absent.
    */
   readonly readExpiry: (
     connection: RedisConnection,
@@ -52,7 +51,7 @@ async function* scanPages(
 }
 
 function ttlToExpiry(ttl: number, unitMs: number): number {
-  return ttl < 0 ? 0 : Date.now() + ttl * unitMs;
+  return ttl < 0 ? ttl : Date.now() + ttl * unitMs;
 }
 
 const redisDialect: Dialect = {

@@ -2,6 +2,7 @@
 import type { QuorateClient } from '../../client/index.js';
 import { noBytes } from '../../bytes.js';
 import { RdbFileWriter } from '../../rdb/file-writer.js';
+import { createElementServer } from '../kv/collection-parts.js';
 import { DumpFile } from '../kv/dump-file.js';
 import { createLeasedKeyTest } from '../kv/leased-keys.js';
 import { printJson, UsageError } from '../output.js';
@@ -20,7 +21,7 @@ export async function runExport(client: QuorateClient, request: ExportRequest): 
   const file = new DumpFile(path);
   if (!file.isResumable || path === '-') throw new UsageError(`${path} is not a regular file`);
   const isLeased = await createLeasedKeyTest(client, noBytes);
-  const { level = 0 } = await client.topology();
+  const server = await createElementServer(client);
   const output = await file.open(undefined, 'w+');
   const showStatus = (text: string): boolean =>
     process.stderr.isTTY && process.stderr.write(`\r\x1b[K${text}`);
@@ -31,7 +32,7 @@ export async function runExport(client: QuorateClient, request: ExportRequest): 
   const release = onInterrupt(printIncomplete);
   try {
     const writer = new RdbFileWriter(output.fd, isForValkey);
-    const exporter = new KeyExporter(client, writer, level);
+    const exporter = new KeyExporter(client, writer, server);
     let leasedCount = 0;
     for await (const { kvs = [] } of client.scan({ prefix: noBytes, collections: true })) {
       const permanent = kvs.filter((kv) => !isLeased(kv));

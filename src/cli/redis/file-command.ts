@@ -16,6 +16,7 @@ export async function runFileImport(request: ImportRequest<{ path: string }>): P
     await run.check(file);
     await run.prepareTarget();
     await run.copy(file);
+    for (const warning of run.warnings) console.error(warning);
     const { stats: lastPass, skipped } = run;
     reportImport(file.name, { lastPass, skipped, isFromSnapshot: true }, request);
   }).finally(() => handle.close());

@@ -3,11 +3,11 @@
  * differ, so repeated passes converge, and the last pass shows whether both sides are equal.
  */
 import { MiB } from '../../bytes.js';
-import { runWorkers } from '../../parallel.js';
+import { Mutex, runWorkers } from '../../parallel.js';
 import { createTooLargeError, stringBytesMax, type ValueType } from '../../rdb/format.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { KeyRejected } from './connection.js';
-import type { RedisValue } from './elements.js';
+import type { RedisValue } from './value.js';
 import { emptySourceMessage, toStoredPattern } from './key-selection.js';
 import { PassStats } from './report.js';
 import type { RedisStore } from './store.js';
@@ -40,8 +40,7 @@ export class RedisImport {
   private readonly options: ImportOptions;
   private readonly database: number;
   private readonly onProgress: (keys: number) => void;
-  /** Settles when the long strings that are waiting for their turn have been handled. */
-  private longStringsDone: Promise<unknown> = Promise.resolve();
+  private readonly longStringMutex = new Mutex();
 
   constructor(
     source: RedisStore,
@@ -95,9 +94,7 @@ export class RedisImport {
     const sync = (): Promise<KeyOutcome> => this.syncValue(key, type, length, verifies);
     if (type !== 'string' || length <= concurrentStringBytesMax) return sync();
     if (length > stringBytesMax) throw createTooLargeError(length);
-    const outcome = this.longStringsDone.then(sync, sync);
-    this.longStringsDone = outcome;
-    return outcome;
+    return this.longStringMutex.run(sync);
   }
 
   private async syncValue(

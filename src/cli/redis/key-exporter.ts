@@ -6,21 +6,14 @@
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import { asBuffer } from '../../bytes.js';
 import type { QuorateClient } from '../../client/index.js';
-import { hasFeature } from '../../config/level.js';
 import { KvError, messageOf } from '../../errors.js';
 import type { RdbFileWriter } from '../../rdb/file-writer.js';
 import type { Element } from '../../rdb/format.js';
 import { findDatabase, getDatabasePrefix } from '../../slots/databases.js';
-import { createCommandExecutor, isCollectionType } from '../kv/collection-parts.js';
+import { isCollectionType } from '../kv/collection-parts.js';
 import { formatTextOrBase64 } from '../output.js';
-import {
-  beginValue,
-  getFieldExpiry,
-  listBatches,
-  readElements,
-  type ElementServer,
-  type RedisValue,
-} from './elements.js';
+import { getFieldExpiry, readElements, type ElementServer } from '../kv/element-reader.js';
+import { beginValue, listBatches, type RedisValue } from './value.js';
 
 /** This many keys are read concurrently, and then written in turn. */
 const groupLength = 32;
@@ -39,14 +32,10 @@ export class KeyExporter {
   private readonly writer: RdbFileWriter;
   private readonly server: ElementServer;
 
-  constructor(client: QuorateClient, writer: RdbFileWriter, clusterLevel: number) {
+  constructor(client: QuorateClient, writer: RdbFileWriter, server: ElementServer) {
     this.client = client;
     this.writer = writer;
-    this.server = {
-      execute: createCommandExecutor(client),
-      hasFieldExpiry: hasFeature(clusterLevel, 'fieldExpiry'),
-      scan: { prefix: '', end: '0' },
-    };
+    this.server = server;
   }
 
   async writeKeys(kvs: readonly KeyValueMessage[]): Promise<void> {

@@ -7,7 +7,7 @@ import type { RdbKey } from '../../rdb/file-reader.js';
 import { findDatabase } from '../../slots/databases.js';
 import { appendBytesMax } from '../kv/collection-steps.js';
 import { KeyRejected } from './connection.js';
-import { beginValue, hasExpired, measureBatch, type RedisValue } from './elements.js';
+import { beginValue, hasExpired, measureBatch, type RedisValue } from './value.js';
 import { rejectUnsafeDelete, type ImportRequest } from './import-session.js';
 import { KeyFingerprints } from './key-fingerprints.js';
 import { emptySourceMessage, toStoredPattern, type KeySelection } from './key-selection.js';
@@ -26,8 +26,10 @@ const reportedKindsMax = 1000;
 
 export class SnapshotImport {
   readonly stats = new PassStats();
+  readonly warnings: string[] = [];
+  private selectedKeyCount = 0;
   /** The databases of Quorate for which the snapshots have keys. */
-  readonly usedDatabases = new Set<number>();
+  private readonly usedDatabases = new Set<number>();
   private readonly target: RedisStore;
   private readonly selection: KeySelection;
   private readonly request: ImportRequest;
@@ -62,11 +64,13 @@ export class SnapshotImport {
     };
     const keys = readSnapshotKeys(file, 'checking', { onProperty, onOmission: this.noteOmission });
     for await (const { database, key } of keys) {
-      if (!selection.databases.has(database) && counts.size < reportedKindsMax)
+      const targetDatabase = selection.databases.get(database);
+      if (targetDatabase !== undefined) this.usedDatabases.add(targetDatabase);
+      else if (counts.size < reportedKindsMax)
         counts.set(database, (counts.get(database) ?? 0) + 1);
       const stored = selection.findStoredKey(database, key);
       if (stored === undefined) continue;
-      this.usedDatabases.add(selection.databases.get(database) ?? 0);
+      this.selectedKeyCount++;
       if (this.request.deletes) this.fingerprints.add(stored);
     }
     return streamDatabase;
@@ -79,8 +83,14 @@ export class SnapshotImport {
       request.copies && !request.replaces && (await this.findTargetKey()) === undefined;
     this.overwrites = request.replaces || isEmpty;
     if (!request.deletes) return;
-    if (usedDatabases.size === 0) throw new Error(emptySourceMessage);
+    if (this.selectedKeyCount === 0) throw new Error(emptySourceMessage);
     if (usedDatabases.size === 1 && usedDatabases.has(0)) rejectUnsafeDelete(this.skipped, request);
+    // These keys may be left from an earlier import or belong to another application, so the user decides.
+    for (const database of this.selection.databases.values())
+      if (!usedDatabases.has(database) && (await this.findTargetKey([database])) !== undefined)
+        this.warnings.push(
+          `database ${database} is empty in the snapshot, so --delete has spared the keys that it had in Quorate`,
+        );
     for await (const page of this.listTargetKeys(usedDatabases))
       await runWorkers(request.concurrency, page, async (keys) => {
         for (const key of keys) {

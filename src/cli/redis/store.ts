@@ -10,22 +10,19 @@ import {
   buildRenameCommands,
   deriveTemporaryKey,
   temporaryKeyExpiredMessage,
+  type Batch,
 } from '../kv/collection-steps.js';
 import { areRowsEqual } from '../kv/stream-pages.js';
 import { KeyRejected, type RedisArgv, type RedisConnection, type Reply } from './connection.js';
 import { detectDialect, hasFieldExpiry, type Dialect } from './dialects.js';
 import {
-  beginValue,
   getFieldExpiry,
-  hasExpired,
-  listBatches,
   listNames,
   readElements,
   toElements,
-  type Batch,
   type ElementServer,
-  type RedisValue,
-} from './elements.js';
+} from '../kv/element-reader.js';
+import { beginValue, hasExpired, listBatches, type RedisValue } from './value.js';
 
 const lengthCommands: Readonly<Record<ValueType, string>> = {
   string: 'STRLEN',
@@ -76,9 +73,10 @@ export class RedisStore {
     return Number(await this.connection.execute(lengthCommands[type], key));
   }
 
-  /** Returns a key's expiry in Unix milliseconds, or 0 if it has none. */
+  /** Returns a key's expiry in Unix milliseconds, or 0 if it has none. An absent key has expired long ago. */
   async readExpiry(key: Buffer, type: ValueType): Promise<number> {
-    return Math.max(0, await this.dialect.readExpiry(this.connection, key, type));
+    const expiry = await this.dialect.readExpiry(this.connection, key, type);
+    return expiry === -2 ? 1 : Math.max(0, expiry);
   }
 
   async read(key: Buffer, type: ValueType): Promise<RedisValue | undefined> {
@@ -105,7 +103,7 @@ export class RedisStore {
       await this.connection.execute('SET', key, ...listNames(firstBatch), ...options);
     } else if (value.laterBatches === undefined) {
       const expiry: RedisArgv[] = expiresAtMs === 0 ? [] : [['PEXPIREAT', key, expiresAtMs]];
-      const commands = buildAddCommands(key, type, firstBatch);
+      const commands = buildAddCommands(key, type, this.adaptBatch(type, firstBatch));
       await this.connection.executeTransaction([['DEL', key], ...commands, ...expiry]);
     } else await this.writeLargeCollection(key, type, value);
   }
@@ -170,6 +168,12 @@ export class RedisStore {
     return live.every((field, at) => areElementsEqual(field, fields[at] ?? []));
   }
 
+  /** Quorate takes the active time of a consumer only from the cluster level that also brings field expiry. */
+  private adaptBatch(type: ValueType, batch: Batch): Batch {
+    if (type !== 'stream' || this.server.hasFieldExpiry) return batch;
+    return batch.map((row) => (String(row[0]) === 'CONSUMER' ? row.slice(0, 4) : row));
+  }
+
   private readList(...argv: RedisArgv): Promise<readonly Reply[]> {
     return this.connection.execute(...argv) as Promise<readonly Reply[]>;
   }
@@ -189,12 +193,12 @@ export class RedisStore {
     let offset = 0;
     try {
       for await (const batch of listBatches(value)) {
-        const step = buildAppendCommands(copy, type, batch, offset);
+        const step = buildAppendCommands(copy, type, this.adaptBatch(type, batch), offset);
         const [found] = await connection.executeTransaction(step);
         if (offset > 0 && found !== 1) throw interrupted;
         offset += batch.length;
       }
-      await connection.executeTransaction(buildRenameCommands(key, copy, value.expiresAtMs));
+      await connection.executeTransaction(buildRenameCommands(key, copy, type, value.expiresAtMs));
     } catch (error) {
       if (!(error instanceof KeyRejected)) throw error;
       await this.delete(copy);

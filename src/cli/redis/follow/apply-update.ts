@@ -1,15 +1,17 @@
 /** Applies a KeyUpdate to Quorate's copy of a large value, and notices if that may have gone wrong. */
+import type { Element } from '../../../rdb/format.js';
 import {
   appendArgsMax,
   appendBytesMax,
   buildAddCommands,
   deriveTemporaryKey,
+  groupIntoBatches,
   sumByteLengths,
   temporaryKeyTtlMs,
 } from '../../kv/collection-steps.js';
 import { readGroupRows } from '../../kv/stream-pages.js';
 import { KeyRejected, type RedisArgv } from '../connection.js';
-import { listNames } from '../elements.js';
+import { listNames } from '../../kv/element-reader.js';
 import type { RedisStore } from '../store.js';
 import type { KeyUpdate } from './key-update.js';
 
@@ -60,10 +62,9 @@ async function* listSteps(update: KeyUpdate, pair: KeyPair): AsyncGenerator<read
     const present = await source.readFields(key, names);
     const presentNames = new Set(listNames(present));
     const absent = names.filter((name) => !presentNames.has(name));
-    yield [
-      ...(present.length > 0 ? buildAddCommands(stored, 'hash', present) : []),
-      ...(absent.length > 0 ? [['HDEL', stored, ...absent] as const] : []),
-    ];
+    for await (const batch of groupIntoBatches('hash', present))
+      yield buildAddCommands(stored, 'hash', batch);
+    if (absent.length > 0) yield [['HDEL', stored, ...absent]];
   }
   let [step, argCount, bytes]: [RedisArgv[], number, number] = [[], 0, 0];
   for (const { words, args } of update.commands) {
@@ -75,11 +76,6 @@ async function* listSteps(update: KeyUpdate, pair: KeyPair): AsyncGenerator<read
     argCount += words.length + 1 + args.length;
     bytes += stored.length + sumByteLengths(args);
   }
-  // Some versions of Redis do not replicate how many entries a group has read, or that it has new consumers.
-  if (update.type === 'stream')
-    step = step.concat(
-      buildAddCommands(stored, 'stream', await readGroupRows(source.server.execute, key)),
-    );
   // A hash that lost all its fields in the source has lost its expiry too, and Redis before 7.0
   // replicates relative times. So the expiry is read from the source, and never replayed.
   if (update.hasNewExpiry || update.type === 'hash') {
@@ -87,4 +83,28 @@ async function* listSteps(update: KeyUpdate, pair: KeyPair): AsyncGenerator<read
     step.push(expiresAtMs === 0 ? ['PERSIST', stored] : ['PEXPIREAT', stored, expiresAtMs]);
   }
   if (step.length > 0) yield step;
+  const rows = update.type === 'stream' ? await listUnreplicatedRows(pair) : [];
+  for await (const batch of groupIntoBatches('stream', rows))
+    yield buildAddCommands(stored, 'stream', batch);
+}
+
+/**
+ * Some versions of Redis do not replicate how many entries a group has read, or that it has new consumers.
+ * A group that has read further in the source is left for a later round: if it ran ahead of its pending
+ * entries, a replayed trim with ACKED would take those for acknowledged.
+ */
+async function listUnreplicatedRows({ source, key, target, stored }: KeyPair): Promise<Element[]> {
+  const rows = await readGroupRows(source.server.execute, key);
+  const ownRows = rows.length > 0 ? await readGroupRows(target.server.execute, stored) : [];
+  const describe = (row: Element): string =>
+    row
+      .slice(0, 3)
+      .map((word) => word.toString('hex'))
+      .join();
+  const positions = new Set(ownRows.map(describe));
+  let isCurrent = false;
+  return rows.filter((row) => {
+    if (String(row[0]) === 'GROUP') isCurrent = positions.has(describe(row));
+    return isCurrent;
+  });
 }

@@ -94,6 +94,11 @@ export class ChangeReader {
     }
     if (name === 'flushdb' && !isSelected(database)) return [];
     if (name === 'swapdb' && !isSelected(Number(key)) && !isSelected(Number(second))) return [];
+    if (/^(flush(all|db)|swapdb)$/.test(name))
+      throw new HistoryLost(
+        link.name,
+        `has executed ${name.toUpperCase()} (flush those databases in Quorate too)`,
+      );
     if (name.startsWith('eval'))
       throw new HistoryLost(
         link.name,

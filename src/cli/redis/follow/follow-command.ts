@@ -6,7 +6,6 @@ import { setTimeout } from 'node:timers/promises';
 import { formatAddress } from '../../../config/address.js';
 import { formatBytes, formatTextOrBase64, UsageError } from '../../output.js';
 import { isCluster, type RedisConnection, type ServerOptions } from '../connection.js';
-import { describeUncomparedDatabases } from '../databases.js';
 import { withImportSession, type ImportRequest } from '../import-session.js';
 import { KeySelection } from '../key-selection.js';
 import { formatReport, reportImport } from '../report.js';
@@ -28,7 +27,7 @@ export function runFollowingImport(request: ImportRequest<ServerOptions>): Promi
     const to = await session.openTarget(request.target);
     const [target, selection] = [new RedisStore(to), await KeySelection.create(request, to)];
     const run = new SnapshotImport(target, selection, { ...request, replaces: true });
-    if (!request.replaces) await requireEmptyTarget(run, selection, from);
+    if (!request.replaces) await requireEmptyTarget(run, selection);
     const slotOwners = await readSlotOwners(from);
     const options = { target, selection, concurrency, onOmission: run.noteOmission };
     const servers = (from.listPrimaryAddresses() ?? [source]).map(
@@ -54,31 +53,15 @@ export function runFollowingImport(request: ImportRequest<ServerOptions>): Promi
         run.stats.addRejected(Buffer.from(name, 'latin1'), reason);
     const infos = await from.readInfoOfPrimaries();
     const skipped = { ...run.skipped, ...findSkippedData(infos, [...selection.databases.keys()]) };
-    if (request.targetDatabase === undefined) {
-      const used = [...run.usedDatabases, ...(await listUsedDatabases(selection, from))];
-      for (const warning of await describeUncomparedDatabases(used, to)) console.error(warning);
-    }
+    for (const warning of run.warnings) console.error(warning);
     const updates = sum(servers, ({ follower }) => follower.updateCount);
     reportImport(formatAddress(source), { ...result, updates, skipped }, request);
   });
 }
 
-/** Lists the databases of Quorate for which the source has keys now. */
-async function listUsedDatabases(
-  selection: KeySelection,
-  from: RedisConnection,
-): Promise<number[]> {
-  const { databases } = findSkippedData(await from.readInfoOfPrimaries(), []);
-  return databases.flatMap(({ database }) => selection.databases.get(database) ?? []);
-}
-
 /** Following overwrites and deletes keys, so existing keys need the user's consent. */
-async function requireEmptyTarget(
-  run: SnapshotImport,
-  selection: KeySelection,
-  from: RedisConnection,
-): Promise<void> {
-  const key = await run.findTargetKey(await listUsedDatabases(selection, from));
+async function requireEmptyTarget(run: SnapshotImport, selection: KeySelection): Promise<void> {
+  const key = await run.findTargetKey(selection.databases.values());
   if (key === undefined) return;
   throw new UsageError(
     `--follow overwrites keys, and Quorate already has some, such as ${formatTextOrBase64(key)}: ` +

@@ -97,6 +97,8 @@ export class FollowedServer {
     if (!messageOf(error).startsWith(`${name}: `)) return error;
     const reply = messageOf(error).slice(`${name}: `.length);
     if (reply.startsWith('NOPERM')) return error;
+    if (/^BUSY|timed out/.test(reply))
+      return new HistoryLost(name, `is down, or too busy to reply within --timeout (${reply})`);
     const cause = /^(MOVED|ASK) /.test(reply) ? reshardingCause : 'is down or has failed over';
     return new HistoryLost(name, `${cause} (${reply})`);
   }

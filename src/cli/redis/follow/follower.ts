@@ -9,11 +9,11 @@
  */
 import { LRUCache } from 'lru-cache';
 import { KiB, MiB } from '../../../bytes.js';
-import { runWorkers } from '../../../parallel.js';
+import { Mutex, runWorkers } from '../../../parallel.js';
 import { RdbError, type ValueType } from '../../../rdb/format.js';
 import { openPayload } from '../../../rdb/payload.js';
 import { KeyRejected, type Reply } from '../connection.js';
-import { beginValue, measureBatch, type RedisValue } from '../elements.js';
+import { beginValue, measureBatch, type RedisValue } from '../value.js';
 import type { KeySelection } from '../key-selection.js';
 import type { RedisStore } from '../store.js';
 import { applyUpdate, type KeyPair } from './apply-update.js';
@@ -33,6 +33,14 @@ interface ChangedKey {
   readonly key: Buffer;
   /** Undefined if the key is to be copied whole. */
   update: KeyUpdate | undefined;
+  /** True if the value was last seen to exceed one batch. Such values are copied one at a time. */
+  readonly isHuge: boolean;
+}
+
+interface LargeValue extends Pick<ChangedKey, 'isHuge'> {
+  readonly type: ValueType;
+  /** The offset at which the value was copied. */
+  readonly offset: number;
 }
 
 /** A round ends at these limits, which bound its memory. */
@@ -53,7 +61,7 @@ export class Follower {
   /** The latest command of a client on a selected key. */
   lastWrite: { readonly offset: number; readonly key: Buffer } | undefined;
   private readonly options: FollowerOptions;
-  private readonly largeValues = new LRUCache<string, { type: ValueType; offset: number }>({
+  private readonly largeValues = new LRUCache<string, LargeValue>({
     maxSize: largeValuesBytesMax,
     sizeCalculation: (_, name) => 200 + name.length,
   });
@@ -70,8 +78,12 @@ export class Follower {
     if (result instanceof KeyRejected) {
       if (this.rejected.set(name, result).size > rejectedKeysMax)
         throw new Error(`more than ${rejectedKeysMax} keys cannot be copied: ${result.message}`);
-    } else if (result !== undefined && offset >= 0 && isLarge(result))
-      this.largeValues.set(name, { type: result.type, offset });
+    } else if (result !== undefined && offset >= 0) {
+      const bytes = measureBatch(result.firstBatch);
+      const isHuge = result.laterBatches !== undefined || bytes > MiB;
+      if (isHuge || bytes > smallBytesMax || result.firstBatch.length > smallElementsMax)
+        this.largeValues.set(name, { type: result.type, offset, isHuge });
+    }
   }
 
   /** Applies the stream up to `endOffset`, or up to the limits of a round. */
@@ -81,12 +93,14 @@ export class Follower {
     while (changes.offset < offsetMax && changed.size < roundKeysMax)
       this.noteChange(await changes.read(), changed);
     const { concurrency, openSource, target } = this.options;
+    const mutex = new Mutex();
     await runWorkers(concurrency, changed, async (keys) => {
-      for (const [name, { database, key, update }] of keys) {
+      for (const [name, { database, key, update, isHuge }] of keys) {
         const stored = Buffer.from(name, 'latin1');
         const pair = { source: await openSource(database), key, target, stored };
         try {
-          if (update === undefined || !(await applyUpdate(update, pair))) await this.copyKey(pair);
+          if (update === undefined || !(await applyUpdate(update, pair)))
+            await (isHuge ? mutex.run(() => this.copyKey(pair)) : this.copyKey(pair));
         } catch (error) {
           const problem =
             error instanceof RdbError ? new KeyRejected('unreadable', error.message) : error;
@@ -109,6 +123,7 @@ export class Follower {
         database,
         key,
         update: large && new KeyUpdate(large.type),
+        isHuge: large?.isHuge ?? this.rejected.has(name),
       };
       if (entry.update?.add(change, key) === false) entry.update = undefined;
       changed.set(name, entry);
@@ -131,11 +146,6 @@ export class Follower {
     if (value === undefined) throw new RdbError('its DUMP payload has a wrong version or checksum');
     return beginValue(value.type, expiresAtMs, value.elements);
   }
-}
-
-function isLarge({ firstBatch, laterBatches }: RedisValue): boolean {
-  if (laterBatches !== undefined || firstBatch.length > smallElementsMax) return true;
-  return measureBatch(firstBatch) > smallBytesMax;
 }
 
 /** Returns the offset from a reply to ROLE. A replica reports -1 while its link to its primary is down. */

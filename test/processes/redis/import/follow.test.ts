@@ -163,6 +163,23 @@ describe('quorate redis import --follow', function () {
     await cluster.startNode(2);
   });
 
+  it(`keeps pending entries when it lags behind a trim of ${describeServer('redis-8')}`, async function () {
+    const { run, url } = await startServer(this, 'redis-8');
+    await run(...listLargeValues(200), 'XGROUP CREATE X g 0');
+    const running = await startImport(url);
+    // The message is larger than a round, so the first round ends before the trim.
+    const filler = repeatCall(1, `'publish','c',string.rep('x',17e6)`);
+    await run(
+      'MULTI',
+      'XADD X * f v',
+      filler,
+      'XTRIM X MAXLEN 0 ACKED',
+      'XREADGROUP GROUP g c STREAMS X >',
+      'EXEC',
+    );
+    await finishAndVerify(running, url);
+  });
+
   it('says so if the source does not allow PSYNC', async function () {
     const { quorate, to } = getTarget();
     const { url } = await startServer(this, 'redis-7', ['--rename-command', 'PSYNC', '']);

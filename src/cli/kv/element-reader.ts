@@ -1,78 +1,16 @@
-/** Reads the elements of a value with Redis commands, and groups elements into the batches that are written. */
+/** Reads the elements of a value with Redis commands, from Quorate or from another server. */
 import { decodeRows, type CollectionType } from '../../backup/dump-item.js';
 import { noBytes } from '../../bytes.js';
 import { messageOf } from '../../errors.js';
 import { toBytes, type Element, type ValueType } from '../../rdb/format.js';
 import {
   appendArgsMax,
-  appendBytesMax,
-  appendRowsMax,
   estimateNextPageLength,
   firstPageLength,
   splitIntoElements,
-  sumByteLengths,
-} from '../kv/collection-steps.js';
-import { readStreamPages, type ExecuteCommand } from '../kv/stream-pages.js';
-
-/** As many elements as one transaction writes. */
-export type Batch = readonly Element[];
-
-/** A value whose first batch is in memory. Most values have no other. */
-export interface RedisValue {
-  readonly type: ValueType;
-  /** The expiry in Unix milliseconds, or 0 if the key never expires. */
-  readonly expiresAtMs: number;
-  readonly firstBatch: Batch;
-  /** The remaining batches of a large collection, which can be read only once. */
-  readonly laterBatches: AsyncIterable<Batch> | undefined;
-}
-
-/** Reads the first batch of a value. Resolves to undefined if the value has expired or has no elements. */
-export async function beginValue(
-  type: ValueType,
-  expiresAtMs: number,
-  elements: AsyncIterable<Element>,
-): Promise<RedisValue | undefined> {
-  if (hasExpired(expiresAtMs)) return undefined;
-  const batches = groupIntoBatches(type, elements);
-  const { value: firstBatch } = await batches.next();
-  if (firstBatch === undefined) return undefined;
-  const { value: second } = await batches.next();
-  return { type, expiresAtMs, firstBatch, laterBatches: second && prepend(second, batches) };
-}
-
-export function listBatches({ firstBatch, laterBatches }: RedisValue): AsyncGenerator<Batch> {
-  return prepend(firstBatch, laterBatches);
-}
-
-async function* prepend(first: Batch, others?: AsyncIterable<Batch>): AsyncGenerator<Batch> {
-  yield first;
-  if (others !== undefined) yield* others;
-}
-
-export const hasExpired = (timeMs: number): boolean => timeMs !== 0 && timeMs <= Date.now();
-export const getFieldExpiry = (field: Element): number => Number(field[2] ?? 0);
-export const measureBatch = (batch: Batch): number =>
-  batch.reduce((sum, element) => sum + sumByteLengths(element), 0);
-
-async function* groupIntoBatches(
-  type: ValueType,
-  elements: AsyncIterable<Element>,
-): AsyncGenerator<Batch, undefined> {
-  const lengthMax = type === 'stream' ? appendRowsMax : appendArgsMax / 2;
-  let [batch, bytes]: [Element[], number] = [[], 0];
-  for await (const element of elements) {
-    if (type === 'hash' && hasExpired(getFieldExpiry(element))) continue;
-    const size = sumByteLengths(element);
-    if (batch.length === lengthMax || (batch.length > 0 && bytes + size > appendBytesMax)) {
-      yield batch;
-      [batch, bytes] = [[], 0];
-    }
-    batch.push(element);
-    bytes += size;
-  }
-  if (batch.length > 0) yield batch;
-}
+  type Batch,
+} from './collection-steps.js';
+import { readStreamPages, type ExecuteCommand } from './stream-pages.js';
 
 /** What `readElements` must know about a server. */
 export interface ElementServer {
@@ -101,19 +39,20 @@ export async function* readElements(
   } else if (type === 'stream')
     for await (const page of readStreamPages(server.execute, key)) yield* decodeRows(page);
   else
-    for await (const page of readPages(server, key, type, firstLength)) {
+    for await (const { elements } of readPages(server, key, type, firstLength)) {
       pageCount++;
-      yield* await toElements(server, key, type, page);
+      yield* elements;
     }
   return pageCount;
 }
 
-async function* readPages(
-  { execute, scan }: ElementServer,
+export async function* readPages(
+  server: ElementServer,
   key: Buffer,
   type: 'list' | keyof typeof scanCommands,
-  firstLength: number,
-): AsyncGenerator<readonly Buffer[]> {
+  firstLength = firstPageLength,
+): AsyncGenerator<{ readonly elements: Batch; readonly isLast: boolean }> {
+  const { execute, scan } = server;
   let [cursor, index, length] = [toBytes(scan.end), 0, firstLength];
   for (let isLast = false; !isLast;) {
     const reply = await execute(
@@ -130,8 +69,8 @@ async function* readPages(
     }
     const [next, found] = (type === 'list' ? [cursor, reply] : reply) as [Buffer, Buffer[] | null];
     const page = found ?? [];
-    yield page;
     isLast = type === 'list' ? page.length < length : next.equals(toBytes(scan.end));
+    yield { elements: await toElements(server, key, type, page), isLast };
     [cursor, index, length] = [next, index + page.length, estimateNextPageLength(page)];
   }
 }
@@ -167,3 +106,4 @@ export async function toElements(
 }
 
 export const listNames = (batch: Batch): Buffer[] => batch.map(([name = noBytes]) => name);
+export const getFieldExpiry = (field: Element): number => Number(field[2] ?? 0);

@@ -1,0 +1,45 @@
+/** The form in which imports and exports pass a value of any size around. */
+import type { Element, ValueType } from '../../rdb/format.js';
+import { groupIntoBatches, sumByteLengths, type Batch } from '../kv/collection-steps.js';
+import { getFieldExpiry } from '../kv/element-reader.js';
+
+/** A value whose first batch is in memory. Most values have no other. */
+export interface RedisValue {
+  readonly type: ValueType;
+  /** The expiry in Unix milliseconds, or 0 if the key never expires. */
+  readonly expiresAtMs: number;
+  readonly firstBatch: Batch;
+  /** The remaining batches of a large collection, which can be read only once. */
+  readonly laterBatches: AsyncIterable<Batch> | undefined;
+}
+
+/** Reads the first batch of a value. Resolves to undefined if the value has expired or has no elements. */
+export async function beginValue(
+  type: ValueType,
+  expiresAtMs: number,
+  elements: AsyncIterable<Element>,
+): Promise<RedisValue | undefined> {
+  if (hasExpired(expiresAtMs)) return undefined;
+  const batches = groupIntoBatches(type, type === 'hash' ? omitExpiredFields(elements) : elements);
+  const { value: firstBatch } = await batches.next();
+  if (firstBatch === undefined) return undefined;
+  const { value: second } = await batches.next();
+  return { type, expiresAtMs, firstBatch, laterBatches: second && prepend(second, batches) };
+}
+
+export function listBatches({ firstBatch, laterBatches }: RedisValue): AsyncGenerator<Batch> {
+  return prepend(firstBatch, laterBatches);
+}
+
+async function* prepend(first: Batch, others?: AsyncIterable<Batch>): AsyncGenerator<Batch> {
+  yield first;
+  if (others !== undefined) yield* others;
+}
+
+export const hasExpired = (timeMs: number): boolean => timeMs !== 0 && timeMs <= Date.now();
+export const measureBatch = (batch: Batch): number =>
+  batch.reduce((sum, element) => sum + sumByteLengths(element), 0);
+
+async function* omitExpiredFields(fields: AsyncIterable<Element>): AsyncGenerator<Element> {
+  for await (const field of fields) if (!hasExpired(getFieldExpiry(field))) yield field;
+}
