@@ -32,11 +32,11 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/values/rank-cache', 'D420')],
   },
   {
-    name: 'ranks-survive-snapshot',
-    breaks: 'The rank cache keeps its counts when a snapshot is installed (D421)',
+    name: 'ranks-survive-migration',
+    breaks: 'The rank cache keeps its counts when their slot migrates (D421)',
     file: 'src/shard/apply/shard-machine.ts',
-    find: 'this.ranks.clear();',
-    replace: '',
+    find: 'onSlotReplaced(slot);\n      this.ranks.dropSlot(slot);',
+    replace: 'onSlotReplaced(slot);',
     checks: [tests('shard/values/rank-cache', 'D421')],
   },
   {

@@ -28,7 +28,7 @@ interface SizeCase {
   readonly isCold?: boolean;
 }
 
-const [warmUpMs, measuredMs, idleSampleMs, idleTimeoutMs] = [300, 800, 1000, 5000];
+const [warmUpMs, measuredMs, idleSampleMs, idleTimeoutMs] = [1500, 600, 1000, 5000];
 const elementsPerPipeline = 1000;
 /** Multiplying by this prime spreads the runs over a collection. */
 const stride = 104_729;
@@ -123,7 +123,7 @@ async function sendPipeline(client: Redis, commands: readonly Command[]): Promis
 
 /** Returns the CPU milliseconds of one run, less what the server would have used while idle. */
 async function measureCase(
-  { pids, port }: RespServer,
+  { pids, port, startsWarm = false }: RespServer,
   { setUp, build, isCold = false }: SizeCase,
   idleCores: number,
 ): Promise<number> {
@@ -139,7 +139,7 @@ async function measureCase(
   try {
     for (const pipeline of setUp?.() ?? []) await sendPipeline(client, pipeline);
     if (setUp !== undefined) await waitUntilIdle(pids, idleTimeoutMs);
-    if (!isCold) await repeatFor(warmUpMs);
+    if (!isCold) await repeatFor(startsWarm ? 0 : warmUpMs);
     return await repeatFor(isCold ? 0 : measuredMs);
   } finally {
     client.disconnect();
