@@ -151,12 +151,18 @@ function executeIfPresent(execute: ExecuteCommand, argv: Argv): Promise<PlainRep
  * Compares a row of a stream with that of its copy. The times of pending entries may differ slightly. Those
  * of consumers are ignored, because every poll changes them, and Redis does not replicate that either.
  */
-export function areRowsEqual(one: readonly Buffer[], other: readonly Buffer[]): boolean {
+export function areRowsEqual(
+  one: readonly Buffer[],
+  other: readonly Buffer[],
+  isBeforeRedis7: boolean,
+): boolean {
   const kind = toText(one[0]);
   const isSame = (word: Buffer, at: number): boolean =>
     kind === 'PENDING' && at === one.length - 1
       ? Math.abs(Number(word) - Number(other[at])) <= timeToleranceMs
       : other[at]?.equals(word) === true;
+  // Redis before 7.0 lacks the counters that Quorate advances when it replays commands.
+  if (isBeforeRedis7 && kind === 'HEAD') return one.slice(0, 2).every(isSame);
   if (kind === 'CONSUMER') return one.slice(0, 3).every(isSame);
   return one.length === other.length && one.every(isSame);
 }

@@ -80,11 +80,20 @@ export class KeyExporter {
       } catch (cause) {
         if (attempt === attemptsMax || !isWorthRepeating(cause))
           throw new Error(`${formatTextOrBase64(stored)}: ${messageOf(cause)}`, { cause });
-        read = this.client
-          .get({ key: stored })
-          .then(({ kv, found }) => (found && kv ? this.beginRead(kv) : undefined));
+        read = this.lookUp(stored).then((kv) => kv && this.beginRead(kv));
       }
     }
+  }
+
+  /** Get refuses collections, so this reads the first key that starts with this one. */
+  private async lookUp(key: Uint8Array): Promise<KeyValueMessage | undefined> {
+    for await (const { kvs = [] } of this.client.range({
+      prefix: key,
+      limit: 1,
+      collections: true,
+    }))
+      for (const kv of kvs) if (asBuffer(kv.key).equals(key)) return kv;
+    return undefined;
   }
 
   private async beginRead(kv: KeyValueMessage): Promise<RedisValue | undefined> {
@@ -105,7 +114,7 @@ export class KeyExporter {
     type: RedisValue['type'],
   ): AsyncGenerator<Element> {
     const pageCount = yield* readElements(this.server, asBuffer(key), type, atomicLengthMax);
-    if (pageCount > 1 && (await this.client.get({ key })).kv?.revision !== revision)
+    if (pageCount > 1 && (await this.lookUp(key))?.revision !== revision)
       throw new ReadAgain(
         'this large collection keeps changing: stop its writers, and export again',
       );

@@ -127,19 +127,23 @@ export class RedisStore {
       this.readExpiry(key, type),
       type === 'hash' || type === 'set' || type === 'zset'
         ? this.hasSameMembers(key, value, length)
-        : this.hasSameSequence(key, value),
+        : this.hasSameSequence(key, value, toleranceMs > 0),
     ]);
     const hasSameExpiry = Math.abs(expiresAtMs - value.expiresAtMs) <= toleranceMs;
     return hasSameElements && hasSameExpiry ? 'equal' : 'different';
   }
 
-  private async hasSameSequence(key: Buffer, value: RedisValue): Promise<boolean> {
-    const areEqual = value.type === 'stream' ? areRowsEqual : areElementsEqual;
+  private async hasSameSequence(
+    key: Buffer,
+    value: RedisValue,
+    isBeforeRedis7: boolean,
+  ): Promise<boolean> {
+    const areEqual: typeof areRowsEqual = value.type === 'stream' ? areRowsEqual : areElementsEqual;
     const own = readElements(this.server, key, value.type, value.firstBatch.length + 1);
     for await (const batch of listBatches(value))
       for (const element of batch) {
         const next = await own.next();
-        if (next.done === true || !areEqual(element, next.value)) return false;
+        if (next.done === true || !areEqual(element, next.value, isBeforeRedis7)) return false;
       }
     return (await own.next()).done === true;
   }
