@@ -91,6 +91,7 @@ const keyspace = define(
 const strings = define(
   'SET new:blob <value>',
   'GET blob',
+  'DIGEST blob',
   'APPEND blob v',
   'SETRANGE blob 0 <value>',
   'SETBIT blob 7 0',

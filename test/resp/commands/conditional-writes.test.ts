@@ -8,7 +8,8 @@ const words = {
   other: ['GET key', 'PEXPIRETIME key', 'SET key value', 'RPUSH c x', 'DEL key'],
   option: ['NX', 'XX', 'ttl', 'ttl'],
   ttl: ['KEEPTTL', 'PXAT 9000000000000', 'EXAT 8000000000', 'EX 0', 'x'],
-  condition: ['IFEQ value', 'ifne value'],
+  condition: ['IFEQ value', 'ifne value', 'IFDEQ hash', 'IFDNE hash'],
+  hash: ['eaf06c6480b2cd11', 'EAF06C6480B2CD11'],
 };
 
 const commandsByServer = {
@@ -17,6 +18,8 @@ const commandsByServer = {
     'SET key value condition GET',
     'SET key value IFEQ',
     'DELEX key condition*',
+    'DIGEST key',
+    'DELEX key IFDEQ short',
     'MSETEX 2 key value key value option*',
     'MSETEX 2 key value',
     'MSETEX 0 key value',
@@ -39,6 +42,13 @@ describe('conditional writes of Redis strings', () => {
       ['DELIFEQ lock bob', 0],
       ['SET lock bob IFEQ ann', 'OK'],
       ['DELIFEQ lock bob', 1],
+    ]));
+
+  it('compare a large string by the digest that Redis computes', () =>
+    expectReplies([
+      ['SETRANGE large 600000 x', 600001],
+      ['DIGEST large', '8e7bfb82d82f4ebd'],
+      ['DELEX large IFDEQ 8e7bfb82d82f4ebd', 1],
     ]));
 
   it('set all keys of MSETEX or none', () =>

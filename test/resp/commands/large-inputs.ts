@@ -52,7 +52,7 @@ export const largeInputs = split(`
   xautoclaim pending g d 0 - COUNT SIZE; xinfo STREAM pending FULL COUNT 0
   xgroup DELCONSUMER pending g c; xrestore to ENTRY 1 {# v}
   xdelex pending DELREF IDS SIZE {#}; xackdel pending g ACKED IDS SIZE {#}
-  xtrim pending MAXLEN 0 ACKED; xtrim pending MAXLEN 0 DELREF; msetex SIZE {k# v} NX EX 9
+  xtrim pending MAXLEN 0 ACKED; xtrim pending MAXLEN 0 DELREF; msetex SIZE {k# v} NX EX 9; digest zeros
 `);
 
 const streamRecipe = 'xadd KEY # f v';

@@ -35,7 +35,7 @@ const expected: Readonly<Record<CommandPermission, string>> = {
     lcs lindex llen lpos lrange memory mget object pexpiretime pfcount pttl scard sdiff sinter sintercard sismember smembers
     smismember sort_ro srandmember sscan strlen substr sunion touch ttl type watch zcard zcount zdiff zinter zintercard
     zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank
-    zscan zscore zunion xinfo xlen xpending xrange xread xrevrange`,
+    zscan zscore zunion xinfo xlen xpending xrange xread xrevrange digest`,
   write: `del hdel hmset hset lpush mset psetex rpush sadd set setex srem unlink zadd
     xack xackdel xadd xdel xdelex xgroup xrestore xsetid xtrim`,
   readWrite: `move append bitfield blmpop blpop brpop bzmpop bzpopmax bzpopmin decr decrby eval evalsha
@@ -153,6 +153,7 @@ describe('the permissions that Redis commands require', () => {
     },
     'include read permission for a comparison with the value (D451)': {
       'set w v ifeq old': 'both all',
+      'set w v IFDEQ old': 'both all',
       'set w v IFNE old': 'both all',
     },
     'cover every key of MSETEX': {

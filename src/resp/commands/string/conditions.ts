@@ -1,21 +1,35 @@
 /**
  * Compare-and-set and compare-and-delete on strings: the conditions of SET, and the commands DELEX
- * of Redis 8 and DELIFEQ of Valkey 9. For example, `DELEX lock IFEQ mine` releases only one's own lock.
+ * and DIGEST of Redis 8 and DELIFEQ of Valkey 9. For example, `DELEX lock IFEQ mine` releases only
+ * one's own lock.
  */
 import { noBytes } from '../../../bytes.js';
 import { checkClusterLevel, features } from '../../../config/level.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import type { StringValue } from '../../../shard/values/value.js';
+import type { WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { arityError, toUpperCase } from '../../protocol/arguments.js';
-import { integer } from '../../protocol/reply.js';
+import { bulk, integer, nil } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { deleteKey } from '../support/key-changes.js';
 import { loadString } from '../support/strings.js';
+import { computeDigest, digestLength } from './digest.js';
 
 const define = createCommandBuilder('string');
 
-/** The options that compare a key's value with their argument. */
-export const valueConditions: readonly string[] = ['IFEQ', 'IFNE'];
+/** The options that compare a key's value, or its digest, with their argument. */
+export const valueConditions: readonly string[] = ['IFEQ', 'IFNE', 'IFDEQ', 'IFDNE'];
+
+async function hasBytes(value: StringValue, bytes: Buffer): Promise<boolean> {
+  return value.byteLength === bytes.length && (await loadString(value)).equals(bytes);
+}
+
+async function hasDigest(value: StringValue, expected: Buffer, work: WorkMeter): Promise<boolean> {
+  if (expected.length !== digestLength)
+    throw new CommandError(`ERR must be exactly ${digestLength} hexadecimal characters`);
+  return (await computeDigest(value, work)) === expected.toString('latin1').toLowerCase();
+}
 
 /** An absent key equals nothing. Rejects with WrongTypeError if the key holds no string. */
 export async function meetsCondition(
@@ -25,7 +39,8 @@ export async function meetsCondition(
   operand = noBytes,
 ): Promise<boolean> {
   const value = keyspace.find(key, 'string');
-  const isEqual = value?.byteLength === operand.length && (await loadString(value)).equals(operand);
+  const compare = condition.startsWith('IFD') ? hasDigest : hasBytes;
+  const isEqual = value !== undefined && (await compare(value, operand, keyspace.work));
   return isEqual === condition.endsWith('EQ');
 }
 
@@ -46,7 +61,7 @@ const delex: SlotHandler = async ([key = noBytes, ...args], keyspace) => {
     if (type !== 'string')
       throw new CommandError('ERR Key should be of string type if conditions are specified');
     if (!valueConditions.includes(condition))
-      throw new CommandError('ERR Invalid condition. Use IFEQ or IFNE');
+      throw new CommandError('ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE');
     if (!(await meetsCondition(keyspace, key, condition, args[1]))) return integer(0);
   }
   return integer(Number(deleteKey(keyspace, key)));
@@ -55,7 +70,13 @@ const delex: SlotHandler = async ([key = noBytes, ...args], keyspace) => {
 const delifeq: SlotHandler = async ([key = noBytes, value], keyspace) =>
   integer(Number((await meetsCondition(keyspace, key, 'IFEQ', value)) && deleteKey(keyspace, key)));
 
+const digest: SlotHandler = async ([key = noBytes], keyspace) => {
+  const value = keyspace.find(key, 'string');
+  return value === undefined ? nil : bulk(await computeDigest(value, keyspace.work));
+};
+
 export const conditionCommands: readonly SlotCommand[] = [
+  define.read('digest', 2, digest),
   define.write('delex', -2, delex, { needsDiskSpace: false }),
   define.write('delifeq', 3, delifeq, { needsDiskSpace: false }),
 ];
