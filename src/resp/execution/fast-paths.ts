@@ -22,9 +22,14 @@ export interface Attempt {
 
 /**
  * After one of these errors, a counter command needs its handler, which supports the full 64-bit
- * range and produces Redis' error messages.
+ * range and produces Redis' error messages. A key of the wrong type may also be a hash whose last
+ * field is due, which only a job can expire.
  */
-const counterErrorCodes: ReadonlySet<string> = new Set(['KV_NOT_INTEGER', 'KV_OUT_OF_RANGE']);
+const counterErrorCodes: ReadonlySet<string> = new Set([
+  'KV_NOT_INTEGER',
+  'KV_OUT_OF_RANGE',
+  'KV_WRONG_TYPE',
+]);
 
 /**
  * Declines if the key seems to have expired, which only a job can confirm. It also declines for a key

@@ -64,7 +64,10 @@ export class JobRouter {
     });
   }
 
-  /** The read is safe to repeat if the write's outcome is unknown. The call's deadline ends the retries. */
+  /**
+   * Runs a read as a write, so that it can expire hash fields. It changes nothing else, so it is
+   * retried after an unknown outcome until the call's deadline.
+   */
   private restartAsWrite(read: RoutedJob, done: Done<Replies>): void {
     this.route({ ...read, isRead: false }, (error, replies) => {
       read.call.mayHaveApplied = false;

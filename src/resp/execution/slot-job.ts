@@ -501,7 +501,9 @@ async function executeJobCommands(
       requireWithinBudget('milliseconds', Math.floor(stopwatch.monotonicMs() - startMs));
     if (run.keyspace.work.charge()) await run.keyspace.work.pause();
     run.isBlind &&= isBlindWrite(step);
-    // A script expires fields at each call. WATCH must return a committed revision, except in EXEC.
+    // The commands that scripts cannot call skip the expiry of fields. EVAL leaves it to the commands
+    // that it calls, and WATCH must return a committed revision. When EXEC repeats a WATCH to compare
+    // it with `expected`, the fields do expire, which aborts the transaction.
     if (
       run.keyspace.mayHaveDueFields &&
       (!step.command.forbiddenInScripts || index < expected.length)

@@ -20,6 +20,7 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import { isInPinTransfer, isServing } from '../migration/slot-state.js';
 import type { SlotTurns } from '../locks/slot-turns.js';
 import { decodeValue } from '../apply/codecs/value-codec.js';
+import { toMapKey } from '../values/packed.js';
 import { FieldSweep, type FieldSweepOptions } from './field-sweep.js';
 
 /** These rejections are normal during a leader change or a shutdown, so they are not logged. */
@@ -76,6 +77,8 @@ class ExpiryBatch {
   hasUnreadRecords = false;
   lengthLeft: number;
   bytesLeft = batchBytesMax;
+  /** The keys that were added before the sweep reached their own entries in the expiry index. */
+  private readonly earlyKeys = new Set<string>();
 
   constructor(length: number) {
     this.lengthLeft = length;
@@ -85,7 +88,15 @@ class ExpiryBatch {
     return this.lengthLeft <= 0 || this.bytesLeft <= 0;
   }
 
+  /** Adds an expired key ahead of its index entry, which `add` then ignores. */
+  addKeyEarly(due: DueRecord): void {
+    this.add(due);
+    this.earlyKeys.add(toMapKey(due.key));
+  }
+
   add(due: DueRecord): void {
+    if (this.earlyKeys.size > 0 && due.kind === 'key' && this.earlyKeys.has(toMapKey(due.key)))
+      return;
     this.due.push(due);
     this.lengthLeft--;
     this.bytesLeft -= due.key.length;
@@ -359,8 +370,9 @@ export class ExpirySweep {
       batch.lengthLeft--;
       return this.fieldSweep.start(slot, due.key);
     }
-    // No job sees an expired key, and its own entry may be too far back in the index for this sweep.
-    batch.add({ slot, ...keyExpiry });
+    // The whole key has expired, so a job would not find the hash. If the key's own entry comes later
+    // in the index, this sweep may never reach it, so the key is removed now.
+    if (keyExpiry.dueMs > due.dueMs) batch.addKeyEarly({ slot, ...keyExpiry });
     return true;
   }
 

@@ -19,7 +19,10 @@ import { rewriteSparseCollections } from '../values/sparse-collections.js';
 const [jobsMax, jobsPerSlotMax] = [512, 64];
 /** The jobs of a slot share these limits, because a client's write may have to wait for all of them. */
 const [purgedFieldsMax, purgedBytesMax] = [500, 512 * KiB];
-/** A read of a larger hash may take long, so it should not run as a write, which holds up its slot. */
+/**
+ * A read that finds due fields restarts as a write if the hash has at most this many fields. With a
+ * larger hash, that write could block its slot for a long time.
+ */
 const smallHashFieldsMax = 1000;
 
 export type SweepEventListener = (
@@ -35,6 +38,7 @@ export interface FieldSweepOptions {
   readonly onFieldEvent: SweepEventListener;
 }
 
+/** The progress of the jobs that one sweep has started in a slot. */
 interface SlotJobs {
   started: number;
   finished: number;
@@ -46,11 +50,11 @@ export class FieldSweep {
   private readonly onBacklog: () => void;
   private readonly jobsBySlot = new Map<Slot, SlotJobs>();
   private jobCount = 0;
-  private onRoom: (() => void) | undefined;
+  private onJobFinished: (() => void) | undefined;
   /** The message of the last unexpected failure, kept to avoid logging it repeatedly. */
   private lastFailure = '';
 
-  /** `onBacklog` is called when the jobs of a slot have ended, and have left work for more. */
+  /** `onBacklog` is called when the jobs of a slot have ended, and the slot needs another sweep. */
   constructor(options: FieldSweepOptions, onBacklog: () => void) {
     this.options = options;
     this.onBacklog = onBacklog;
@@ -60,9 +64,13 @@ export class FieldSweep {
     return this.jobsBySlot.has(slot);
   }
 
-  /** Starts the job for a hash as soon as the shard has room. Returns false if its slot takes no more. */
+  /**
+   * Starts the job for a hash, after waiting until fewer than `jobsMax` jobs are in flight. Returns
+   * false if the slot has now reached its own limit.
+   */
   async start(slot: Slot, key: Uint8Array): Promise<boolean> {
-    if (this.jobCount >= jobsMax) await new Promise<void>((resolve) => (this.onRoom = resolve));
+    if (this.jobCount >= jobsMax)
+      await new Promise<void>((resolve) => (this.onJobFinished = resolve));
     const jobs = this.jobsBySlot.get(slot) ?? { started: 0, finished: 0, hasBacklog: false };
     this.jobsBySlot.set(slot, jobs);
     jobs.started++;
@@ -93,13 +101,16 @@ export class FieldSweep {
       this.logFailure(cause);
     }
     this.jobCount--;
-    this.onRoom?.();
+    this.onJobFinished?.();
     if (++jobs.finished < jobs.started) return;
     this.jobsBySlot.delete(slot);
     if (jobs.hasBacklog) this.onBacklog();
   }
 
-  /** Creates a job whose result tells whether expired fields remain. It purges only as one of `jobs`. */
+  /**
+   * Creates a job that expires a hash's due fields, and returns whether any are left to purge. If
+   * the job is one of a sweep's `jobs`, it also purges its share of the slot's limits.
+   */
   private createJob(key: Uint8Array, jobs?: SlotJobs): Job<boolean> {
     let events: KeyspaceEvent[] = [];
     return {
@@ -122,7 +133,10 @@ export class FieldSweep {
     };
   }
 
-  /** Most KvErrors are normal during a leader change or a migration. The next sweep retries in any case. */
+  /**
+   * Logs why a job has failed, except for the errors that are normal during a leader change or a
+   * migration. The next sweep retries the job in any case.
+   */
   private logFailure(cause: unknown): void {
     const error = messageOf(cause);
     if ((cause instanceof KvError && cause.code !== 'KV_TOO_LARGE') || error === this.lastFailure)

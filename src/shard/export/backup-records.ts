@@ -86,7 +86,10 @@ export class RecordCursor {
     return this.hasTypeAmong(level5TypeCodes);
   }
 
-  /** Values and elements have their type in byte 1. */
+  /**
+   * Returns whether the record has one of these type codes, which values and elements store in byte
+   * 1.
+   */
   private hasTypeAmong(codes: readonly number[]): boolean {
     const hasType = !this.isTombstone && this.kind !== KeyKind.garbage;
     return hasType && codes.includes(this.block[this.keyEnd + lengthBytes + 1] ?? 0);

@@ -61,9 +61,13 @@ export function openCollection(
     Number(metadata.readBigUInt64BE(collectionIdBytes + at)),
   );
   const summary = readExpirySummary({ type, isExpanded: true, bytes });
-  // A hash with expiries reads whole records, because their type tells which fields have one.
+  // A hash with expiries needs the header of each record, which tells whether the field has an expiry.
   const decodeContent = summary && asBuffer;
-  const elements = reader.openElements(metadata.subarray(0, collectionIdBytes), decodeContent, revision);
+  const elements = reader.openElements(
+    metadata.subarray(0, collectionIdBytes),
+    decodeContent,
+    revision,
+  );
   const decoded = {
     elements,
     size: size ?? 0,

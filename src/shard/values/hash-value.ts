@@ -1,9 +1,9 @@
 /**
  * The Redis hash type: a map from field names to values, in which each field may have an expiry.
  *
- * A field is *due* once its expiry has passed. It *expires* when a job raises the hash's watermark
- * past that time, which hides any number of fields with one small write. Later jobs *purge* their
- * records in batches.
+ * A hash stores a time, its *watermark*, and hides all fields whose expiry is at or before that time.
+ * A field is *due* once its expiry has passed. It *expires* when a job raises the watermark, which
+ * hides any number of fields with one small write. Later jobs *purge* their records in batches.
  *
  * Invariant: only the stored watermark hides a field, and never a clock (D440). An expiry is therefore
  * an ordinary change of the key. For example, it makes a concurrent HPERSIST run again, and a new
@@ -30,7 +30,7 @@ import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import type { ElementId } from './stored-elements.js';
 import { cheapStepUnits } from './work-meter.js';
 
-/** The expiry is in Unix ms, or 0 if the field has none. */
+/** A field of a hash. Its expiry is in Unix ms, or 0 if it has none. */
 export type Field = readonly [name: Buffer, value: Buffer, expiresAtMs: number];
 
 /** The latest expiry that Redis accepts for a field. */
@@ -48,21 +48,28 @@ export interface FieldTime {
   readonly scale: ExpiryScale;
 }
 
-/** With more expired fields per visible one than this, random picks choose from a list. */
+/**
+ * If a hash has more expired fields than this for each visible one, `pickRandom` lists the visible
+ * fields once, instead of skipping the expired ones for each pick.
+ */
 const expiredPerFieldMax = 16;
 
 export class HashValue extends NamedElements implements CollectionValue {
   readonly type = 'hash';
   /** The number of visible fields that have an expiry. */
   expiringCount = 0;
-  /** Set if the hash was stored with an expiry summary. `stored` then returns whole records. */
+  /**
+   * The time at which the hash was opened. It is set only if the hash was stored with an expiry
+   * summary, in which case `stored` returns each record with its header.
+   */
   private time: FieldTime | undefined;
   private summary = emptySummary;
   /** True if the field of `summary.firstExpiringId` may have changed or expired. */
   private isFirstExpiringStale = false;
-  /** The scale of the slot to which the hash is written, which RENAME may have changed. */
+  /** The time scale of the shard to which the hash is written. */
   private commitScale: ExpiryScale | undefined;
-  private pickable: { readonly changes: number; readonly fields: readonly Field[] } | undefined;
+  /** The list from which `pickRandom` chooses. It is valid until the hash changes. */
+  private cachedFields: { readonly changes: number; readonly fields: readonly Field[] } | undefined;
 
   static decode(bytes: Uint8Array): HashValue {
     const hash = new HashValue();
@@ -76,7 +83,10 @@ export class HashValue extends NamedElements implements CollectionValue {
     return new HashValue(metadata);
   }
 
-  /** Opens a hash that has an expiry summary. Its `elements` must return whole records. */
+  /**
+   * Opens a hash that has an expiry summary. `metadata.elements` must return records with their
+   * headers.
+   */
   static openWithExpiries(
     metadata: CollectionMetadata,
     summary: ExpirySummary,
@@ -131,10 +141,10 @@ export class HashValue extends NamedElements implements CollectionValue {
   /** Picks a field using `random` in [0, 1). Returns undefined if the hash is empty. */
   async pickRandom(random: number): Promise<Field | undefined> {
     if (this.expiredCount > expiredPerFieldMax * this.size) {
-      if (this.pickable?.changes !== this.changes)
-        this.pickable = { changes: this.changes, fields: await this.entries() };
+      if (this.cachedFields?.changes !== this.changes)
+        this.cachedFields = { changes: this.changes, fields: await this.entries() };
       await this.work.yieldIfDue(1);
-      return this.pickable.fields[Math.floor(random * this.size)];
+      return this.cachedFields.fields[Math.floor(random * this.size)];
     }
     const field = await this.pickElement(random);
     return field && toField(field);
@@ -155,7 +165,10 @@ export class HashValue extends NamedElements implements CollectionValue {
     return this.expiringCount > 0 && this.time === undefined;
   }
 
-  /** Whether `expireDueFields` must be called. Time stands still for a hash once it is open. */
+  /**
+   * Whether `expireDueFields` must be called. Fields are compared with the time at which the hash
+   * was opened, and expire before its first change, so a changed hash has no due fields.
+   */
   get hasDueFields(): boolean {
     const { time, changes, summary } = this;
     return time !== undefined && changes === 0 && findNextExpiry(summary) <= time.logMs;
@@ -223,6 +236,7 @@ export class HashValue extends NamedElements implements CollectionValue {
     return first ?? noBytes;
   }
 
+  /** Returns the index id of the field that expires first among those that no job has changed here. */
   private async findFirstUnchangedId(): Promise<ElementId> {
     const from = this.summary.firstExpiringId;
     if (this.stored === undefined || !this.isFirstExpiringStale) return from;
@@ -233,7 +247,11 @@ export class HashValue extends NamedElements implements CollectionValue {
     throw new Error('the score index of a hash lacks an expiring field');
   }
 
-  /** A new expiry must lie above the watermark, which a leader with a faster clock may have set (D441). */
+  /**
+   * Converts an expiry to log time. The result lies above the watermark, which a leader with a
+   * faster clock may have set, because the field would otherwise be hidden but still counted
+   * (D441).
+   */
   private toStoredExpiry(wallMs: number): number {
     const logMs = this.commitScale?.toLogExpiry(wallMs) ?? wallMs;
     return this.expiredCount > 0 ? Math.max(logMs, this.summary.watermarkMs + 1) : logMs;
@@ -257,6 +275,7 @@ export class HashValue extends NamedElements implements CollectionValue {
     super.remove(old);
   }
 
+  /** Removes a field that is being replaced or deleted from the expiry summary. */
   private forgetExpiry({ name, expiresAtMs = 0 }: NamedElement): void {
     if (expiresAtMs === 0) return;
     this.expiringCount--;

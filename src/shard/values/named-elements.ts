@@ -203,8 +203,8 @@ export abstract class NamedElements {
   }
 
   private async readAll(stored: StoredElements): Promise<readonly NamedElement[]> {
+    if (this.expiredCount > 0) return this.readVisible(stored);
     const elements = await this.listInMemory();
-    if (this.expiredCount > 0) return this.addVisible(stored, elements);
     const storedBytes = elements.length === 0 ? this.byteLength : 0;
     stored.requireRoom(storedBytes + (this.size - elements.length) * entryOverheadBytes);
     for await (const page of iteratePages(stored, {}, pageLength))
@@ -212,34 +212,35 @@ export abstract class NamedElements {
     return elements;
   }
 
-  /** Appends the stored elements. Expired fields do not count against the job's read limit. */
-  private async addVisible(
-    stored: StoredElements,
-    elements: NamedElement[],
-  ): Promise<readonly NamedElement[]> {
-    for await (const page of iteratePages(skim(stored), {}, pageLength)) {
-      for (const element of this.filterUnchanged(page)) elements.push(this.retain(stored, element));
-      if (elements.length === this.size) break;
-    }
+  /** Reads a hash that still stores expired fields. Those do not count against the job's read limit. */
+  private async readVisible(stored: StoredElements): Promise<readonly NamedElement[]> {
+    const elements: NamedElement[] = [];
+    for await (const page of this.iterateElements('contents'))
+      for (const element of page) {
+        stored.chargeRetained(this.measureElement(element), 1);
+        elements.push(element);
+      }
     return elements;
-  }
-
-  /** Charges an element of a skimmed page, and copies it so that it does not keep the page in memory. */
-  private retain(stored: StoredElements, element: NamedElement): NamedElement {
-    stored.chargeRetained(this.measureElement(element), 1);
-    return { ...element, name: Buffer.from(element.name), content: Buffer.from(element.content) };
   }
 
   /**
    * Yields all elements in pages, which do not count against the job's read limit. The collection must
-   * not change meanwhile. With `names`, the contents may be empty, so a hash could not tell expired fields.
+   * not change meanwhile. With `names`, the contents may be empty. A hash must ask for `contents`,
+   * because they hold the expiries of its fields.
    */
   async *iterateElements(needed: 'names' | 'contents'): AsyncGenerator<readonly NamedElement[]> {
-    yield* splitIntoPages(await this.listInMemory());
+    const inMemory = await this.listInMemory();
+    yield* splitIntoPages(inMemory);
     if (this.stored === undefined) return;
     const range = { mayOmitContents: needed === 'names' };
-    for await (const page of iteratePages(skim(this.stored), range, pageLength))
-      yield this.filterUnchanged(page);
+    let unreadCount = this.size - inMemory.length;
+    for await (const page of iteratePages(skim(this.stored), range, pageLength)) {
+      const elements = this.filterUnchanged(page);
+      // The caller is charged only for visible fields, so they must not keep expired ones in memory.
+      yield this.expiredCount > 0 ? elements.map(copyElement) : elements;
+      unreadCount -= elements.length;
+      if (this.expiredCount > 0 && unreadCount === 0) return;
+    }
   }
 
   /**
@@ -318,7 +319,9 @@ export abstract class NamedElements {
       return this.inMemoryElements.get(own.at(Math.floor(position)) ?? '');
     const rest = (position - own.size) / (this.size - own.size);
     const picked = await this.pickStored(this.stored, rest * hashSpaceSize);
-    return picked && this.retain(this.stored, picked);
+    if (picked === undefined) return undefined;
+    this.stored.chargeRetained(this.measureElement(picked), 1);
+    return copyElement(picked);
   }
 
   private async indexNames(): Promise<IndexedSet> {
@@ -407,6 +410,11 @@ async function readScanPage(
       end = hash + 1;
     }
   return { records, end: hashSpaceSize };
+}
+
+/** Copies an element, so that it does not keep the page from which it was read in memory. */
+function copyElement(element: NamedElement): NamedElement {
+  return { ...element, name: Buffer.from(element.name), content: Buffer.from(element.content) };
 }
 
 /** Returns a source of pages that do not count against the job's read limit. */

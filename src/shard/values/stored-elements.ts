@@ -106,7 +106,7 @@ export class ElementBudget extends WorkMeter {
   }
 }
 
-/** Extracts from an element record what reads return as its content. */
+/** Converts an element record to the `content` that reads return. */
 export type ContentDecoder = (record: Uint8Array) => Uint8Array;
 
 /** Opens the expanded collections of one slot. */

@@ -1,5 +1,7 @@
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
+import { keyspaceCounts } from '../../../src/observe/keyspace-counts.js';
+import { hashExpiryCommands } from '../../../src/resp/commands/hash-expiry/hash-expiry.js';
 import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { readEarliestExpiries } from '../../../src/shard/apply/state/expiry-index.js';
 import { readExpirySummary } from '../../../src/shard/values/field-expiry/field-codec.js';
@@ -157,15 +159,50 @@ describe('the expiry of hash fields', () => {
     expect(sweepEvents).to.deep.equal(listNames(100).flatMap(() => ['hexpired', 'del']));
   });
 
-  it('sweeps many hashes whose keys have expired too', async () => {
+  it('sweeps many hashes whose keys have expired too, and counts each key once', async () => {
+    const expiredBefore = keyspaceCounts.expired;
     await client.askAll(
-      listNames(100, '{h}').flatMap((key) => [
+      listNames(100, '{h}').flatMap((key, n) => [
         `HSETEX ${key} PX 10 FIELDS 1 f v`,
-        `PEXPIRE ${key} 20`,
+        `PEXPIRE ${key} ${5 + 5 * (n % 3)}`,
       ]),
     );
     await sweepAll();
     expect(served.shard.keys).to.equal(0);
+    expect(keyspaceCounts.expired - expiredBefore).to.equal(100);
+  });
+
+  it('lets INCR create a counter in place of a hash whose last field is due', async () => {
+    await client.ask('HSETEX h PX 10 FIELDS 1 f v');
+    expect(await client.ask('INCR h')).to.match(/WRONGTYPE/);
+    await served.pass(10);
+    await expectReplies({ 'INCR h': 1 });
+  });
+
+  it('needs no disk space to renew or remove a TTL, as for a key', () => {
+    const refused = hashExpiryCommands.filter(({ needsDiskSpace }) => needsDiskSpace);
+    expect(refused.map(({ name }) => name)).to.deep.equal(['hgetex', 'hsetex']);
+  });
+
+  it('lists copies of the visible fields, which keep no expired field in memory', async () => {
+    // Node.js gives a copy of this size its own memory, outside the shared buffer pool.
+    const value = 'v'.repeat(Buffer.poolSize);
+    await client.askAll([`HSET h kept ${value}`, `HSETEX h PX 10 ${formatPairs(listNames(50))}`]);
+    await served.pass(10);
+    await expectReplies({ 'HLEN h': 1 });
+    const key = Buffer.from('h');
+    const retainedBytes: number[] = [];
+    await served.shard.execute(
+      {
+        keys: [key],
+        execute: async (keyspace) => {
+          for await (const page of keyspace.getOrCreate(key, 'hash').iterateElements('contents'))
+            retainedBytes.push(...page.map(({ content }) => content.buffer.byteLength));
+        },
+      },
+      { mayHaveApplied: false },
+    );
+    expect(retainedBytes).to.deep.equal([value.length]);
   });
 
   it('D443: is refused below cluster level 6', async () => {

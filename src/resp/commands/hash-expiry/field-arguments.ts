@@ -92,7 +92,8 @@ export function parseFieldOptions(
   nowMs: number,
 ): FieldOptions {
   const isSet = command === 'hsetex';
-  const [timelessName, timelessExpiry] = isSet ? ['KEEPTTL', 'keep' as const] : ['PERSIST', 0];
+  // Each of the two commands has one expiry option that takes no time argument.
+  const [flagName, flagExpiry] = isSet ? ['KEEPTTL', 'keep' as const] : ['PERSIST', 0];
   const options: Partial<FieldOptions> = {};
   for (let index = 1; index < args.length; index++) {
     const name = toUpperCase(args[index]);
@@ -103,12 +104,10 @@ export function parseFieldOptions(
       const count = parseCountArg(args[index + 1], 1, 'ERR invalid number of fields');
       options.fields = takeArguments(args, index + 2, isSet ? 2 * count : count);
       index += 1 + options.fields.length;
-    } else if (form !== undefined || name === timelessName) {
-      if (options.expiry !== undefined) throw onlyOneError(`EX, PX, EXAT, PXAT or ${timelessName}`);
+    } else if (form !== undefined || name === flagName) {
+      if (options.expiry !== undefined) throw onlyOneError(`EX, PX, EXAT, PXAT or ${flagName}`);
       options.expiry =
-        form === undefined
-          ? timelessExpiry
-          : parseFieldExpiry(args[++index], { form, nowMs, command });
+        form === undefined ? flagExpiry : parseFieldExpiry(args[++index], { form, nowMs, command });
     } else if (!isSet || !addCondition(options, name)) throw unknownArgumentError(args[index]);
   }
   return { ...options, fields: requireFields(options.fields) };

@@ -1,4 +1,4 @@
-/** The commands of hash field expiry, such as HEXPIRE, HTTL and HSETEX, and their relative HGETDEL. */
+/** The commands of hash field expiry, such as HEXPIRE, HTTL and HSETEX, and the similar HGETDEL. */
 import { noBytes } from '../../../bytes.js';
 import type { HashValue } from '../../../shard/values/hash-value.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
@@ -86,7 +86,7 @@ function defineExpireCommand(name: string, form: ExpiryFormat): SlotCommand {
       command.changeExpiry(field, expiresAtMs, condition),
     );
   };
-  return define.write(name, -6, execute, { isBulk: true });
+  return define.write(name, -6, execute, { isBulk: true, needsDiskSpace: false });
 }
 
 function defineTtlCommand(name: string, form: ExpiryFormat): SlotCommand {
@@ -162,7 +162,7 @@ export const hashExpiryCommands: readonly SlotCommand[] = [
   defineTtlCommand('hpttl', 'PX'),
   defineTtlCommand('hexpiretime', 'EXAT'),
   defineTtlCommand('hpexpiretime', 'PXAT'),
-  define.write('hpersist', -5, hpersist, { isBulk: true }),
+  define.write('hpersist', -5, hpersist, { isBulk: true, needsDiskSpace: false }),
   define.write('hgetdel', -5, hgetdel, { isBulk: true, needsDiskSpace: false }),
   define.write('hgetex', -5, hgetex, { isBulk: true }),
   define.write('hsetex', -6, hsetex, { isBulk: true }),

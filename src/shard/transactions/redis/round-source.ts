@@ -106,7 +106,13 @@ export class RoundSource implements KeySource, ReadBudget {
         const elementBytes = readAverageElementBytes(value.bytes);
         const Elements = value.type === 'stream' ? RoundStreamRecords : RoundElements;
         const { hasRankQueries = false } = this.reader;
-        return new Elements(collectionId, { slot, budget, elementBytes, decodeContent, hasRankQueries });
+        return new Elements(collectionId, {
+          slot,
+          budget,
+          elementBytes,
+          decodeContent,
+          hasRankQueries,
+        });
       };
       return toKeyEntry(value, { openElements }, slot.time);
     };
@@ -180,7 +186,10 @@ export class RoundSource implements KeySource, ReadBudget {
   }
 }
 
-/** Decodes a record without its value as an empty string. A hash with expiring fields arrives whole. */
+/**
+ * Decodes the result of `copyValueHead` as an empty string. A hash with expiring fields keeps its
+ * metadata, which is needed to tell whether the key still exists.
+ */
 function decodeHead(record: Uint8Array): StoredValue {
   const value = decodeValue(record);
   if (readExpirySummary(value) !== undefined) return value;

@@ -25,7 +25,10 @@ export interface ExpirySummary {
   readonly watermarkMs: number;
   /** The index id of the visible field that expires first. */
   readonly firstExpiringId: Buffer;
-  /** A lower bound for the index ids of the expired fields, so that a purge skips no tombstones. */
+  /**
+   * A lower bound for the index ids of the expired fields. A purge starts here, so that it need not
+   * pass the tombstones of earlier purges.
+   */
   readonly firstExpiredId: Buffer;
 }
 
