@@ -64,6 +64,22 @@ export function encodeBulkStrings(strings: readonly Buffer[]): Buffer {
 type RowKind = 'ENTRY' | 'GROUP' | 'CONSUMER' | 'PENDING' | 'HEAD';
 type Word = Buffer | string | number | bigint;
 
+/**
+ * Encodes the row of a consumer. Its active time, which is -1 if it has never received an entry,
+ * follows only if it differs from the time when the consumer was last seen.
+ */
+export function encodeConsumerRow(
+  groupName: Buffer,
+  { name, seenMs, activeMs }: Readonly<{ name: Buffer; seenMs: number; activeMs: number }>,
+): Buffer[] {
+  return encodeRow('CONSUMER', [
+    groupName,
+    name,
+    seenMs,
+    ...(activeMs === seenMs ? [] : [activeMs]),
+  ]);
+}
+
 /** Returns the strings of one row, after their number. */
 export function encodeRow(kind: RowKind, words: readonly Word[]): Buffer[] {
   return [words.length + 1, kind, ...words].map((word) =>

@@ -17,7 +17,7 @@ import {
   type StreamHead,
 } from '../shard/values/stream/stream-codec.js';
 import { decodeId, formatId } from '../shard/values/stream/stream-id.js';
-import { encodeRow } from './dump-item.js';
+import { encodeConsumerRow, encodeRow } from './dump-item.js';
 
 const startsWith = (key: Buffer, prefix: Buffer): boolean =>
   key.subarray(0, prefix.length).equals(prefix);
@@ -58,8 +58,8 @@ export class StreamRecordConverter {
     if (group === undefined) throw new RangeError('a record of a stream belongs to no group');
     const prefix = consumerPrefix(group.number);
     if (startsWith(key, prefix)) {
-      const { name, seenMs } = decodeConsumer(key.subarray(prefix.length), content);
-      return encodeRow('CONSUMER', [group.name, name, seenMs]);
+      const consumer = decodeConsumer(key.subarray(prefix.length), content);
+      return encodeConsumerRow(group.name, consumer);
     }
     if (!startsWith(key, pendingPrefix(group.number))) return [];
     const pending = decodePending(decodeId(key), content);

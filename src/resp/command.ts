@@ -417,7 +417,7 @@ export interface StreamBlockingSpec {
   ): Promise<Argv>;
   /** `storedKeys` are the command's keys with the prefix of their database. */
   createReadinessCheck(argv: Argv, storedKeys: readonly Uint8Array[]): ReadinessCheck;
-  /** Replaces the handler in a job that may wait, where it must change nothing if it replies nil. */
+  /** Replaces the handler in the first attempt of a job that may block. It changes nothing if it replies nil. */
   readonly begin: SlotHandler;
   /** Replaces the handler once the command has been blocked, because a lost stream then counts differently. */
   readonly resume: SlotHandler;

@@ -11,9 +11,12 @@ import {
   temporaryKeyExpiredMessage,
   buildRenameCommands,
   groupIntoBatches,
+  hasActiveTime,
+  removeActiveTimes,
   splitIntoElements,
   deriveTemporaryKey,
   type Argv,
+  type Batch,
 } from './collection-steps.js';
 import { getFieldExpiry, readPages, type ElementServer } from './element-reader.js';
 import { readStreamPages, type ExecuteCommand, type PlainReply } from './stream-pages.js';
@@ -145,7 +148,12 @@ export class CollectionPartWriter {
     for await (const step of groupIntoBatches(type, elements)) {
       const [found] = await this.executeTransaction(
         key,
-        buildAppendCommands(copy, type, step, offset),
+        buildAppendCommands(
+          copy,
+          type,
+          type === 'stream' ? await this.adaptRows(step) : step,
+          offset,
+        ),
       );
       if (offset > 0 && found !== ':1')
         throw new UsageError(`${formatKey(key)}: ${temporaryKeyExpiredMessage}`);
@@ -155,6 +163,13 @@ export class CollectionPartWriter {
     if (!isLast) return false;
     const commands = buildRenameCommands(name, copy, type, expiresAtMs);
     return (await this.executeTransaction(key, commands, true)).includes('+OK');
+  }
+
+  /** Removes from a stream's rows what the nodes of a cluster below level 6 may reject. */
+  private async adaptRows(rows: Batch): Promise<Batch> {
+    if (!rows.some(hasActiveTime)) return rows;
+    const { level = 0 } = await this.client.topology();
+    return hasFeature(level, 'redis74') ? rows : removeActiveTimes(rows);
   }
 
   private async executeTransaction(

@@ -100,6 +100,15 @@ export function deriveTemporaryKey(key: Uint8Array): Buffer {
   }
 }
 
+/** Returns whether a row of a stream describes a consumer and includes its active time. */
+export const hasActiveTime = (row: Element): boolean =>
+  row.length === 5 && String(row[0]) === 'CONSUMER';
+
+/** Removes the active times of consumers from a stream's rows, because Quorate 0.3 rejects them. */
+export function removeActiveTimes(rows: Batch): Batch {
+  return rows.map((row) => (hasActiveTime(row) ? row.slice(0, -1) : row));
+}
+
 /** Builds the commands that add elements to a collection. */
 export function buildAddCommands(
   key: Buffer,

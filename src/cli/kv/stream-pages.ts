@@ -4,7 +4,7 @@
  * The stream may change meanwhile. Its groups are therefore read first, and then the entries up to its
  * last id, so that no group of the copy is ahead of the copied entries.
  */
-import { encodeRow, decodeRows } from '../../backup/dump-item.js';
+import { encodeConsumerRow, encodeRow, decodeRows } from '../../backup/dump-item.js';
 import { messageOf } from '../../errors.js';
 import {
   estimateNextPageLength,
@@ -71,7 +71,8 @@ export async function readGroupRows(
   return rows;
 }
 
-const toTime = (idleMs: PlainReply | undefined): number => Math.max(0, Date.now() - Number(idleMs));
+const toTime = (idleMs: PlainReply | undefined, nowMs = Date.now()): number =>
+  Math.max(0, nowMs - Number(idleMs));
 
 async function* readGroup(
   execute: ExecuteCommand,
@@ -83,11 +84,16 @@ async function* readGroup(
   const deliveredId = toText(group.get('last-delivered-id'));
   yield encodeRow('GROUP', [name, deliveredId, entriesRead]);
   const consumers = toList(await executeIfPresent(execute, ['XINFO', 'CONSUMERS', key, name]));
-  const rows = consumers
-    .map(toFields)
-    .map((each) =>
-      encodeRow('CONSUMER', [name, toBuffer(each.get('name')), toTime(each.get('idle'))]),
-    );
+  const nowMs = Date.now();
+  const rows = consumers.map(toFields).map((consumer) => {
+    // `inactive` is -1 if the consumer has never received an entry. Redis before 7.2 lacks the field.
+    const inactiveMs = Number(consumer.get('inactive') ?? consumer.get('idle'));
+    return encodeConsumerRow(name, {
+      name: toBuffer(consumer.get('name')),
+      seenMs: toTime(consumer.get('idle'), nowMs),
+      activeMs: inactiveMs === -1 ? -1 : toTime(inactiveMs, nowMs),
+    });
+  });
   for (let at = 0; at < rows.length; at += consumersPerPage)
     yield rows.slice(at, at + consumersPerPage).flat();
 }

@@ -9,6 +9,7 @@ import {
   buildAppendCommands,
   buildRenameCommands,
   deriveTemporaryKey,
+  removeActiveTimes,
   temporaryKeyExpiredMessage,
   type Batch,
 } from '../kv/collection-steps.js';
@@ -173,9 +174,9 @@ export class RedisStore {
   }
 
   /** Quorate takes the active time of a consumer only from the cluster level that also brings field expiry. */
-  private adaptBatch(type: ValueType, batch: Batch): Batch {
+  adaptBatch(type: ValueType, batch: Batch): Batch {
     if (type !== 'stream' || this.server.hasFieldExpiry) return batch;
-    return batch.map((row) => (String(row[0]) === 'CONSUMER' ? row.slice(0, 4) : row));
+    return removeActiveTimes(batch);
   }
 
   private readList(...argv: RedisArgv): Promise<readonly Reply[]> {

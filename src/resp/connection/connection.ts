@@ -231,7 +231,7 @@ export class RespConnection implements ConnectedClient {
     return this.context.clients.monitors.has(this.id);
   }
 
-  /** The permission is checked for each line, so that no line follows a revocation (rule D450). */
+  /** Sends a line of MONITOR, or disconnects the client if it has lost the permission for that (rule D450). */
   pushMonitorLine(line: Buffer): void {
     if (this.isEnding || this.isHalfClosed) return;
     if (this.mayMonitor) this.pushMessage(line);

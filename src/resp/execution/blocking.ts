@@ -64,8 +64,9 @@ export async function executeBlockingCommand(
       const job = { commands: [resolved], version: client.version, database, wait };
       const [reply = nilArray] = await executeSlotJob(job, context);
       if (!isNil(reply)) return reply;
-      // For XREAD, a last attempt without a wait would count as a new command, and report a changed
-      // type. XREADGROUP needs that attempt, which records that its consumer was seen.
+      // After its timeout, a command makes one last attempt that does not wait, in which XREADGROUP
+      // records that its consumer was seen. XREAD, the only read-only blocking command, skips that
+      // attempt, because it would fail with WRONGTYPE if the key's type had changed during the wait.
       const isOver = flags.includes('readonly') && store.monotonicMs() - startedMs >= timeoutMs;
       if (hasTimedOut || isOver) return nilArray;
       hasFailed = false;

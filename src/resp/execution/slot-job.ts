@@ -458,7 +458,7 @@ function checkSize(what: string, size: number, limit: number, remedy: string): v
 }
 
 interface JobBlocking extends BlockingOptions<readonly Reply[]> {
-  /** Returns the steps that replace the job's own, which depend on whether it has been blocked. */
+  /** Returns the steps of a blocking stream read, whose handler changes once the job has been blocked. */
   readonly findWaitingSteps?: () => readonly JobCommand[];
 }
 

@@ -1,3 +1,6 @@
+import { expect } from 'chai';
+import { MiB } from '../../../src/bytes.js';
+import { ShardRedis } from '../support/shard-redis.js';
 import { expectReplies } from '../support/expect-replies.js';
 import { expectSameReplies } from '../support/random-commands.js';
 import { findServer, RealRedis } from '../support/real-redis.js';
@@ -50,6 +53,30 @@ describe('conditional writes of Redis strings', () => {
       ['DIGEST large', '8e7bfb82d82f4ebd'],
       ['DELEX large IFDEQ 8e7bfb82d82f4ebd', 1],
     ]));
+
+  it('compare a string that is stored in chunks', async function () {
+    this.timeout(60_000);
+    const redis = await ShardRedis.open(
+      {},
+      {},
+      { argumentBytesMax: 32 * MiB, commandBytesMax: 64 * MiB },
+    );
+    const client = redis.client();
+    const large = 'v'.repeat(5 * MiB);
+    try {
+      for (const [command, reply] of [
+        ['SETRANGE k 600000 x', 600001],
+        ['DIGEST k', '8e7bfb82d82f4ebd'],
+        [`SET k ${large}a IFDEQ 8e7bfb82d82f4ebd`, 'OK'],
+        [`DELIFEQ k ${large}b`, 0],
+        [`SET k small IFEQ ${large}a`, 'OK'],
+        ['GET k', 'small'],
+      ] as const)
+        expect(await client.ask(command), command.slice(0, 20)).to.equal(reply);
+    } finally {
+      await redis.close();
+    }
+  });
 
   it('set all keys of MSETEX or none', () =>
     expectReplies([

@@ -116,6 +116,8 @@ describe('keyspace notifications', () => {
     for (const [index, [family, templates]] of Object.entries(families).entries())
       it(`are the same for random commands on ${family}`, async function () {
         this.timeout(600_000);
+        // Redis 7.0 creates no consumer for a read without entries, and neither does cluster level 5.
+        if (family === 'streams') redis.served.level = 5;
         const commands = [templates, templates, templates, generic].join(',').split(/,\s*/);
         await compare([`SELECT ${index % 2}`]);
         const count = cases(Number(process.env['REDIS_EVENT_RUNS'] ?? 600));
@@ -157,6 +159,21 @@ describe('keyspace notifications', () => {
         expect(await client.askAll(commands)).to.deep.equal(await realClient.askAll(commands));
       }
     });
+  });
+
+  it('report a consumer that a command creates without giving it entries', async () => {
+    await open();
+    await client.ask('XGROUP CREATE s g 0 MKSTREAM');
+    await hear();
+    await subscriber.ask('PSUBSCRIBE *');
+    for (const command of [
+      'XREADGROUP GROUP g ann STREAMS s >',
+      'XCLAIM s g bob 0 1',
+      'XAUTOCLAIM s g eve 0 0',
+    ]) {
+      await client.askAll([command, command]);
+      expect(await hear(), command).to.deep.equal(['__keyevent@0__:xgroup-createconsumer s']);
+    }
   });
 
   it('report RESTORE, and a key that expires before it is overwritten', async () => {

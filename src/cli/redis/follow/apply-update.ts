@@ -85,7 +85,7 @@ async function* listSteps(update: KeyUpdate, pair: KeyPair): AsyncGenerator<read
   if (step.length > 0) yield step;
   const rows = update.type === 'stream' ? await listUnreplicatedRows(pair) : [];
   for await (const batch of groupIntoBatches('stream', rows))
-    yield buildAddCommands(stored, 'stream', batch);
+    yield buildAddCommands(stored, 'stream', pair.target.adaptBatch('stream', batch));
 }
 
 /**

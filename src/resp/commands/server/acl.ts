@@ -77,7 +77,7 @@ const getUser: NodeHandler = ([arg], context) => {
   });
 };
 
-const rejectedChange: NodeSubcommand = {
+const unsupportedUserChange: NodeSubcommand = {
   arity: -3,
   help: ['<user> ...', 'Fail, because only `quorate auth` changes users.'],
   execute: () => {
@@ -101,8 +101,8 @@ export const aclCommand = defineContainer(
     },
     list: { arity: 2, help: ['', 'Describe all users.'], hasLargeReply: true, execute: list },
     getuser: { arity: 3, help: ['<user>', 'Describe one user.'], execute: getUser },
-    setuser: rejectedChange,
-    deluser: rejectedChange,
+    setuser: unsupportedUserChange,
+    deluser: unsupportedUserChange,
   },
   {
     permission: 'user',

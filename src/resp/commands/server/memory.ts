@@ -10,7 +10,7 @@ const define = createCommandBuilder('server');
 /** The size of a record's header, which holds the revision and the expiry time. */
 const recordHeaderBytes = 24;
 
-/** Replies with those fields of Redis that have a meaning for a node, whose data is on disk. */
+/** Handles MEMORY STATS. It omits Redis' fields about keys, because a node keeps its data on disk. */
 const memoryStats: SlotHandler = (args, _, job) => {
   if (args.length > 1) throw arityError('memory|stats');
   const { used_memory: used = 0, used_memory_peak: peak = 0 } = job?.info()['Memory'] ?? {};

@@ -7,7 +7,7 @@ import { createCommandBuilder } from '../support/command-builder.js';
 const define = createCommandBuilder('server');
 
 const monitor: NodeHandler = (_, { client, clients }) => {
-  // A connection that has closed meanwhile is not found, and must not be added.
+  // If the connection has closed meanwhile, it must not become a monitor, because nothing would remove it.
   const connection = clients.find(client.id);
   if (connection === undefined || clients.monitors.add(connection)) return ok;
   return error(

@@ -85,7 +85,7 @@ const flushall: NodeHandler = (args, context) => flush(args, context);
 
 const flushdb: NodeHandler = (args, context) => flush(args, context, context.client.database);
 
-/** Some clients check that the reply starts with the same three words as in Redis. */
+/** BGSAVE has nothing to save. Its reply starts like that of Redis, because some clients check the text. */
 const bgsave: NodeHandler = (args) => {
   if (args.length > 1 || args.some((arg) => toUpperCase(arg) !== 'SCHEDULE'))
     throw new CommandError(syntaxError);

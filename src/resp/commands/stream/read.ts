@@ -172,7 +172,7 @@ async function deliverNew(read: GroupRead): Promise<readonly Reply[] | undefined
   if (entries.length === 0) return undefined;
   // Delete as much garbage as this read can create, so that garbage cannot accumulate.
   await stream.sweep(2 * entries.length);
-  // As in Redis, a read with NOACK does not count as activity.
+  // As in Redis, a read with NOACK does not update the consumer's active time.
   if (read.needsAck) await group.touchConsumer(consumerName, nowMs);
   else await markConsumerSeen(group, consumerName, read);
   for (const entry of entries) {
@@ -208,8 +208,11 @@ async function deliverPending(read: GroupRead, after: StreamId): Promise<readonl
   return replies;
 }
 
-/** `mayWait` is true in a job that blocks if it finds nothing, and whose changes would then be dropped. */
-const createGroupReader =
+/**
+ * Creates the handler of XREADGROUP. `mayWait` is true if the job blocks when it finds no entries. A
+ * job that blocks commits nothing, so its empty read does not record that the consumer was seen.
+ */
+const createXreadgroupHandler =
   (mayWait: boolean): SlotHandler =>
   async (args, keyspace) => {
     const request = parseRequest(args, true);
@@ -248,7 +251,7 @@ const createGroupReader =
     return toReply(found);
   };
 
-export const xreadgroup = createGroupReader(false);
+export const xreadgroup = createXreadgroupHandler(false);
 
 /** Returns the id of the first entry in a reply of XREVRANGE, or 0 if it has none. */
 function readTopId(reply: Reply): Buffer {
@@ -301,6 +304,6 @@ export const xreadBlocking: StreamBlockingSpec = {
 };
 export const xreadgroupBlocking: StreamBlockingSpec = {
   ...streamBlocking,
-  begin: createGroupReader(true),
-  resume: createGroupReader(true),
+  begin: createXreadgroupHandler(true),
+  resume: createXreadgroupHandler(true),
 };

@@ -34,7 +34,7 @@ async function isReferenced(groups: readonly ConsumerGroup[], id: StreamId): Pro
   return false;
 }
 
-/** Stops a command as soon as its changes cannot be committed, so that they do not fill the memory. */
+/** Throws KvError once a command has changed more records than one commit may, which bounds its memory. */
 function checkChangeCount({ records }: StreamValue): void {
   requireWithinBudget('records', records.changeCount);
 }
@@ -53,7 +53,8 @@ export async function removeReferences(stream: StreamValue, count: number): Prom
 
 /**
  * Removes up to `countMax` of the oldest entries through `last` that no group refers to, and returns
- * their number. Those before the first reference are trimmed at once, and the others one by one.
+ * their number. The entries before the oldest referenced one are trimmed as a range, and the later
+ * ones are deleted one by one.
  */
 export async function trimAcknowledged(
   stream: StreamValue,
@@ -107,7 +108,10 @@ function parseDeletion(args: readonly Buffer[]): Deletion {
   return { policy: policy ?? 'KEEPREF', ids };
 }
 
-/** With `groupName`, an entry is deleted only if it is pending in that group, which acknowledges it. */
+/**
+ * Executes XDELEX, or XACKDEL if `groupName` is given. XACKDEL first acknowledges each entry in that
+ * group, and skips the entries that are not pending there.
+ */
 async function deleteEntries(
   keyspace: TransactionKeyspace,
   key: Buffer,
@@ -119,7 +123,8 @@ async function deleteEntries(
   const group = groupName && (await stream?.findGroup(groupName));
   if (stream === undefined || (groupName !== undefined && group === undefined))
     return array(ids.map(() => notFound));
-  // A group caches its counts, so the acknowledging group must not have a second object.
+  // Each ConsumerGroup object has its own copy of the group's counts. The list therefore reuses
+  // `group`, because two objects for the same group would overwrite each other's changes.
   const groups = (policy === 'KEEPREF' ? [] : await stream.listGroups()).map((each) =>
     each.state.number === group?.state.number ? group : each,
   );

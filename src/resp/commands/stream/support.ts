@@ -45,12 +45,13 @@ export async function checkConsumer(group: ConsumerGroup, name: Buffer): Promise
     checkLimit('consumers per group', group.state.consumerCount + 1);
 }
 
-/** An idle consumer's time is stored at most this often, so that polling causes few commits. */
-const seenTimeStepMs = 1000;
+/** The seen time of an idle consumer is stored at most this often, so that polling causes few commits. */
+const seenTimeIntervalMs = 1000;
 
 /**
  * Records that a consumer was seen without getting new entries, and creates it if it is new. Below
- * cluster level 6, its record has only one time, which older nodes can restore (rule D453).
+ * cluster level 6, the active time is set to the seen time, which keeps the consumer's record in the
+ * format that older nodes know (rule D453).
  */
 export async function markConsumerSeen(
   group: ConsumerGroup,
@@ -58,7 +59,7 @@ export async function markConsumerSeen(
   { nowMs, clusterLevel }: Pick<TransactionKeyspace, 'nowMs' | 'clusterLevel'>,
 ): Promise<Consumer> {
   const known = await group.findConsumer(name);
-  if (known !== undefined && nowMs - known.seenMs < seenTimeStepMs) return known;
+  if (known !== undefined && nowMs - known.seenMs < seenTimeIntervalMs) return known;
   const activeMs = hasFeature(clusterLevel, 'redis74') ? (known?.activeMs ?? neverActive) : nowMs;
   return group.touchConsumer(name, nowMs, activeMs);
 }

@@ -64,7 +64,7 @@ const restoreGroup: SlotHandler = async (args, keyspace) => {
   return ok;
 };
 
-/** Handles `CONSUMER group name time-last-seen [time-last-active]`. The last is -1 for never. */
+/** Handles `CONSUMER group name time-last-seen [time-last-active]`. An active time of -1 means never. */
 const restoreConsumer: SlotHandler = async (args, keyspace) => {
   const [key = noBytes, groupName = noBytes, name = noBytes, seen, active = seen] = args;
   if (args.length < 4 || args.length > 5) throw new CommandError(syntaxError);

@@ -31,7 +31,10 @@ async function hasDigest(value: StringValue, expected: Buffer, work: WorkMeter):
   return (await computeDigest(value, work)) === expected.toString('latin1').toLowerCase();
 }
 
-/** An absent key equals nothing. Rejects with WrongTypeError if the key holds no string. */
+/**
+ * Returns whether the string at a key meets a condition such as IFEQ. An absent key meets only IFNE
+ * and IFDNE. Rejects with WrongTypeError if the key has another type.
+ */
 export async function meetsCondition(
   keyspace: TransactionKeyspace,
   key: Buffer,
@@ -45,8 +48,8 @@ export async function meetsCondition(
 }
 
 /**
- * Throws CommandError until all nodes know the conditions of SET. An older node would forward one
- * without requiring read permission, which would let a writer guess values (rule D451).
+ * Throws CommandError until all nodes know the conditions of SET. An older node would forward such a
+ * SET without requiring read permission, so a user who may only write could guess values (rule D451).
  */
 export function requireConditionLevel(condition: string, clusterLevel: number): void {
   const needs = features.valueConditions.level;

@@ -8,7 +8,7 @@ import { skimString } from '../support/strings.js';
 export const digestLength = 16;
 const stepBytes = 256 * KiB;
 
-/** The library is loaded on first use, so that it does not delay the start of a node. */
+/** The hash library is loaded on first use, so that it does not delay the start of a node. */
 let sharedHasher: Promise<IHasher> | undefined;
 
 export async function computeDigest(value: StringValue, work: WorkMeter): Promise<string> {

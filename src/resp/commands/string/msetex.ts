@@ -15,10 +15,10 @@ import { parseExpiryOption, parseOptions, setWithExpiry } from './string.js';
 
 const define = createCommandBuilder('string');
 
-/** Options may be repeated, and this limit keeps their parser from holding the event loop. */
+/** A client may repeat options, so this limit keeps a long list of them from blocking the event loop. */
 const optionArgumentsMax = 100;
 
-/** If the count is invalid, the first key stands for all, and its leader replies with the error. */
+/** Finds the keys of MSETEX. An invalid key count is read as 1, so that the handler gets to report it. */
 function findKeys(argv: Argv): readonly Buffer[] {
   const count = Math.max(1, Number(parseLong(argv[1]?.toString('latin1') ?? '') ?? 1));
   return argv.slice(2, 2 + 2 * count).filter((_, at) => at % 2 === 0);

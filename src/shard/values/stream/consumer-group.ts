@@ -43,6 +43,8 @@ export interface PendingQuery extends ScanOptions {
   readonly first?: StreamId;
   readonly last?: StreamId;
   readonly consumer?: Consumer | undefined;
+  /** True if the job is likely to need the following entries too. */
+  readonly readsAhead?: boolean;
 }
 
 /** The value of `entriesRead` if deletions or an arbitrary position make it impossible to know. */
@@ -71,6 +73,7 @@ export class ConsumerGroup {
     const { head } = this.stream;
     const { entriesRead, lastDeliveredId } = this.state;
     if (head.entriesAdded === 0n || head.length === 0) return 0n;
+    // A group that is behind the oldest entry has yet to read every entry of the stream.
     if (lastDeliveredId < head.firstId && !hasGapsFrom(head, 0n)) return BigInt(head.length);
     const isExact = entriesRead !== unknownCount && !hasGapsFrom(head, lastDeliveredId);
     const read = isExact ? entriesRead : countAddedThrough(head, lastDeliveredId);
@@ -233,6 +236,7 @@ export class ConsumerGroup {
       first: id + 1n,
       consumer,
       expected: 1,
+      readsAhead: true,
     }).next();
     summary.firstPendingId = next?.id ?? 0n;
   }

@@ -70,6 +70,7 @@ export interface Consumer extends PendingSummary {
   activeMs: number;
 }
 
+/** The active time of a consumer that has never received an entry, as XINFO reports it. */
 export const neverActive = -1;
 
 /** An entry that was delivered to a consumer and is not yet acknowledged. */

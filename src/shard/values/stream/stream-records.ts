@@ -2,16 +2,20 @@
  * The records of one stream as an ordered map. A job's changes are buffered in memory and shadow the
  * stored records. For example, after XADD a scan returns the stored entries and then the new one.
  */
+import type { Awaitable } from '../awaitable.js';
 import type { CollectionMetadata, ElementChange } from '../collection-value.js';
 import { SortedList } from '../sorted-list.js';
-import type { StoredElement, StoredElements } from '../stored-elements.js';
+import type { ElementRange, StoredElement, StoredElements } from '../stored-elements.js';
 import { bytesPerUnit, nonYieldingMeter } from '../work-meter.js';
+import { ReadAhead } from './read-ahead.js';
 import type { KeyRange } from './stream-codec.js';
 
 export interface ScanOptions {
   readonly reverse?: boolean | undefined;
   /** The number of records that the caller expects to need. It only sizes the first page. */
   readonly expected?: number | undefined;
+  /** True if the job is likely to need the following records too. A reverse scan ignores this. */
+  readonly readsAhead?: boolean | undefined;
 }
 
 interface RecordChange extends ElementChange {
@@ -37,6 +41,7 @@ export class StreamRecords {
   private readonly changedNames = new SortedList<string>();
   /** Caches point reads, because all jobs of a batch read the same group and consumers. */
   private readonly loaded = new Map<string, Buffer | undefined>();
+  private readonly readAhead = new ReadAhead();
 
   constructor(metadata?: CollectionMetadata) {
     this.stored = metadata?.elements;
@@ -99,13 +104,13 @@ export class StreamRecords {
   /** Works like `scan`, but yields each stored page together with any number of changed records. */
   async *scanPages(
     range: KeyRange,
-    { reverse = false, expected = Infinity }: ScanOptions = {},
+    { reverse = false, expected = Infinity, readsAhead = false }: ScanOptions = {},
   ): AsyncGenerator<Iterable<StoredElement>, void> {
     let { from, to } = range;
     let lengthMax = Math.max(1, Math.min(expected, firstPageLengthMax));
     while (from.compare(to) < 0) {
       if (this.work.charge(pageUnits)) await this.work.pause();
-      const page = (await this.stored?.skimPage({ from, to, reverse, lengthMax })) ?? [];
+      const page = await this.readStoredPage({ from, to, reverse, lengthMax }, readsAhead);
       // The page tells what is stored up to its last key. An empty page covers the rest of the range.
       const edge = page.at(-1)?.id;
       const covered = reverse
@@ -116,6 +121,19 @@ export class StreamRecords {
       else from = covered.to;
       lengthMax = Math.min(4 * lengthMax, pageLengthMax);
     }
+  }
+
+  private readStoredPage(
+    range: KeyRange & ElementRange,
+    readsAhead: boolean,
+  ): Awaitable<readonly StoredElement[]> {
+    const { stored, readAhead } = this;
+    if (stored === undefined) return [];
+    if (range.reverse === true) return stored.skimPage(range);
+    return (
+      readAhead.findPage(range) ??
+      (readsAhead ? readAhead.readPage(stored, range, range.lengthMax) : stored.skimPage(range))
+    );
   }
 
   /** Counts a record that stays in memory. Throws KvError if the job has read too much. */

@@ -242,7 +242,10 @@ export class StreamValue implements CollectionValue {
     if (record === undefined) return false;
     this.records.replace(record.id, record.content, undefined);
     this.update({ length: length - 1, deletedIdMax: id > deletedIdMax ? id : deletedIdMax });
-    if (id === firstId) this.setFirstId(await this.findNthId(1));
+    if (id !== firstId) return true;
+    const following = this.scanEntries(id + 1n, streamIdMax, { expected: 1, readsAhead: true });
+    const { value: next } = await following.next();
+    this.setFirstId(next === undefined ? undefined : decodeId(next.id));
     return true;
   }
 
