@@ -48,6 +48,14 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/values/rank-cache', 'D422')],
   },
   {
+    name: 'query-before-its-change',
+    breaks: 'A lagging replica answers a query from older records (D424)',
+    file: 'src/shard/transactions/participant/participant-reader.ts',
+    find: '.change < each.change',
+    replace: '.change < 0',
+    checks: [tests('shard/values/rank-cache', 'D424')],
+  },
+  {
     name: 'paged-reply-uncharged',
     breaks: 'A long reply grows beyond the read limit (D423)',
     file: 'src/resp/commands/support/paged-reply.ts',

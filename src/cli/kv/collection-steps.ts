@@ -28,7 +28,7 @@ export const temporaryKeyExpiredMessage = `the temporary copy expired after ${te
 
 /**
  * The first page is short, because the element size is still unknown: an element may have 1 MiB,
- * and a reply at most 8 MiB.
+ * and older releases limit a reply to 8 MiB.
  */
 export const firstPageLength = 3;
 const pageLengthMax = 1000;

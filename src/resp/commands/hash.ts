@@ -166,7 +166,13 @@ function createReadAllHandler(toReply: PagedRead<NamedElement>['toReply']): Slot
   };
 }
 
-const hkeys = createReadAllHandler((page) => array(page.map(({ name }) => bulk(name))));
+/**
+ * A page from another node is one buffer. HKEYS copies the names out of it, because they would
+ * otherwise keep the values in memory, for which the job is not charged.
+ */
+const hkeys = createReadAllHandler((page) =>
+  array(page.map(({ name }) => bulk(Buffer.from(name)))),
+);
 const hvals = createReadAllHandler((page) => array(page.map(({ content }) => bulk(content))));
 const hgetall = createReadAllHandler((page) => ({
   kind: 'map',

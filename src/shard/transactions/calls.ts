@@ -121,7 +121,10 @@ export type SlotQuery =
     }
   | RankQuery;
 
-/** Asks for some steps of a search in a score index with `size` entries. Requires cluster level 6. */
+/**
+ * Asks a participant to continue a rank search in a score index with `size` entries. The answer may
+ * be an unfinished search, which the caller sends again. Requires cluster level 6.
+ */
 export interface RankQuery {
   readonly kind: 'rank';
   readonly collectionId: Buffer;

@@ -244,8 +244,9 @@ export abstract class NamedElements {
   }
 
   /**
-   * Returns for each name in a page whether this set or sorted set has it. All sets are stored in the
-   * same hash order, so the page of another one covers a narrow range, which is read at once.
+   * Returns for each name whether this set or sorted set has it. All sets are stored in the order
+   * of their members' hashes. The names in one page of another set therefore lie in a narrow range
+   * of this set, which is scanned instead of looking up each name.
    */
   async hasEach(names: readonly Buffer[]): Promise<readonly boolean[]> {
     const storedNames = this.stored && (await this.findInHashRange(this.stored, names));

@@ -27,7 +27,10 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   readonly type = 'zset';
   /** The in-memory members, in sorted order. */
   private readonly sortedMembers = new SortedList<ScoredMember>();
-  /** The stored entries of the members that the job has set or removed, in sorted order. */
+  /**
+   * The *shadowed* entries of the stored score index, in sorted order. They no longer count,
+   * because the job has set or removed their members.
+   */
   private readonly shadowedMembers = new SortedList<ScoredMember>();
   /** Shadowed entries wait here until a rank is needed, so that other writes need not sort them. */
   private readonly unsortedShadowed: NamedElement[] = [];
@@ -152,7 +155,10 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     yield found.reverse();
   }
 
-  /** Returns the number of members in a selection by index, or 0 if only a read could tell. */
+  /**
+   * Returns a lower bound on the size of a selection without reading it. The bound is exact for a
+   * range of indexes, and 0 for a range of scores or names.
+   */
   countSelectedMin({ from, to, offset = 0, count = Infinity }: Selection): number {
     if (from !== undefined || to !== undefined) return 0;
     return Math.min(count, Math.max(0, this.size - offset));

@@ -51,7 +51,7 @@ interface UnreadPage {
 }
 
 const pageLengthMin = 8;
-/** Reading past this many members is as fast as searching for a rank. */
+/** An offset up to this size is skipped by reading, which is as fast as a rank search. */
 const shortOffsetMax = 64;
 /** A longer score bound is truncated, and then covers all ids with that prefix. */
 const boundBytesMax = 128;
@@ -140,8 +140,9 @@ export class StoredScores {
   }
 
   /**
-   * Moves the start of a selection past most of its offset. Only stored entries can be skipped by rank,
-   * so a step may go too far because of members that the job has added. It is then tried with fewer.
+   * Returns an equivalent selection with a later start and a small offset. A rank search skips only
+   * stored entries. If the job has added members among them, a step may exceed the offset, and is
+   * then repeated with fewer entries.
    */
   private async shortenOffset(selection: Selection): Promise<Selection> {
     const { from = lowestBound, to = highestBound, isReversed = false } = selection;

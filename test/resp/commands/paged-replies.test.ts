@@ -1,9 +1,17 @@
 import { Readable } from 'node:stream';
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
+import { findCommand } from '../../../src/resp/command-table.js';
 import { buildPagedReply } from '../../../src/resp/commands/support/paged-reply.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
-import { array, bulk, double, encodeReply, type AggregateReply } from '../../../src/resp/protocol/reply.js';
+import {
+  array,
+  bulk,
+  double,
+  encodeReply,
+  type AggregateReply,
+  type Reply,
+} from '../../../src/resp/protocol/reply.js';
 import { readBytesPerJobMax } from '../../../src/shard/values/stored-elements.js';
 import { nonYieldingMeter } from '../../../src/shard/values/work-meter.js';
 import { countPagePairs } from '../../shard/support/page-counter.js';
@@ -11,7 +19,8 @@ import { run } from '../../shard/support/redis-commands.js';
 import { Call, ServedShard } from '../../shard/support/served-shard.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 
-const listMembers = (from: number, length: number): string[] => Array.from({ length }, (_, n) => `m${1000 + from + n}`);
+const listMembers = (from: number, length: number): string[] =>
+  Array.from({ length }, (_, n) => `m${1000 + from + n}`);
 
 describe('a reply that is built page by page', () => {
   const shapes: readonly ((page: readonly string[]) => AggregateReply)[] = [
@@ -45,11 +54,16 @@ describe('reads of large collections', function () {
   });
 
   /** Runs a transaction that has only `roomBytes` left of its read limit, and returns its last reply. */
-  async function runWithRoom(roomBytes: number, ...lines: string[]): Promise<RedisValue | undefined> {
+  async function runWithRoom(
+    roomBytes: number,
+    ...lines: string[]
+  ): Promise<RedisValue | undefined> {
     const commands = lines.map((line) => line.split(' ').map((word) => Buffer.from(word)));
     const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
     const execute: typeof job.execute = (keyspace) => {
-      keyspace.find(Buffer.from('{s}a'), 'set')?.stored?.chargeRetained(readBytesPerJobMax - roomBytes);
+      keyspace
+        .find(Buffer.from('{s}a'), 'set')
+        ?.stored?.chargeRetained(readBytesPerJobMax - roomBytes);
       return job.execute(keyspace);
     };
     const reply = (await served.shard.execute({ ...job, execute }, new Call())).at(-1);
@@ -62,6 +76,38 @@ describe('reads of large collections', function () {
     expect(await runWithRoom(bytes - 1, 'smembers {s}a').catch(String)).to.contain('read fewer');
   });
 
+  it('D423: are charged for the empty fields of a stream entry', async () => {
+    await runWithRoom(readBytesPerJobMax, 'scard {s}a', `xadd {s}x 1-1${' '.repeat(2000)}`);
+    const lines = ['scard {s}a', 'xrange {s}x - +'];
+    expect(await runWithRoom(20_000, ...lines)).to.have.length(1);
+    expect(await runWithRoom(10_000, ...lines).catch(String)).to.contain('read fewer');
+  });
+
+  for (const line of ['hkeys {t}hash', 'sdiff {t}all {t}most', 'sunion {t}most {t}all'])
+    it(`do not keep a whole page in memory for a small part of it: ${line}`, async () => {
+      const page = Buffer.alloc(65_536, 'abc');
+      const toWords = (text: string): Buffer[] => text.split(' ').map((word) => Buffer.from(word));
+      const names = [0, 1, 2].map((at) => page.subarray(at, at + 1));
+      const commands = [
+        [...toWords('hset {t}hash'), page.subarray(2, 3), page.subarray(3, 9)],
+        [...toWords('sadd {t}all'), ...names],
+        toWords('sadd {t}most a b'),
+      ];
+      const command = findCommand(toWords(line)[0]);
+      const { job } = buildJobRequest({ commands, version: 2 }, defaultLimits);
+      let last: Reply | undefined;
+      const execute: typeof job.execute = async (keyspace) => {
+        const replies = await job.execute(keyspace);
+        if (command?.kind !== 'slot') throw new Error(`not a slot command: ${line}`);
+        const reply = await command.execute(toWords(line).slice(1), keyspace);
+        if (reply.kind === 'array' || reply.kind === 'set') last = reply.items.at(-1);
+        return replies;
+      };
+      await ServedShard.leading().shard.execute({ ...job, execute }, new Call());
+      expect(last).to.deep.equal(bulk('c'));
+      expect(last?.kind === 'bulk' && last.value.buffer === page.buffer).to.equal(false);
+    });
+
   for (const name of ['sintercard', 'zintercard'])
     it(`stop at the LIMIT of ${name.toUpperCase()}`, async () => {
       const takeCount = countPagePairs(served.replica.engine);
@@ -72,9 +118,15 @@ describe('reads of large collections', function () {
 
   it("intersect, subtract and unite stored sets together with a transaction's changes", async () => {
     const sort = async (...lines: string[]): Promise<string[]> =>
-      String(await runWithRoom(readBytesPerJobMax, ...lines)).split(',').sort();
-    expect(await sort('sadd {s}b m1699', 'srem {s}b m2499', 'sinter {s}a {s}b')).to.deep.equal(listMembers(699, 800));
-    expect(await sort('srem {s}b m1699', 'sadd {s}b m2499', 'sdiff {s}a {s}b')).to.deep.equal(listMembers(0, 700));
+      String(await runWithRoom(readBytesPerJobMax, ...lines))
+        .split(',')
+        .sort();
+    expect(await sort('sadd {s}b m1699', 'srem {s}b m2499', 'sinter {s}a {s}b')).to.deep.equal(
+      listMembers(699, 800),
+    );
+    expect(await sort('srem {s}b m1699', 'sadd {s}b m2499', 'sdiff {s}a {s}b')).to.deep.equal(
+      listMembers(0, 700),
+    );
     expect(await sort('sunion {s}a {s}b')).to.deep.equal(listMembers(0, 2200));
   });
 });

@@ -306,6 +306,29 @@ describe('ranks in rounds', function () {
     expect(await findRank(machine, 'm300')).to.equal(600);
   });
 
+  it('D424: stay exact if a query names a change that the replica is still writing', async () => {
+    const { machine, shard } = world.leader(2);
+    const change = machine.slotState(slot).change + 1;
+    const collectionId = (await openSet(machine)).stored?.collectionId ?? Buffer.of();
+    const search = {
+      target: { kind: 'rank', rank: 400 },
+      low: { id: encodeSortableScore(0), rank: 0 },
+      high: { id: encodeSortableScore(800), rank: 801 },
+    } as const;
+    const query = { kind: 'rank', collectionId, size: 801, search } as const;
+    const request = { claim: undefined, queries: [{ slot, change, query }] };
+    const apply = machine.apply.bind(machine);
+    const replies: string[] = [];
+    machine.apply = async (...args) => {
+      const applied = await apply(...args);
+      if (replies.length === 0 && machine.getNewestChangeNumber(slot) === change)
+        replies.push((await shard.transactions.read(request)).kind);
+      return applied;
+    };
+    await redis.run(`zadd ${key} 0.5 new`);
+    expect([replies, await findRank(machine, 'm300')]).to.deep.equal([['changed'], 301]);
+  });
+
   it('D422: stay exact if a query arrives after its slot has changed', async () => {
     const { machine, shard } = world.leader(2);
     const { change } = machine.slotState(slot);

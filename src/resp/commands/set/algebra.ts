@@ -5,6 +5,7 @@ import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import { detachFromPage } from '../../../shard/values/pages.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { entryOverheadBytes, type StoredElements } from '../../../shard/values/stored-elements.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
@@ -31,7 +32,9 @@ import { countIntersection, filterMembers, iterateIntersection } from '../suppor
 
 const define = createCommandBuilder('set');
 
-/** Yields the members of the result page by page, and reads only as far as its caller does. */
+/**
+ * Yields the members of the result page by page. It stops reading when its caller stops iterating.
+ */
 type SetOperation = (
   sets: readonly SetValue[],
   work: WorkMeter,
@@ -51,7 +54,7 @@ const union: SetOperation = async function* (sets, work) {
       const added = await work.filter(page, isNew);
       // The caller limits the bytes of the members, so only their entries in `seen` are charged here.
       set.stored?.chargeRetained(0, added.length);
-      yield added;
+      yield detachFromPage(added, page);
     }
   }
 };

@@ -1,5 +1,6 @@
 /** Intersects and subtracts sets or sorted sets page by page, so that a caller can stop early. */
 import type { NamedElements } from '../../../shard/values/named-elements.js';
+import { detachFromPage } from '../../../shard/values/pages.js';
 import type { WorkMeter } from '../../../shard/values/work-meter.js';
 
 /** Keeps the members of the first set that are in all other sets or, if `mustContain` is false, in none. */
@@ -14,7 +15,7 @@ export async function* filterMembers(
       const isMember = await other.hasEach(members);
       members = members.filter((_, n) => isMember[n] === mustContain);
     }
-    yield members;
+    yield detachFromPage(members, page);
   }
 }
 

@@ -18,10 +18,13 @@ import type { CollectionValue } from '../../../shard/values/collection-value.js'
 import { scoreBytes } from '../../../shard/values/element-codec.js';
 
 export interface PagedRead<T> {
-  /** The records that the pages come from. Elements that are in memory anyway are not charged. */
+  /**
+   * The stored collection, through which the reply is charged to the job's read limit. It is
+   * undefined if the whole collection is already in memory, and then nothing is charged.
+   */
   readonly stored: StoredElements | undefined;
   readonly pages: AsyncIterable<readonly T[]>;
-  /** Returns the reply that the command would give if it had read only this page, with one item or entry for each element. */
+  /** Converts one page to a reply, which must have one item or entry for each element. */
   readonly toReply: (page: readonly T[]) => AggregateReply;
   /** The least size of the encoded reply, if known. A reply that cannot fit is then refused at once. */
   readonly bytesMin?: number;
@@ -29,12 +32,13 @@ export interface PagedRead<T> {
 
 /** RESP adds at least this many bytes to a string. */
 const bulkOverheadBytes = 6;
-/** An element that is not encoded takes about this much memory in addition to its bytes. */
-const elementOverheadBytes = 64;
+/** An element that is not encoded takes about this much more memory than an encoded one. */
+const elementOverheadBytes = 58;
 
 /**
- * Rejects with KvError if the reply exceeds the job's read limit. Without `version`, the reply is for a
- * script, and is not encoded. Neither is a reply of one page.
+ * Reads all pages and joins them into one reply. The reply is left unencoded if it has only one
+ * page, or if `version` is undefined, which means that a script receives it. Rejects with KvError
+ * if the reply exceeds the job's read limit.
  */
 export async function buildPagedReply<T>(
   work: WorkMeter,
@@ -50,7 +54,9 @@ export async function buildPagedReply<T>(
     if (page.length === 0) continue;
     const reply = toReply(page);
     if (version === undefined || length === 0) {
-      stored?.chargeRetained(estimateReplyBytes(reply, 0) + page.length * elementOverheadBytes);
+      // Even an empty string is charged, because one stream entry may have thousands of them.
+      const stringBytes = estimateReplyBytes(reply, bulkOverheadBytes);
+      stored?.chargeRetained(stringBytes + page.length * elementOverheadBytes);
       unencoded.push(reply);
     } else {
       body ??= new ReplyWriter();
@@ -85,7 +91,7 @@ export function computeReplyBytesMin(
   { type, size, byteLength }: CollectionValue,
   count = size,
 ): number {
-  // The reply may hold only the names or the values of a hash.
+  // `byteLength` gives no lower bound for a part of a collection, such as the names of a hash's fields.
   if (count < size || type === 'hash') return count * bulkOverheadBytes;
   // `byteLength` includes the length prefix of each element, and scores, which the reply may omit.
   const contentBytes = byteLength - size * (type === 'zset' ? 1 + scoreBytes : 1);

@@ -150,6 +150,9 @@ export class ParticipantReader {
     const answers: SlotAnswer[] = [];
     let bytes = 0;
     for (const each of queries) {
+      // The change number may come from another replica. `isCurrent` would accept it while this replica
+      // is still writing that change, although the engine may not have it yet (D424).
+      if (this.machine.live.slotState(each.slot).change < each.change) return undefined;
       const answer = await this.answerOne(each);
       if (answer === undefined || !this.isCurrent(each)) return undefined;
       const lock = this.machine.locks.get(each.slot);
@@ -202,7 +205,8 @@ export class ParticipantReader {
       case 'page':
         return this.readPage(slot, query.range);
       case 'rank':
-        // A search that began in another state would give the rank cache wrong counts (D422).
+        // If the slot has changed since the search began, the ranks in the query are outdated, and must
+        // not reach the rank cache (D422).
         return this.isCurrent({ slot, change })
           ? this.searchRank({ slot, change }, query)
           : undefined;

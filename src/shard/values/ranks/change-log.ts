@@ -8,7 +8,7 @@ import { SortedList } from '../sorted-list.js';
 export type CountDelta = 1 | -1;
 
 interface IndexChange {
-  /** The number of the slot's change that added or removed the entry. */
+  /** The slot's change number at the write that added or removed the entry. */
   readonly change: number;
   readonly id: string;
   readonly delta: CountDelta;
@@ -16,8 +16,11 @@ interface IndexChange {
 
 /** A change takes about this much memory in addition to its id. */
 const changeBytes = 88;
-/** A job stops using the rank cache once it holds changes of this size, about 80,000 short ones. */
-const heldBytesMax = 8 * 1024 * 1024;
+/**
+ * A job stops using the rank cache once it has copied this many bytes of changes from the log. That
+ * is about 80,000 changes of short members.
+ */
+const copiedBytesMax = 8 * 1024 * 1024;
 
 export class ChangeLog {
   bytes = 0;
@@ -25,10 +28,10 @@ export class ChangeLog {
   /** The number of entries that were removed from the start of the log. */
   droppedCount = 0;
   /** The log has every change whose number is higher than this. */
-  oldestChange: number;
+  startsAfterChange: number;
 
-  constructor(oldestChange: number) {
-    this.oldestChange = oldestChange;
+  constructor(startsAfterChange: number) {
+    this.startsAfterChange = startsAfterChange;
   }
 
   /** Appends a change, and drops the oldest quarter of the log if it has become too long. */
@@ -36,7 +39,7 @@ export class ChangeLog {
     this.bytes += changeBytes + entry.id.length;
     if (this.entries.push(entry) <= lengthMax) return;
     for (const { change, id } of this.entries.splice(0, this.entries.length >>> 2)) {
-      this.oldestChange = change;
+      this.startsAfterChange = change;
       this.droppedCount++;
       this.bytes -= changeBytes + id.length;
     }
@@ -44,14 +47,17 @@ export class ChangeLog {
 }
 
 /**
- * Collects the changes that one snapshot lacks. A search copies them from the log at each step, so it
- * may run for much longer than the log reaches back.
+ * Collects the changes that were applied after a job's snapshot. A search copies them from the log
+ * at each step, so it can continue after the log has dropped them.
  */
 export class LaterChanges {
   readonly log: ChangeLog;
   private readonly addedIds = new SortedList<string>();
   private readonly removedIds = new SortedList<string>();
-  /** The position of the first entry that is not yet copied, counting the dropped entries too. */
+  /**
+   * The position of the next log entry to copy, counted from the first entry that the log ever had.
+   * It is -1 if the snapshot is older than the start of the log.
+   */
   private position: number;
   private bytes = 0;
 
@@ -59,13 +65,16 @@ export class LaterChanges {
   constructor(log: ChangeLog, change: number) {
     this.log = log;
     const seen = log.entries.findLastIndex((entry) => entry.change <= change) + 1;
-    this.position = change < log.oldestChange ? -1 : log.droppedCount + seen;
+    this.position = change < log.startsAfterChange ? -1 : log.droppedCount + seen;
   }
 
-  /** Copies the log's new entries. Returns false if some are lost, so that ranks cannot be converted. */
+  /**
+   * Copies the log's new entries. Returns false if the log has already dropped some of them, or if
+   * too many were copied. The job must then count without the cache.
+   */
   catchUp(): boolean {
     const { entries, droppedCount } = this.log;
-    if (this.position < droppedCount || this.bytes > heldBytesMax) return false;
+    if (this.position < droppedCount || this.bytes > copiedBytesMax) return false;
     for (const { id, delta } of entries.slice(this.position - droppedCount)) {
       const ids = delta > 0 ? this.addedIds : this.removedIds;
       ids.insert(countBelow(ids, id), id);

@@ -1,6 +1,7 @@
 /**
  * The cached landmarks of one sorted set. The table follows every change of the score index, and keeps
- * the recent changes in a log, so that jobs with older snapshots can both read and extend it.
+ * the recent changes in a log, so that jobs with older snapshots can both read and extend it. A
+ * landmark is an id whose rank is known, and an *interval* holds the entries between two landmarks.
  *
  * Invariant (D420): a job gets the ranks of its own snapshot. For example, if change 8 adds a member
  * below a landmark of rank 128, the table stores 129, and a snapshot of change 7 still gets 128.
@@ -10,18 +11,27 @@ import { clamp } from '../../../config/memory-budget.js';
 import { ChangeLog, type CountDelta, type LaterChanges } from './change-log.js';
 import { rankPageLength, type Landmark, type RankTarget } from './rank-search.js';
 
-/** Longer landmarks are not kept, so this many bytes of any id decide on which side of one it lies. */
+/**
+ * The maximum length of a landmark's id. Other ids are truncated to this length, which does not
+ * change whether they sort below a landmark.
+ */
 const idBytesMax = 1024;
-/** A larger set gets longer intervals instead of more landmarks, because a lookup adds up all counts. */
+/**
+ * The approximate limit on a table's landmarks, which is needed because a lookup adds up their
+ * counts. A very large set gets longer intervals instead.
+ */
 const landmarksMax = 32_768;
-/** A larger set gets a longer change log, because a job that outlives it has more entries to count. */
+/**
+ * The change log grows with the set. A job whose snapshot is older than the log must count without
+ * landmarks, which takes longer in a larger set.
+ */
 const [logLengthMin, logLengthMax, membersPerLogEntry] = [256, 8192, 32];
-/** These are the estimated sizes in memory, in addition to the bytes of the ids. */
+/** The estimated memory of an empty table, and of one landmark without its id. */
 const [tableBytes, landmarkBytes] = [1024, 48];
 
 export class LandmarkTable {
   readonly log: ChangeLog;
-  /** The number of members that the latest search saw. It affects only the size of the table. */
+  /** The set's size at the latest search. It decides the lengths of the intervals and the log. */
   setSize = 0;
   /** The ids of the landmarks in ascending order, as latin1 strings. */
   private readonly ids: string[] = [];
@@ -29,9 +39,9 @@ export class LandmarkTable {
   private readonly counts: number[] = [];
   private idBytes = 0;
 
-  /** The table serves only snapshots that have the change with the number `oldestChange`. */
-  constructor(oldestChange: number) {
-    this.log = new ChangeLog(oldestChange);
+  /** The table serves only snapshots that have the change with the number `startsAfterChange`. */
+  constructor(startsAfterChange: number) {
+    this.log = new ChangeLog(startsAfterChange);
   }
 
   /** The estimated size of the table in memory. */
@@ -48,7 +58,8 @@ export class LandmarkTable {
     this.addToCount(at, delta);
     const count = this.counts[at];
     if (count === undefined || count >= this.intervalLengthMin / 2) return;
-    // A short interval is merged into the next one, so that a queue leaves no landmarks behind.
+    // A short interval is merged into the next one. Otherwise a set that is used as a queue would
+    // collect landmarks in ranges that no longer have members.
     this.addToCount(at + 1, count);
     this.counts.splice(at, 1);
     for (const removed of this.ids.splice(at, 1)) this.idBytes -= removed.length;
@@ -105,7 +116,7 @@ export class LandmarkTable {
     return sum;
   }
 
-  /** Does nothing for the interval above the last landmark, which has no count. */
+  /** Changes the count of an interval. The entries above the last landmark are not counted. */
   private addToCount(at: number, delta: number): void {
     const count = this.counts[at];
     if (count !== undefined) this.counts[at] = count + delta;

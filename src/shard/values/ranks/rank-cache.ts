@@ -13,7 +13,9 @@ import { LaterChanges, type CountDelta } from './change-log.js';
 import { LandmarkTable } from './landmark-table.js';
 import { rankPageLength, type KnownLandmarks } from './rank-search.js';
 
-/** A smaller set gets no table, because a search reads at most two pages from each of its ends. */
+/**
+ * Sets with fewer members are not cached, because a search reads at most two pages from each end.
+ */
 const setSizeMin = 4 * rankPageLength;
 
 /** Limits the rank caches of all replicas on a node, by evicting the least recently searched tables. */
@@ -54,7 +56,10 @@ export class RankMemory {
 export interface RankedSet {
   readonly collectionId: Uint8Array;
   readonly size: number;
-  /** The revision of the set's key, or 0 if the snapshot cannot be newer than its change number. */
+  /**
+   * The revision of the set's key. It may be 0 if the caller knows that the snapshot has no change
+   * after the one that it passed to `openView`.
+   */
   readonly revision: number;
 }
 
@@ -96,7 +101,8 @@ export class RankCache {
     const state = this.getSlot(slot);
     return (set) => {
       if (set.size < setSizeMin) return undefined;
-      // A batch is in the engine before it is published, and then only the key's revision reveals it.
+      // A batch reaches the engine before its change numbers are published. If the snapshot has such
+      // a write to this set, the key's revision is the number of that change.
       const change = Math.max(publishedChange, set.revision);
       let later: LaterChanges | undefined;
       const useTable = <T>(
@@ -118,7 +124,10 @@ export class RankCache {
     };
   }
 
-  /** Drops the tables of a slot, and cuts off its open views. Call this only between apply batches. */
+  /**
+   * Drops the tables of a slot. Views that are already open find no landmarks afterwards. Call this
+   * only between apply batches.
+   */
   dropSlot(slot: Slot): void {
     for (const table of this.slots.get(slot)?.tables?.values() ?? []) this.memory.evict(table);
     this.slots.delete(slot);

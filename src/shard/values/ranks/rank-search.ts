@@ -4,7 +4,7 @@
  * of the index are landmarks, and the rank cache remembers those that earlier searches have passed.
  *
  * For example, the first ZRANK of the tenth best among 500,000 members reads one page from each end.
- * In the middle, it reads the whole index, and later searches then read about one page.
+ * The first ZRANK of a member in the middle reads the whole index. Later ones read about one page.
  */
 import { fullPageBytesMin } from '../../../../storage/index.js';
 import { scoreBytes, successorId } from '../element-codec.js';
@@ -18,8 +18,7 @@ export interface Landmark {
 
 /** A search looks for the rank of an id, or for an id with a given rank. */
 export type RankTarget =
-  | { readonly kind: 'id'; readonly id: Buffer }
-  | { readonly kind: 'rank'; readonly rank: number };
+  { readonly kind: 'id'; readonly id: Buffer } | { readonly kind: 'rank'; readonly rank: number };
 
 /** The state of a search, whose target lies between the two landmarks. */
 export interface RankSearch {
@@ -44,7 +43,7 @@ export interface CountedPage {
 }
 
 /** Selects up to `lengthMax` ids from `from` up to, but not including, `to`. */
-interface ClosedRange {
+interface PageRange {
   readonly from: Buffer;
   readonly to: Buffer;
   readonly lengthMax: number;
@@ -53,8 +52,8 @@ interface ClosedRange {
 
 /** The methods of `StoredElements` that read the score index. */
 interface ScorePages {
-  prepareScorePage(range: ClosedRange): Promise<void> | undefined;
-  readScorePage(range: ClosedRange): readonly { readonly id: Buffer }[];
+  prepareScorePage(range: PageRange): Promise<void> | undefined;
+  readScorePage(range: PageRange): readonly { readonly id: Buffer }[];
 }
 
 /** A search reads this many entries at a time, and leaves a landmark after each page. */
@@ -84,6 +83,7 @@ export async function advanceSearch(
     const isReversed = range.reverse === true;
     const rank = isReversed ? search.high.rank - count : search.low.rank + count;
     search = { ...search, [isReversed ? 'high' : 'low']: { id: edge, rank } };
+    // The cached landmark lies between the last two entries read, so its rank differs by one.
     const [previous, last] = ids.slice(-2);
     if (count > rankPageLength / 2 && previous !== undefined && last !== undefined)
       known?.add({ id: findSeparator(previous, last), rank: isReversed ? rank + 1 : rank - 1 });
@@ -92,12 +92,15 @@ export async function advanceSearch(
 }
 
 /** Counts the entries in the first page of a range, or with `reverse` in the last. */
-export async function countPage(index: ScorePages, range: ClosedRange): Promise<CountedPage> {
+export async function countPage(index: ScorePages, range: PageRange): Promise<CountedPage> {
   return summarizePage(await readIds(index, range), range);
 }
 
-/** The distance to an id is unknown, so a search for its rank counts from both sides in turn. */
-function planPages({ target, low, high }: RankSearch): readonly ClosedRange[] {
+/**
+ * Chooses the pages to read next. A search for a rank counts from the nearer landmark. A search for
+ * an id cannot tell which landmark is nearer, so it counts from both.
+ */
+function planPages({ target, low, high }: RankSearch): readonly PageRange[] {
   if (target.kind === 'id')
     return [
       { from: low.id, to: target.id, lengthMax: rankPageLength },
@@ -120,12 +123,12 @@ function compareWithTarget({ id, rank }: Landmark, target: RankTarget): number {
   return target.kind === 'id' ? id.compare(target.id) : rank - target.rank;
 }
 
-async function readIds(index: ScorePages, range: ClosedRange): Promise<readonly Buffer[]> {
+async function readIds(index: ScorePages, range: PageRange): Promise<readonly Buffer[]> {
   await index.prepareScorePage(range);
   return index.readScorePage(range).map(({ id }) => id);
 }
 
-function summarizePage(ids: readonly Buffer[], range: ClosedRange): CountedPage {
+function summarizePage(ids: readonly Buffer[], range: PageRange): CountedPage {
   const { from, to, lengthMax, reverse = false } = range;
   const [count, last] = [ids.length, ids.at(-1)];
   // The engine may also cut a page short because of its size in bytes.
@@ -135,7 +138,10 @@ function summarizePage(ids: readonly Buffer[], range: ClosedRange): CountedPage 
   return { count, edge: reverse ? last : successorId(last), isLast: false };
 }
 
-/** Returns the shortest id with a whole score that is above one of two ids, and not above the other. */
+/**
+ * Returns a short id for a landmark between two adjacent entries: the shortest prefix of the higher
+ * id that sorts above the lower id and includes the whole score.
+ */
 function findSeparator(one: Buffer, other: Buffer): Buffer {
   let common = 0;
   while (common < one.length && one[common] === other[common]) common++;

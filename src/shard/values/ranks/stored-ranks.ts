@@ -50,7 +50,7 @@ export class StoredRanks {
     const to = isOpenAbove ? this.high.id : range.to;
     if (from.compare(to) >= 0) return { count: 0, edge: undefined };
     const methods = [this.skipByRanks({ from, to }, countMax, reverse)];
-    // A search counts from the ends of the index anyway, so reading from there would only repeat it.
+    // If the range starts at an end of the index, both methods would read the same entries.
     const startsAtEnd = reverse ? isOpenAbove : isOpenBelow;
     if (!startsAtEnd) methods.unshift(this.skipByReading({ from, to }, countMax, reverse));
     for (;;)
