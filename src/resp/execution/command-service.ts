@@ -147,8 +147,17 @@ function executeJob(
   jobs.execute(Object.assign(routed, jobRequest), (error, replies) => {
     unregisterWait?.();
     const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
-    if (replies === undefined) done(error && dispatch.addOwnerHint(error, destination), undefined);
-    else if (estimateReplyBytes(array(replies)) <= smallReplyBytesMax) {
+    if (replies === undefined) {
+      done(error && dispatch.addOwnerHint(error, destination), undefined);
+      return;
+    }
+    const replyBytes = estimateReplyBytes(array(replies));
+    call.reservation?.grow(replyBytes);
+    // Many calls start before the size of any reply is known, so the memory is checked again (D261).
+    // Only the reply to a read may be dropped, because the client can ask for it again.
+    if (built.isRead && call.reservation?.isRefused === true)
+      done(call.reservation.createError(), undefined);
+    else if (replyBytes <= smallReplyBytesMax) {
       const encoded = replies.map((reply) => encodeReply(reply, slotJob.version));
       send(rpc.command.reply.encode({ header, replies: encoded }));
     } else

@@ -2,15 +2,32 @@ import { expect } from 'chai';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { UserPermissions } from '../../../src/auth/access.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
+import {
+  createCommandMethod,
+  type CommandMethodOptions,
+} from '../../../src/resp/execution/command-service.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
-import type { CallContext } from '../../../src/router/unary.js';
+import { CallMemory } from '../../../src/router/call-memory.js';
+import type { CallContext, UnaryMethod } from '../../../src/router/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
 const own = [Buffer.from('{a}own')];
 const grant = { user: 'ann', read: own, write: own };
 const access = UserPermissions.fromGrant(grant, () => undefined);
+const openCall = { deadlineMs: Infinity, ended: false, mayHaveApplied: false };
+
+function createMethod(server: ShardRedis, onDenied: CommandMethodOptions['onDenied']): UnaryMethod {
+  return createCommandMethod({
+    dispatch: server.dispatch,
+    jobs: server.jobs,
+    limits: defaultLimits,
+    broker: new PubSubBroker(() => undefined),
+    info: () => ({}),
+    onDenied,
+    clusterLevel: () => server.served.level,
+  });
+}
 
 describe('D111: the permissions of a script that arrives through the Command RPC', () => {
   let server: ShardRedis;
@@ -28,18 +45,10 @@ describe('D111: the permissions of a script that arrives through the Command RPC
     caller: Pick<CallContext, 'forwarded' | 'access'>,
     fields: CommandRequest = {},
   ): Promise<string> {
-    const method = createCommandMethod({
-      dispatch: server.dispatch,
-      jobs: server.jobs,
-      limits: defaultLimits,
-      broker: new PubSubBroker(() => undefined),
-      info: () => ({}),
-      onDenied: (user, reason) => denials.push(`${user}: ${reason}`),
-      clusterLevel: () => server.served.level,
-    });
+    const method = createMethod(server, (user, reason) => denials.push(`${user}: ${reason}`));
     const argv = ['eval', 'return redis.pcall(unpack(ARGV))', '1', '{a}own', ...line.split(' ')];
     const commands = [{ words: argv.map((word) => Buffer.from(word)) }];
-    const context = { deadlineMs: Infinity, ended: false, mayHaveApplied: false, ...caller };
+    const context = { ...openCall, ...caller };
     return new Promise((resolve) => {
       method(rpc.command.request.encode({ commands, ...fields }), context, (error, reply) => {
         const replies = reply && rpc.command.reply.decode(reply).replies;
@@ -87,5 +96,33 @@ describe('D111: the permissions of a script that arrives through the Command RPC
 
   it('cover everything for a client while access control is off', async () => {
     expect(await call('exists {a}other', { forwarded: false })).to.equal(':0');
+  });
+});
+
+describe('the replies of the Command RPC', () => {
+  let server: ShardRedis;
+
+  before(async () => {
+    server = await ShardRedis.open();
+  });
+
+  after(() => server.close());
+
+  it("D261: are refused once they fill the node's memory, unless the command writes", async () => {
+    const method = createMethod(server, () => undefined);
+    const memory = new CallMemory(100_000, server.served.clock, () => undefined);
+    // No reservation is released, as if the client never read its replies.
+    const call = (line: string): Promise<string> =>
+      new Promise((resolve) => {
+        const commands = [{ words: line.split(' ').map((word) => Buffer.from(word)) }];
+        const context = { ...openCall, forwarded: false, reservation: memory.reserve(0) };
+        method(rpc.command.request.encode({ commands }), context, (error) => {
+          resolve(error?.code ?? 'answered');
+        });
+      });
+    await call(`rpush list ${'v'.repeat(60_000)}`);
+    const reads = await Promise.all([1, 2, 3].map(() => call('lrange list 0 -1')));
+    expect(reads).to.have.members(['answered', 'answered', 'KV_OVERLOADED']);
+    expect(await call('lpop list')).to.equal('answered');
   });
 });
