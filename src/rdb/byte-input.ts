@@ -1,6 +1,6 @@
 /**
- * Reads bytes from a sequence of chunks, such as a file or a socket. Memory is taken only for bytes that
- * have arrived, so a damaged length field cannot cause a large allocation.
+ * Reads bytes from a sequence of chunks, such as a file or a socket. Memory is allocated only for
+ * bytes that have arrived, so a damaged length field cannot cause a large allocation.
  */
 import { KiB, noBytes } from '../bytes.js';
 import type { Crc64 } from './crc64.js';
@@ -47,7 +47,7 @@ export class ByteInput {
   }
 
   async readByte(): Promise<number> {
-    if (this.offset === this.chunk.length) await this.requireMore(1);
+    if (this.offset === this.chunk.length) await this.requireUnreadByte(1);
     return this.chunk[this.offset++] ?? 0;
   }
 
@@ -62,7 +62,7 @@ export class ByteInput {
 
   /** Reads at least one byte, and at most `lengthMax`. */
   async readAvailable(lengthMax = Infinity): Promise<Buffer> {
-    await this.requireMore(lengthMax);
+    await this.requireUnreadByte(lengthMax);
     return this.take(Math.min(lengthMax, this.chunk.length - this.offset));
   }
 
@@ -74,7 +74,7 @@ export class ByteInput {
   /** Reads a line of the Redis protocol, and returns it without its line ending. */
   async readLine(): Promise<string> {
     for (let line = ''; line.length <= lineBytesMax;) {
-      if (this.offset === this.chunk.length) await this.requireMore(1);
+      if (this.offset === this.chunk.length) await this.requireUnreadByte(1);
       const { chunk, offset } = this;
       this.offset = chunk.indexOf(0x0a, offset) + 1 || chunk.length;
       line += chunk.toString('latin1', offset, this.offset);
@@ -88,7 +88,7 @@ export class ByteInput {
     return this.chunk.subarray(this.offset - length, this.offset);
   }
 
-  private async requireMore(expectedBytes: number): Promise<void> {
+  private async requireUnreadByte(expectedBytes: number): Promise<void> {
     if (!(await this.isAtEnd())) return;
     const rest = expectedBytes > 1 ? `, although ${expectedBytes} more bytes must follow` : '';
     throw new RdbError(`the data is truncated: it ends in the middle${rest}`);

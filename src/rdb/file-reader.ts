@@ -20,7 +20,10 @@ export interface RdbKey {
   readonly key: Buffer;
   /** The expiry in Unix milliseconds, or 0 if the key never expires. */
   readonly expiresAtMs: number;
-  /** The elements can be read once, until the next key is requested. Unread elements are skipped. */
+  /**
+   * The key's value, or the reason why Quorate cannot store it. The elements can be iterated once, and
+   * only until the next key is requested. Unread elements are skipped.
+   */
   readonly value:
     { readonly type: ValueType; readonly elements: AsyncIterable<Element> } | KeyRejected;
 }
@@ -30,10 +33,13 @@ export interface FileHooks extends ReadHooks {
   readonly onProperty?: (name: string, value: string) => void;
 }
 
-/** Encodings are numbered upwards from 0, and opcodes downwards from 255. */
+/** A record's first byte is an opcode if it is at least this number, and otherwise a value's encoding. */
 const opcodeMin = 128;
 
-/** Rejects with RdbError, whose message names the cause and its place in the file. */
+/**
+ * Yields the keys of a file. If the file is damaged, it throws an RdbError that names the cause and
+ * its position.
+ */
 export async function* readRdbFile(
   chunks: AsyncIterator<Buffer> | Iterator<Buffer>,
   hooks: FileHooks = {},
@@ -53,7 +59,7 @@ export async function* readRdbFile(
       else if (code >= opcodeMin) await readOtherRecord(reader, code, hooks);
       else {
         key = await reader.readString();
-        yield* offerKey({ database, key, expiresAtMs }, await openValue(reader, code));
+        yield* yieldKeyAndSkipRest({ database, key, expiresAtMs }, await openValue(reader, code));
         [key, expiresAtMs] = [undefined, 0];
       }
     }
@@ -72,7 +78,7 @@ export async function* readRdbFile(
 }
 
 /** Yields a key, and then skips the elements that the caller has not read. */
-async function* offerKey(
+async function* yieldKeyAndSkipRest(
   head: Omit<RdbKey, 'value'>,
   value: Awaited<ReturnType<typeof openValue>>,
 ): AsyncGenerator<RdbKey> {
@@ -84,7 +90,7 @@ async function* offerKey(
   try {
     while ((await iterator.next()).done !== true);
   } catch (error) {
-    // A value that the caller does not want need not be supported.
+    // The caller has skipped this value, so it does not matter that Quorate cannot store it.
     if (!(error instanceof KeyRejected)) throw error;
   }
 }

@@ -30,7 +30,7 @@ export interface KeyToWrite {
   readonly key: Buffer;
   /** The expiry in Unix milliseconds, or 0 if the key never expires. */
   readonly expiresAtMs: number;
-  /** The expiries of a hash's fields are written only for `expiringHash`. */
+  /** A hash must have the type `expiringHash` if the expiry times of its fields are to be written. */
   readonly type: ValueType | 'expiringHash';
   readonly elements: Iterable<Element> | AsyncIterable<Element>;
 }
@@ -61,7 +61,10 @@ export class RdbFileWriter {
   private flushedBytes = headerBytes;
   private position = headerBytes;
 
-  /** The file must be open for reading and writing. `isForValkey` matters where the two formats differ. */
+  /**
+   * The file must be open for reading and writing. `isForValkey` selects Valkey's format for data that
+   * Redis and Valkey encode differently, such as expiring hash fields.
+   */
   constructor(descriptor: number, isForValkey = false) {
     this.descriptor = descriptor;
     this.isForValkey = isForValkey;
@@ -81,7 +84,7 @@ export class RdbFileWriter {
       isWritten = await (form === 'stream'
         ? this.writeStream(elements)
         : this.writeElements(form, elements));
-      if (isWritten && type === 'expiringHash') this.requireVersion(versions.fieldExpiry);
+      if (isWritten && type === 'expiringHash') this.raiseVersion(versions.fieldExpiry);
       return isWritten;
     } finally {
       if (!isWritten) {
@@ -113,7 +116,8 @@ export class RdbFileWriter {
     form: Exclude<KeyToWrite['type'], 'stream'> | 'valkeyExpiringHash',
     elements: KeyToWrite['elements'],
   ): Promise<boolean> {
-    // A field stores 1 plus its expiry's distance from this time, which is then the expiry itself.
+    // The hash starts with a base time, and each field stores `expiry - base + 1`. With a base of 1, a
+    // field simply stores its expiry.
     if (form === 'expiringHash') this.emit(encodeTime(1));
     const setCount = form === 'string' ? undefined : this.reserveCount();
     let count = 0;
@@ -130,18 +134,18 @@ export class RdbFileWriter {
   }
 
   private async writeStream(rows: KeyToWrite['elements']): Promise<boolean> {
-    this.requireVersion(versions.streams);
+    this.raiseVersion(versions.streams);
     const setCount = this.reserveCount();
     const stream = new StreamWriter((...parts) => this.emit(...parts));
     for await (const row of rows) {
-      if (row.some(hasAmbiguousBackLength)) this.requireVersion(versions.shortBackLength);
+      if (row.some(hasAmbiguousBackLength)) this.raiseVersion(versions.shortBackLength);
       stream.addRow(row);
     }
     setCount(stream.listpackCount);
     return stream.isComplete;
   }
 
-  private requireVersion(version: FileVersion): void {
+  private raiseVersion(version: FileVersion): void {
     const needed = this.isForValkey && version !== versions.streams ? versions.valkey : version;
     if (needed.number > this.version.number) this.version = needed;
   }

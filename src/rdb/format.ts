@@ -69,7 +69,10 @@ export const EntryFlag = { deleted: 1, sameFields: 2 } as const;
 export const headerBytes = 9;
 export const checksumBytes = 8;
 export const firstValkeyVersion = 80;
-/** The first version that has a checksum, and the versions of Redis 8.12 and Valkey 9.2. */
+/**
+ * The RDB versions that Quorate reads: from the first with a checksum to those of Redis 8.12 and
+ * Valkey 9.2.
+ */
 export const knownVersions = { oldest: 5, newestOfRedis: 17, newestOfValkey: 81 } as const;
 
 export function isKnownVersion(version: number): boolean {

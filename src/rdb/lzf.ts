@@ -5,17 +5,20 @@
 import { KiB } from '../bytes.js';
 import { RdbError } from './format.js';
 
-/** A run of 3 bytes produces at most 264. */
-const expansionMax = 88;
+/** The highest possible compression ratio: 3 bytes of input produce at most 264 bytes of output. */
+const compressionRatioMax = 88;
 const bytesPerStep = 64 * KiB;
 
-/** `chargeBytes` is awaited after each step of the output, so that a node can yield to other work. */
+/**
+ * Decompresses `input` to exactly `length` bytes. `chargeBytes` is awaited after every `bytesPerStep`
+ * bytes of output, so that a node can yield to other work.
+ */
 export async function decompressLzf(
   input: Buffer,
   length: number,
   chargeBytes: (bytes: number) => Promise<void> | undefined,
 ): Promise<Buffer> {
-  if (length > input.length * expansionMax) throw createDamageError();
+  if (length > input.length * compressionRatioMax) throw createDamageError();
   const output = Buffer.allocUnsafe(length);
   let [read, written] = [0, 0];
   while (read < input.length) {

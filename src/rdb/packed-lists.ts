@@ -44,7 +44,7 @@ class Cursor {
     return this.bytes.readUIntLE(this.advance(width), width);
   }
 
-  /** Reads a signed integer. A width of 0 stands for an invalid tag. */
+  /** Reads a signed integer of `width` bytes. An unknown tag has no width, which is reported as damage. */
   readSigned(width = 0): number | bigint {
     this.require(width > 0);
     const at = this.advance(width);
@@ -81,13 +81,16 @@ export function readListpack(bytes: Buffer): PackedItems {
     const start = cursor.offset - 1;
     const item = readContent(tag);
     const itemBytes = cursor.offset - start;
-    // Older servers put a zero before a back length whose digits are all 127.
+    // Skip the item's back length. Older servers pad it with a leading zero if all its digits are 127.
     cursor.advance(countBase128Digits(itemBytes) + (bytes[cursor.offset] === 0 ? 1 : 0));
     return item;
   });
 }
 
-/** Each item of a listpack ends with its size in base 128, the *back length*, for reading backwards. */
+/**
+ * Returns the number of bytes in an item's *back length*. That is the item's size in base 128, which
+ * follows the item so that Redis can traverse a listpack backwards.
+ */
 function countBase128Digits(size: number): number {
   return Math.ceil((32 - Math.clz32(size)) / 7);
 }
@@ -103,7 +106,8 @@ const ziplistIntegerWidths: Readonly<Record<number, number>> = {
 export function readZiplist(bytes: Buffer): PackedItems {
   const cursor = new Cursor(bytes, 'a ziplist');
   cursor.require(cursor.readUnsigned(4) === bytes.length);
-  // The offset of the last item, and the size of each item's predecessor, serve reading backwards.
+  // The offset of the last item and the size of each item's predecessor are skipped, because they are
+  // needed only to traverse the ziplist backwards.
   cursor.advance(4);
   return cursor.readItems((predecessorSize) => {
     if (predecessorSize === 0xfe) cursor.advance(4);
@@ -138,7 +142,10 @@ export function takeInteger(items: PackedItems): bigint {
 
 export const takeBytes = (items: PackedItems): Buffer => toBytes(takeItem(items));
 
-/** Returns true for the few strings whose back length, as `encodeListpack` writes it, older servers misread. */
+/**
+ * Returns true if older servers would misread the back length that `encodeListpack` writes for this
+ * string. They expect an extra byte if all its digits are 127.
+ */
 export function hasAmbiguousBackLength({ length }: Buffer): boolean {
   return [2 ** 14 - 1, 2 ** 21 - 1].includes(longStringHeaderBytes + length);
 }

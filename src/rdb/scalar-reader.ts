@@ -15,9 +15,12 @@ const plausibleBytesMax = 1024 * MiB;
 const compressedTag = 0xc3;
 
 export interface ReadHooks {
-  /** Awaited after work that yields no element, so that a node can serve other clients or give up. */
+  /**
+   * Reports work that has produced no element, such as decompression. The reader awaits the result, so
+   * a node can serve other clients meanwhile, or cancel the read by rejecting.
+   */
   readonly chargeBytes?: (bytes: number) => Promise<void> | undefined;
-  /** Called for data other than keys that Quorate has no place for, such as 'a function library'. */
+  /** Called with a description of skipped data that is not a key, such as 'Redis functions'. */
   readonly onOmission?: (what: string) => void;
 }
 
@@ -25,7 +28,10 @@ export class ScalarReader {
   readonly input: ByteInput;
   readonly version: number;
   readonly hooks: Required<ReadHooks>;
-  /** Why Quorate cannot store the current value. It is reported once all of the value has been read. */
+  /**
+   * The reason why Quorate cannot store the current value, if any. It is thrown only after the whole
+   * value has been read, so that reading can continue with the next key.
+   */
   unsupported: KeyRejected | undefined;
 
   constructor(input: ByteInput, version: number, hooks: ReadHooks) {

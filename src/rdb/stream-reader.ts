@@ -13,7 +13,10 @@ import { EntryFlag, KeyRejected, RdbError, toBytes, type Element } from './forma
 import { readListpack, takeBytes, takeInteger, type PackedItems } from './packed-lists.js';
 import type { ScalarReader } from './scalar-reader.js';
 
-/** A binary id has two big-endian integers, so binary ids sort like the ids themselves. */
+/**
+ * The size of a binary entry id. It consists of two big-endian integers, so ids can be compared
+ * bytewise.
+ */
 const idBytes = 16;
 /** An entry is decoded without yielding, so its size needs a limit. XADD accepts far fewer fields. */
 const entryFieldsMax = 50_000;
@@ -40,7 +43,7 @@ export async function* readStream(reader: ScalarReader, revision: number): Async
   }
   const [length, lastId] = [await reader.readCount(), await readId(reader)];
   requireIntact(length === entryCount || reader.unsupported !== undefined, 'the entries');
-  // The first id follows from the entries.
+  // The id of the stream's first entry is skipped, because the entries already contain it.
   if (revision >= 2) await readId(reader);
   const deletedIdMax = revision >= 2 ? await readId(reader) : '0-0';
   const entriesAdded = revision >= 2 ? await reader.readInteger() : length;
@@ -110,7 +113,7 @@ async function* readGroup(reader: ScalarReader, revision: number): AsyncGenerato
   });
   const readOwnedIds = (consumer: Buffer): Promise<void> =>
     reader.readEach(async () => {
-      pending.assign(await input.readBytes(idBytes), consumer);
+      pending.assignOwner(await input.readBytes(idBytes), consumer);
     });
   for (let left = await reader.readCount(); left > 0; left--) {
     const [consumer, seenMs] = [Buffer.from(await reader.readString()), await reader.readTime()];
@@ -118,7 +121,8 @@ async function* readGroup(reader: ScalarReader, revision: number): AsyncGenerato
     yield buildRow('CONSUMER', group, consumer, seenMs, ...activeMs);
     await readOwnedIds(consumer);
   }
-  // Redis lists a released entry under a consumer whose name is empty, from which others claim it.
+  // An entry that XNACK has released has no owner. Like Redis, we list it under an empty consumer
+  // name.
   if (revision >= 5) await readOwnedIds(noBytes);
   yield* pending.listRows(group);
 }
@@ -138,8 +142,9 @@ async function skipProducers(reader: ScalarReader): Promise<void> {
 const [timeOffset, countOffset, recordBytes] = [16, 24, 32];
 
 /**
- * Holds a group's pending entries, which are stored before the consumers that own them. A group can
- * have millions, so they are records in one buffer, in the order of their ids.
+ * Holds a group's pending entries until their owners are known, because the file lists the consumers
+ * after the entries. A group can have millions of pending entries, so they are kept as fixed-size
+ * records in one buffer, sorted by id.
  */
 class PendingTable {
   private records = noBytes;
@@ -155,7 +160,7 @@ class PendingTable {
     this.records.writeBigUInt64BE(BigInt(deliveryCount), at + countOffset);
   }
 
-  assign(id: Buffer, consumer: Buffer): void {
+  assignOwner(id: Buffer, consumer: Buffer): void {
     let [low, high] = [0, this.owners.length];
     while (low < high) {
       const middle = (low + high) >>> 1;

@@ -22,7 +22,10 @@ interface Group {
 /** These are Redis' default limits for one listpack of a stream. */
 const [listpackEntriesMax, listpackBytesMax] = [100, 4 * KiB];
 
-/** Emits the entries as they arrive. Groups are kept in memory, because the file has them after the head. */
+/**
+ * Writes a stream's entries as they arrive. Consumer groups are buffered, because the file stores them
+ * after the stream's metadata, which arrives last, in the HEAD row.
+ */
 export class StreamWriter {
   listpackCount = 0;
   /** True once the row HEAD, which is a stream's last, has arrived. */
@@ -42,7 +45,7 @@ export class StreamWriter {
     const [kind, first, second, third] = row;
     if (String(kind) === 'ENTRY') this.addEntry({ id: parseId(first), fields: row.slice(2) });
     else if (String(kind) === 'HEAD') this.finish(parseId(first), second, parseId(third));
-    else if (String(kind) === 'CONSUMER') this.listOwnedEntries(second, third);
+    else if (String(kind) === 'CONSUMER') this.getOrCreatePendingList(second, third);
     else if (String(kind) === 'PENDING') this.addPending(row.slice(2));
     else {
       const head = [
@@ -87,7 +90,7 @@ export class StreamWriter {
   }
 
   /** Returns the pending entries of a consumer of the current group, and adds the consumer if it is new. */
-  private listOwnedEntries(name = noBytes, seenMs = noBytes): Buffer[] {
+  private getOrCreatePendingList(name = noBytes, seenMs = noBytes): Buffer[] {
     const consumers = this.groups.at(-1)?.consumers;
     const consumer = consumers?.get(name.toString('latin1')) ?? {
       head: [encodeString(name), encodeTime(Number(seenMs))],
@@ -101,7 +104,7 @@ export class StreamWriter {
     const parts = [encodeBinaryId(parseId(id)), encodeTime(Number(timeMs)), encodeCounter(count)];
     const encoded = Buffer.concat(parts);
     this.groups.at(-1)?.pending.push(encoded);
-    this.listOwnedEntries(consumer, timeMs).push(encoded);
+    this.getOrCreatePendingList(consumer, timeMs).push(encoded);
   }
 
   private finish(lastId: Id, entriesAdded: Buffer | undefined, deletedIdMax: Id): void {

@@ -30,14 +30,17 @@ export interface RdbValue {
 type Decoder = (reader: ScalarReader) => AsyncIterable<Element>;
 
 /** Builds the decoder of a value that consists of a count and that many elements. */
-function counted(readElement: (reader: ScalarReader) => Promise<Element>): Decoder {
+function buildCountedDecoder(readElement: (reader: ScalarReader) => Promise<Element>): Decoder {
   return async function* (reader) {
     for (let left = await reader.readCount(); left > 0; left--) yield await readElement(reader);
   };
 }
 
-/** Builds the decoder of one container. `takeRest` takes the items that follow an element's first. */
-function packed(
+/**
+ * Builds the decoder of a value that is packed into one listpack, ziplist or intset. If an element has
+ * several items, such as a field and its value, `takeRest` reads those after the first.
+ */
+function buildPackedDecoder(
   readContainer: (bytes: Buffer) => PackedItems,
   takeRest: (items: PackedItems) => Element = () => [],
 ): Decoder {
@@ -49,14 +52,17 @@ function packed(
   };
 }
 
-const readOne = async (reader: ScalarReader): Promise<Element> => [await reader.readString()];
-const readPair = async (reader: ScalarReader): Promise<Element> => [
+const readStringElement = async (reader: ScalarReader): Promise<Element> => [
+  await reader.readString(),
+];
+const readFieldAndValue = async (reader: ScalarReader): Promise<Element> => [
   await reader.readString(),
   await reader.readString(),
 ];
 const takeValue = (items: PackedItems): Element => [takeBytes(items)];
 const takeScore = (items: PackedItems): Element => [checkScore(parseScore(takeBytes(items)))];
-const listExpiry = (timeMs: number): Element => (timeMs > 0 ? [toBytes(BigInt(timeMs))] : []);
+const encodeOptionalExpiry = (timeMs: number): Element =>
+  timeMs > 0 ? [toBytes(BigInt(timeMs))] : [];
 
 function checkScore(score: number): Buffer {
   if (Number.isNaN(score)) throw new RdbError('a score is not a number');
@@ -64,63 +70,75 @@ function checkScore(score: number): Buffer {
 }
 
 async function* readPlainString(reader: ScalarReader): AsyncGenerator<Element> {
-  yield await readOne(reader);
+  yield await readStringElement(reader);
 }
 
 async function readScoredMember(reader: ScalarReader): Promise<Element> {
   return [await reader.readString(), checkScore((await reader.input.readBytes(8)).readDoubleLE())];
 }
 
-/** A list is a sequence of nodes. From Redis 7 on, each starts with a tag, which is its index here. */
-const listNodeDecoders = [undefined, readPlainString, packed(readListpack)];
+/**
+ * A list is stored as a sequence of nodes. From Redis 7 on, each node starts with a tag, which indexes
+ * this array: 1 marks a single element, and 2 a listpack.
+ */
+const listNodeDecoders = [undefined, readPlainString, buildPackedDecoder(readListpack)];
 
-async function* readList(reader: ScalarReader, untaggedNode?: Decoder): AsyncGenerator<Element> {
+async function* readList(
+  reader: ScalarReader,
+  decodeUntaggedNode?: Decoder,
+): AsyncGenerator<Element> {
   for (let left = await reader.readCount(); left > 0; left--) {
-    const decodeNode = untaggedNode ?? listNodeDecoders[await reader.readCount()];
+    const decodeNode = decodeUntaggedNode ?? listNodeDecoders[await reader.readCount()];
     if (decodeNode === undefined) throw new RdbError('a node of a list is damaged');
     yield* decodeNode(reader);
     await reader.hooks.chargeBytes(0);
   }
 }
 
-/** Each field starts with 0 if it never expires, or else with 1 plus its distance from the earliest expiry. */
+/**
+ * Reads a hash with expiring fields. The hash starts with its earliest expiry time. Each field starts
+ * with `expiry - earliest + 1`, or with 0 if it never expires.
+ */
 async function* readExpiringHash(reader: ScalarReader): AsyncGenerator<Element> {
   const earliestMs = await reader.readTime();
-  yield* counted(async () => {
+  yield* buildCountedDecoder(async () => {
     const distance = await reader.readCount();
-    return [...(await readPair(reader)), ...listExpiry(distance && earliestMs + distance - 1)];
+    return [
+      ...(await readFieldAndValue(reader)),
+      ...encodeOptionalExpiry(distance && earliestMs + distance - 1),
+    ];
   })(reader);
 }
 
 async function* readExpiringHashListpack(reader: ScalarReader): AsyncGenerator<Element> {
   await reader.readTime();
-  yield* packed(readListpack, (items) => [
+  yield* buildPackedDecoder(readListpack, (items) => [
     takeBytes(items),
-    ...listExpiry(Number(takeInteger(items))),
+    ...encodeOptionalExpiry(Number(takeInteger(items))),
   ])(reader);
 }
 
 async function readValkeyField(reader: ScalarReader): Promise<Element> {
-  return [...(await readPair(reader)), ...listExpiry(await reader.readTime())];
+  return [...(await readFieldAndValue(reader)), ...encodeOptionalExpiry(await reader.readTime())];
 }
 
 const decoders: Readonly<Record<number, readonly [ValueType, Decoder]>> = {
   [Encoding.string]: ['string', readPlainString],
-  [Encoding.list]: ['list', counted(readOne)],
-  [Encoding.listZiplists]: ['list', (reader) => readList(reader, packed(readZiplist))],
+  [Encoding.list]: ['list', buildCountedDecoder(readStringElement)],
+  [Encoding.listZiplists]: ['list', (reader) => readList(reader, buildPackedDecoder(readZiplist))],
   [Encoding.listListpacks]: ['list', readList],
-  [Encoding.set]: ['set', counted(readOne)],
-  [Encoding.intset]: ['set', packed(readIntset)],
-  [Encoding.setListpack]: ['set', packed(readListpack)],
-  [Encoding.zset]: ['zset', counted(readScoredMember)],
-  [Encoding.zsetZiplist]: ['zset', packed(readZiplist, takeScore)],
-  [Encoding.zsetListpack]: ['zset', packed(readListpack, takeScore)],
-  [Encoding.hash]: ['hash', counted(readPair)],
-  [Encoding.hashZiplist]: ['hash', packed(readZiplist, takeValue)],
-  [Encoding.hashListpack]: ['hash', packed(readListpack, takeValue)],
+  [Encoding.set]: ['set', buildCountedDecoder(readStringElement)],
+  [Encoding.intset]: ['set', buildPackedDecoder(readIntset)],
+  [Encoding.setListpack]: ['set', buildPackedDecoder(readListpack)],
+  [Encoding.zset]: ['zset', buildCountedDecoder(readScoredMember)],
+  [Encoding.zsetZiplist]: ['zset', buildPackedDecoder(readZiplist, takeScore)],
+  [Encoding.zsetListpack]: ['zset', buildPackedDecoder(readListpack, takeScore)],
+  [Encoding.hash]: ['hash', buildCountedDecoder(readFieldAndValue)],
+  [Encoding.hashZiplist]: ['hash', buildPackedDecoder(readZiplist, takeValue)],
+  [Encoding.hashListpack]: ['hash', buildPackedDecoder(readListpack, takeValue)],
   [Encoding.expiringHash]: ['hash', readExpiringHash],
   [Encoding.expiringHashListpack]: ['hash', readExpiringHashListpack],
-  [Encoding.valkeyExpiringHash]: ['hash', counted(readValkeyField)],
+  [Encoding.valkeyExpiringHash]: ['hash', buildCountedDecoder(readValkeyField)],
   [Encoding.stream1]: ['stream', (reader) => readStream(reader, 1)],
   [Encoding.stream2]: ['stream', (reader) => readStream(reader, 2)],
   [Encoding.stream3]: ['stream', (reader) => readStream(reader, 3)],

@@ -51,10 +51,13 @@ export const appendBytesMax = 2 ** 20;
  */
 export const appendArgsMax = 4000;
 
-/** Each row of a stream is a command that repeats the key, which may have 4 KiB. */
+/**
+ * The maximum number of stream rows in one transaction. It is low because each row becomes a command
+ * that repeats the key, which may have 4 KiB.
+ */
 const appendRowsMax = 250;
 
-/** As many elements as one transaction writes. */
+/** A group of elements that is small enough to be written in one transaction. */
 export type Batch = readonly Element[];
 
 export async function* groupIntoBatches(
@@ -79,7 +82,7 @@ export function sumByteLengths(strings: readonly Pick<Buffer, 'byteLength'>[]): 
   return strings.reduce((sum, { byteLength }) => sum + byteLength, 0);
 }
 
-/** For each slot, the lowest number that maps to it as a hash tag, as far as it has been found. */
+/** Caches, by slot, the lowest number `n` for which the hash tag `{n}` maps to that slot. */
 const knownTags = new Map<number, number>();
 
 /**

@@ -16,15 +16,18 @@ import { readStreamPages, type ExecuteCommand } from './stream-pages.js';
 export interface ElementServer {
   readonly execute: ExecuteCommand;
   readonly hasFieldExpiry: boolean;
-  /** The prefix of the names HSCAN, SSCAN and ZSCAN, and the cursor with which a scan starts and ends. */
+  /**
+   * The server's scan syntax. `prefix` precedes the command names HSCAN, SSCAN and ZSCAN (LedisDB has
+   * XHSCAN), and `end` is the cursor with which a scan starts and ends.
+   */
   readonly scan: { readonly prefix: string; readonly end: string };
 }
 
 const scanCommands = { hash: 'HSCAN', set: 'SSCAN', zset: 'ZSCAN' } as const;
 
 /**
- * Reads a value. Returns the number of pages that a list, hash, set or sorted set took, because elements
- * may be repeated or missed if it changes between them.
+ * Yields the elements of a value. For a list, hash, set or sorted set, it returns the number of pages
+ * read. With more than one page, a concurrent write may have caused repeated or missed elements.
  */
 export async function* readElements(
   server: ElementServer,

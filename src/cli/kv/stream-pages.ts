@@ -17,14 +17,20 @@ export type PlainReply = Buffer | number | bigint | null | readonly PlainReply[]
 /** Executes a command. Rejects if its reply is an error. */
 export type ExecuteCommand = (argv: Argv) => Promise<PlainReply>;
 
-/** Servers report idle times, so the times in rows are off by the delay of a reply. */
+/**
+ * The tolerance for comparing delivery times. They are computed from the idle times that a server
+ * reports, so they are off by the latency of its reply.
+ */
 const timeToleranceMs = 5000;
-/** The approximate framing of one string in a reply. */
+/** The approximate number of bytes that RESP adds to each string of a reply. */
 const framingBytes = 16;
 const consumersPerPage = 1000;
 const idPartMax = 2n ** 64n - 1n;
 
-/** The last page has only the row HEAD. It is missing if the stream does not exist, or no longer does. */
+/**
+ * Yields a stream's rows page by page. The last page contains only the HEAD row, with the stream's
+ * metadata. That page is omitted if the stream does not exist, or is deleted during the read.
+ */
 export async function* readStreamPages(
   execute: ExecuteCommand,
   key: Buffer,
@@ -71,7 +77,7 @@ export async function readGroupRows(
   return rows;
 }
 
-const toTime = (idleMs: PlainReply | undefined, nowMs = Date.now()): number =>
+const convertIdleToUnixMs = (idleMs: PlainReply | undefined, nowMs = Date.now()): number =>
   Math.max(0, nowMs - Number(idleMs));
 
 async function* readGroup(
@@ -90,8 +96,8 @@ async function* readGroup(
     const inactiveMs = Number(consumer.get('inactive') ?? consumer.get('idle'));
     return encodeConsumerRow(name, {
       name: toBuffer(consumer.get('name')),
-      seenMs: toTime(consumer.get('idle'), nowMs),
-      activeMs: inactiveMs === -1 ? -1 : toTime(inactiveMs, nowMs),
+      seenMs: convertIdleToUnixMs(consumer.get('idle'), nowMs),
+      activeMs: inactiveMs === -1 ? -1 : convertIdleToUnixMs(inactiveMs, nowMs),
     });
   });
   for (let at = 0; at < rows.length; at += consumersPerPage)
@@ -113,7 +119,11 @@ async function* readPending(
     count,
   ];
   yield* readRange(execute, listPending, ([id, consumer, idleMs, count]) =>
-    encodeRow('PENDING', [name, ...[id, consumer, count].map(toBuffer), toTime(idleMs)]),
+    encodeRow('PENDING', [
+      name,
+      ...[id, consumer, count].map(toBuffer),
+      convertIdleToUnixMs(idleMs),
+    ]),
   );
 }
 

@@ -14,11 +14,17 @@ export interface DatabasePair {
 export interface DatabaseChoice {
   readonly source: ServerOptions;
   readonly target: ServerOptions;
-  /** The target of the source's selected database. If undefined, all databases keep their number. */
+  /**
+   * The Quorate database that receives the source's selected database. If undefined, all databases are
+   * imported and keep their numbers.
+   */
   readonly targetDatabase?: number | undefined;
 }
 
-/** Throws UsageError if the target cannot take the chosen database. */
+/**
+ * Returns each source database to import, with the Quorate database that receives it. Throws
+ * UsageError if Quorate cannot store keys in the database that the user chose.
+ */
 export async function pairDatabases(
   { source, target, targetDatabase }: DatabaseChoice,
   from: RedisConnection,
@@ -31,11 +37,11 @@ export async function pairDatabases(
       ? numbers.map((database) => ({ from: database, to: database }))
       : [{ from: source.database, to: targetDatabase ?? 0 }];
   if (pairs.every((pair) => pair.to === 0)) return pairs;
-  const obstacle = await findObstacle(to);
+  const obstacle = await explainMissingDatabaseSupport(to);
   if (obstacle === undefined) return pairs;
   const message = `${formatAddress(target)} takes only database 0, because ${obstacle}`;
   if (targetDatabase !== undefined) throw new UsageError(message);
-  // The report names the other databases as left behind.
+  // Only database 0 is imported. The final report lists the other databases as not copied.
   console.error(message);
   return [{ from: 0, to: 0 }];
 }
@@ -56,7 +62,9 @@ export async function describeUncomparedDatabases(
 }
 
 /** Explains why the target cannot store keys of numbered databases, if it cannot. */
-export async function findObstacle(to: RedisConnection): Promise<string | undefined> {
+export async function explainMissingDatabaseSupport(
+  to: RedisConnection,
+): Promise<string | undefined> {
   const [, level = 0] = /^quorate_cluster_level:(\d+)/m.exec(to.info) ?? [];
   if (!hasFeature(Number(level), 'databases'))
     return `its cluster level is below ${features.databases.level}: run quorate cluster upgrade`;

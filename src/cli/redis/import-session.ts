@@ -1,4 +1,7 @@
-/** What the three kinds of import share: their options, their connections, and a guard for `--delete`. */
+/**
+ * Provides the options, the connections and the `--delete` check that are shared by the imports from a
+ * file, from a server, and with `--follow`.
+ */
 import { formatAddress } from '../../config/address.js';
 import { UsageError } from '../output.js';
 import { onInterrupt } from '../terminal.js';
@@ -8,7 +11,7 @@ import type { ReportOptions } from './report.js';
 import type { SkippedData } from './skipped-keys.js';
 
 export interface ImportRequest<Source = object> extends ImportOptions, ReportOptions {
-  /** The source's database counts only if `targetDatabase` is set. Otherwise all databases are imported. */
+  /** `source.database` is used only if `targetDatabase` is set. Otherwise all databases are imported. */
   readonly source: Source & { readonly database: number };
   readonly target: ServerOptions;
 }

@@ -29,7 +29,7 @@ export interface ImportOptions {
   readonly deletes: boolean;
 }
 
-/** A longer string is copied while no other such string is, which bounds the memory. */
+/** Strings above this size are copied one at a time, to limit memory use. */
 const concurrentStringBytesMax = MiB;
 
 type KeyOutcome = 'gone' | 'equal' | 'copied' | 'different';

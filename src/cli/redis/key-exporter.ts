@@ -16,7 +16,7 @@ import { getFieldExpiry, readElements, type ElementServer } from '../kv/element-
 import { beginValue, listBatches, type RedisValue } from './value.js';
 
 /** This many keys are read concurrently, and then written in turn. */
-const groupLength = 32;
+const concurrentKeysMax = 32;
 /** A collection with fewer elements is read with one command, which is atomic. */
 const atomicLengthMax = 10_000;
 const attemptsMax = 5;
@@ -39,11 +39,12 @@ export class KeyExporter {
   }
 
   async writeKeys(kvs: readonly KeyValueMessage[]): Promise<void> {
-    // Strings need no further read, so sorting fills the groups with collections.
+    // The scan has already returned the values of strings. Collections are sorted to the front, so
+    // that each group reads as many of them concurrently as possible.
     const sorted = kvs.toSorted((one, other) => Number(!one.type) - Number(!other.type));
-    for (let from = 0; from < sorted.length; from += groupLength) {
+    for (let from = 0; from < sorted.length; from += concurrentKeysMax) {
       const reads = sorted
-        .slice(from, from + groupLength)
+        .slice(from, from + concurrentKeysMax)
         .map((kv) => [kv, this.beginRead(kv)] as const);
       await Promise.allSettled(reads.map(([, read]) => read));
       for (const [kv, read] of reads) await this.writeKey(asBuffer(kv.key), read);
@@ -78,15 +79,15 @@ export class KeyExporter {
           this.keyCount++;
         return;
       } catch (cause) {
-        if (attempt === attemptsMax || !isWorthRepeating(cause))
+        if (attempt === attemptsMax || !isRetryable(cause))
           throw new Error(`${formatTextOrBase64(stored)}: ${messageOf(cause)}`, { cause });
-        read = this.lookUp(stored).then((kv) => kv && this.beginRead(kv));
+        read = this.lookUpKey(stored).then((kv) => kv && this.beginRead(kv));
       }
     }
   }
 
-  /** Get refuses collections, so this reads the first key that starts with this one. */
-  private async lookUp(key: Uint8Array): Promise<KeyValueMessage | undefined> {
+  /** Reads a key's current record. It uses a range read, because the Get RPC rejects collections. */
+  private async lookUpKey(key: Uint8Array): Promise<KeyValueMessage | undefined> {
     for await (const { kvs = [] } of this.client.range({
       prefix: key,
       limit: 1,
@@ -108,21 +109,27 @@ export class KeyExporter {
     };
   }
 
-  /** A stream is not checked, because its pages are ranges of ids, which stay valid while it changes. */
+  /**
+   * Yields a collection's elements, and throws ReadAgain if it has changed between two pages. Streams
+   * need no such check, because they are paged by entry id, which concurrent writes do not shift.
+   */
   private async *readUnchanged(
     { key, revision }: KeyValueMessage,
     type: RedisValue['type'],
   ): AsyncGenerator<Element> {
     const pageCount = yield* readElements(this.server, asBuffer(key), type, atomicLengthMax);
-    if (pageCount > 1 && (await this.lookUp(key))?.revision !== revision)
+    if (pageCount > 1 && (await this.lookUpKey(key))?.revision !== revision)
       throw new ReadAgain(
         'this large collection keeps changing: stop its writers, and export again',
       );
   }
 }
 
-/** The client does not repeat a Redis command whose reply was lost, and a key may change its type. */
-function isWorthRepeating(error: unknown): boolean {
+/**
+ * Returns true if reading the key again may succeed: its value or type has changed during the read, or
+ * a reply was lost. The client library does not retry Redis commands after a lost reply.
+ */
+function isRetryable(error: unknown): boolean {
   if (error instanceof ReadAgain) return true;
   return (
     error instanceof KvError && (error.outcome === 'unknown' || error.code === 'KV_WRONG_TYPE')

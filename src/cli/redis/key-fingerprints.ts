@@ -1,4 +1,7 @@
-/** A set of keys that takes 8 bytes for each. It takes one absent key in 2^64 / size for a present one. */
+/**
+ * A compact set of keys, which stores an 8-byte hash of each. `has` returns a false positive with a
+ * probability of size / 2^64, and never a false negative.
+ */
 import { hash } from 'node:crypto';
 
 const computeFingerprint = (key: Buffer): bigint => hash('sha256', key, 'buffer').readBigUInt64LE();

@@ -4,7 +4,7 @@ import { Glob } from '../../resp/protocol/glob.js';
 import { databaseCount, getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { UsageError } from '../output.js';
 import type { RedisConnection } from './connection.js';
-import { findObstacle } from './databases.js';
+import { explainMissingDatabaseSupport } from './databases.js';
 
 /** An empty source more likely means a wrong server or database than a wish to delete every key. */
 export const emptySourceMessage =
@@ -32,16 +32,19 @@ export class KeySelection {
     this.glob = pattern === undefined ? undefined : new Glob(Buffer.from(pattern));
   }
 
-  /** Throws UsageError if the target cannot take the chosen database. */
+  /**
+   * Builds the selection from the import's options. Throws UsageError if Quorate cannot store keys in
+   * the database that the user chose.
+   */
   static async create(options: SelectionOptions, to: RedisConnection): Promise<KeySelection> {
     const { source, target, targetDatabase, pattern } = options;
-    const obstacle = targetDatabase === 0 ? undefined : await findObstacle(to);
+    const obstacle = targetDatabase === 0 ? undefined : await explainMissingDatabaseSupport(to);
     const message = `${formatAddress(target)} takes only database 0, because ${obstacle}`;
     if (targetDatabase !== undefined) {
       if (obstacle !== undefined) throw new UsageError(message);
       return new KeySelection(new Map([[source.database, targetDatabase]]), pattern);
     }
-    // The report names the other databases as left behind.
+    // If Quorate supports only database 0, the final report lists the other databases as not copied.
     if (obstacle !== undefined) console.error(message);
     const length = obstacle === undefined ? databaseCount : 1;
     return new KeySelection(new Map(Array.from({ length }, (_, n) => [n, n])), pattern);

@@ -51,7 +51,7 @@ export class PassStats {
 export interface ImportResult {
   /** The copy pass of an import that scans its source twice. */
   readonly firstPass?: PassStats | undefined;
-  /** The pass that shows whether both sides are equal. A snapshot has no other. */
+  /** The pass that shows whether both sides are equal. It is the only pass when a snapshot is imported. */
   readonly lastPass: PassStats;
   readonly isFromSnapshot?: boolean;
   /** With `--follow`, the number of times that a key was brought up to date. */

@@ -16,12 +16,15 @@ import type { SkippedData } from './skipped-keys.js';
 import { readSnapshotKeys, type SnapshotFile } from './snapshot-file.js';
 import type { RedisStore } from './store.js';
 
-/** Gets each key that was written, with its value, and each that could not be, with the reason. */
+/** Called after each attempt to write a key, with the written value or the reason for its rejection. */
 type CopyListener = (stored: Buffer, result: RedisValue | KeyRejected) => void;
 
 /** Small values are copied concurrently, in groups of up to this many keys, elements and bytes. */
 const [groupKeysMax, groupElementsMax, groupBytesMax] = [4096, 50_000, 8 * appendBytesMax];
-/** A damaged file could name any number of databases and modules. */
+/**
+ * Limits the skipped databases and modules in the report, because a damaged file could name any
+ * number.
+ */
 const reportedKindsMax = 1000;
 
 export class SnapshotImport {
@@ -55,7 +58,10 @@ export class SnapshotImport {
     if (this.omissions.size < reportedKindsMax) this.omissions.add(what);
   };
 
-  /** Reads a snapshot for the first time. Resolves to the database in which its replication stream starts. */
+  /**
+   * Runs the first pass over a snapshot, which verifies the file and writes nothing. Resolves to the
+   * database that is selected at the start of the replication stream that follows the snapshot.
+   */
   async check(file: SnapshotFile): Promise<number> {
     const { selection, skippedKeyCounts: counts } = this;
     let streamDatabase = 0;
@@ -85,7 +91,8 @@ export class SnapshotImport {
     if (!request.deletes) return;
     if (this.selectedKeyCount === 0) throw new Error(emptySourceMessage);
     if (usedDatabases.size === 1 && usedDatabases.has(0)) rejectUnsafeDelete(this.skipped, request);
-    // These keys may be left from an earlier import or belong to another application, so the user decides.
+    // Keys in a database that the snapshots do not use only cause a warning, because they may belong
+    // to another application.
     for (const database of this.selection.databases.values())
       if (!usedDatabases.has(database) && (await this.findTargetKey([database])) !== undefined)
         this.warnings.push(
@@ -111,7 +118,11 @@ export class SnapshotImport {
 
   /** Reads a snapshot for the second time, and copies or compares its keys. */
   async copy(file: SnapshotFile, listener: CopyListener = () => undefined): Promise<void> {
-    let [group, elementCount, bytes]: [(readonly [Buffer, Found])[], number, number] = [[], 0, 0];
+    let [group, elementCount, bytes]: [(readonly [Buffer, SnapshotValue])[], number, number] = [
+      [],
+      0,
+      0,
+    ];
     const copyGroup = async (): Promise<void> => {
       await runWorkers(this.request.concurrency, group, async (keys) => {
         for (const [stored, found] of keys) await this.copyKey(stored, found, listener);
@@ -124,7 +135,7 @@ export class SnapshotImport {
     )) {
       const stored = this.selection.findStoredKey(entry.database, entry.key);
       if (stored === undefined) continue;
-      const found = await beginEntry(entry);
+      const found = await beginSnapshotValue(entry);
       const value = found instanceof KeyRejected ? undefined : found;
       group.push([Buffer.from(stored), found]);
       elementCount += value?.firstBatch.length ?? 0;
@@ -137,7 +148,11 @@ export class SnapshotImport {
     await copyGroup();
   }
 
-  private async copyKey(stored: Buffer, value: Found, listener: CopyListener): Promise<void> {
+  private async copyKey(
+    stored: Buffer,
+    value: SnapshotValue,
+    listener: CopyListener,
+  ): Promise<void> {
     const { target, stats, overwrites, request } = this;
     try {
       if (value instanceof KeyRejected) throw value;
@@ -169,9 +184,9 @@ export class SnapshotImport {
 }
 
 /** What a snapshot has under a key: a value, the reason why it cannot be copied, or undefined if it has expired. */
-type Found = RedisValue | KeyRejected | undefined;
+type SnapshotValue = RedisValue | KeyRejected | undefined;
 
-async function beginEntry({ value, expiresAtMs }: RdbKey): Promise<Found> {
+async function beginSnapshotValue({ value, expiresAtMs }: RdbKey): Promise<SnapshotValue> {
   if (value instanceof KeyRejected) return hasExpired(expiresAtMs) ? undefined : value;
   return beginValue(value.type, expiresAtMs, value.elements).catch((error: unknown) => {
     if (error instanceof KeyRejected) return error;

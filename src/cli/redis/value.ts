@@ -1,9 +1,12 @@
-/** The form in which imports and exports pass a value of any size around. */
+/**
+ * Represents a Redis value as batches of elements, so that imports and exports need not hold all of it
+ * in memory.
+ */
 import type { Element, ValueType } from '../../rdb/format.js';
 import { groupIntoBatches, sumByteLengths, type Batch } from '../kv/collection-steps.js';
 import { getFieldExpiry } from '../kv/element-reader.js';
 
-/** A value whose first batch is in memory. Most values have no other. */
+/** A value whose first batch of elements is in memory. Most values fit into that one batch. */
 export interface RedisValue {
   readonly type: ValueType;
   /** The expiry in Unix milliseconds, or 0 if the key never expires. */

@@ -26,9 +26,10 @@ export interface KeyPair {
 const fieldsPerStep = 250;
 
 /**
- * Resolves to false if the copy may now differ from the source, and must be replaced (rule D462). That
- * is so if Quorate refused a command, if the copy had expired, or if a transaction ran twice because its
- * reply was lost. To notice the last case, each transaction increments a temporary counter.
+ * Applies an update, and resolves to false if the key must be copied again in full (rule D462). That
+ * is necessary if Quorate refused a command, if its copy had expired, or if a transaction ran twice
+ * because its reply was lost. To detect the last case, each transaction increments a temporary
+ * counter.
  */
 export async function applyUpdate(update: KeyUpdate, pair: KeyPair): Promise<boolean> {
   const { target, stored } = pair;
@@ -89,22 +90,23 @@ async function* listSteps(update: KeyUpdate, pair: KeyPair): AsyncGenerator<read
 }
 
 /**
- * Some versions of Redis do not replicate how many entries a group has read, or that it has new consumers.
- * A group that has read further in the source is left for a later round: if it ran ahead of its pending
- * entries, a replayed trim with ACKED would take those for acknowledged.
+ * Reads a stream's GROUP and CONSUMER rows from the source, because some versions of Redis replicate
+ * neither a group's read counter nor its new consumers. A group is skipped until its last delivered id
+ * is the same on both servers. Otherwise that id could pass entries that are not yet pending in
+ * Quorate, and a replayed XTRIM with ACKED would delete them as acknowledged.
  */
 async function listUnreplicatedRows({ source, key, target, stored }: KeyPair): Promise<Element[]> {
   const rows = await readGroupRows(source.server.execute, key);
-  const ownRows = rows.length > 0 ? await readGroupRows(target.server.execute, stored) : [];
-  const describe = (row: Element): string =>
+  const targetRows = rows.length > 0 ? await readGroupRows(target.server.execute, stored) : [];
+  const formatGroupPosition = (row: Element): string =>
     row
       .slice(0, 3)
       .map((word) => word.toString('hex'))
       .join();
-  const positions = new Set(ownRows.map(describe));
-  let isCurrent = false;
+  const positions = new Set(targetRows.map(formatGroupPosition));
+  let isGroupCaughtUp = false;
   return rows.filter((row) => {
-    if (String(row[0]) === 'GROUP') isCurrent = positions.has(describe(row));
-    return isCurrent;
+    if (String(row[0]) === 'GROUP') isGroupCaughtUp = positions.has(formatGroupPosition(row));
+    return isGroupCaughtUp;
   });
 }

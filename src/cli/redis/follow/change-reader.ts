@@ -12,14 +12,20 @@ export interface Change {
   /** True if arguments were too large to keep, and were replaced with empty ones. */
   readonly isAbridged: boolean;
   readonly keys: readonly { readonly database: number; readonly key: Buffer }[];
-  /** The offset after the command. */
+  /** The replication offset at which the command ends. */
   readonly offset: number;
 }
 
-/** No element of a collection in Quorate is larger by default, so no larger argument is ever replayed. */
+/**
+ * Larger arguments are discarded instead of replayed, because by default Quorate accepts no larger
+ * element.
+ */
 const argumentBytesMax = 4096 * KiB;
 
-/** These commands change no key. The final report names the functions of the source. */
+/**
+ * These commands change no key. FUNCTION can be ignored, because the final report counts the source's
+ * functions.
+ */
 const keylessCommands = /^(ping|multi|exec|replconf|select|s?publish|script|function)$/;
 /** These commands change the key that they name first, and only read their other keys. */
 const storingCommands = /^(.*store|pfmerge)$/;
@@ -32,7 +38,10 @@ export class ChangeReader {
   private readonly source: RedisConnection;
   private readonly startOffset: number;
   private readonly isSelected: (database: number) => boolean;
-  /** Where each command has its keys. The first position is 0 if that depends on its arguments. */
+  /**
+   * Caches the positions of each command's keys. `first` is 0 if they depend on the command's
+   * arguments.
+   */
   private readonly keyPositions = new Map<string, KeyPositions>([
     ['xgroup', [2, 2, 1]],
     ['bitop', [2, 2, 1]],
@@ -112,7 +121,10 @@ export class ChangeReader {
     );
   }
 
-  /** The source is asked where a command has its keys, so that commands that Quorate lacks work too. */
+  /**
+   * Returns a command's keys. It asks the source for their positions, because Quorate may not know the
+   * command.
+   */
   private async findKeys(name: string, argv: readonly Buffer[]): Promise<readonly Buffer[]> {
     const positions = this.keyPositions.get(name) ?? (await this.readKeyPositions(name));
     const [first, last, step] = positions;

@@ -46,7 +46,8 @@ export function runFollowingImport(request: ImportRequest<ServerOptions>): Promi
     }
     if ((await readSlotOwners(from)) !== slotOwners)
       throw new HistoryLost(formatAddress(source), reshardingCause);
-    // A key that the snapshot had may have been deleted or replaced since.
+    // A key that was rejected in the snapshot may have been deleted or replaced since, so the report
+    // lists only the keys that are still rejected.
     run.stats.rejected.clear();
     for (const { follower } of servers)
       for (const [name, reason] of follower.rejected)
@@ -59,7 +60,10 @@ export function runFollowingImport(request: ImportRequest<ServerOptions>): Promi
   });
 }
 
-/** Following overwrites and deletes keys, so existing keys need the user's consent. */
+/**
+ * Throws UsageError if Quorate already has selected keys, because `--follow` could overwrite or delete
+ * them.
+ */
 async function requireEmptyTarget(run: SnapshotImport, selection: KeySelection): Promise<void> {
   const key = await run.findTargetKey(selection.databases.values());
   if (key === undefined) return;

@@ -42,7 +42,8 @@ export class FollowedServer {
   }
 
   async receiveSnapshot(onProgress: (bytes: number) => void): Promise<void> {
-    // A missing permission must show now, and not after the snapshot has been copied.
+    // These commands are needed later. Trying them now reveals a missing permission before the long
+    // copy.
     const { connection } = await this.options.openSource(0);
     await connection.readAtomically([['ROLE'], ['COMMAND', 'INFO', 'dump']]);
     this.start.offset = await this.link.start(this.snapshot.descriptor, onProgress);
@@ -71,7 +72,7 @@ export class FollowedServer {
       await setTimeout(roundPauseMs);
       link.stream.requireOpen();
       await this.follower.runRound(changes, link.receivedOffset).catch((error: unknown) => {
-        throw this.explain(error);
+        throw this.explainSourceError(error);
       });
     }
   }
@@ -91,8 +92,11 @@ export class FollowedServer {
     return offset;
   }
 
-  /** Names the likely cause of an error that came from this server, as opposed to Quorate. */
-  private explain(error: unknown): unknown {
+  /**
+   * Converts an error of this source server to a HistoryLost that names the likely cause. Permission
+   * errors and Quorate's errors are returned unchanged.
+   */
+  private explainSourceError(error: unknown): unknown {
     const { name } = this.link;
     if (!messageOf(error).startsWith(`${name}: `)) return error;
     const reply = messageOf(error).slice(`${name}: `.length);

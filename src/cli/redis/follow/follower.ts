@@ -31,7 +31,7 @@ export interface FollowerOptions {
 interface ChangedKey {
   readonly database: number;
   readonly key: Buffer;
-  /** Undefined if the key is to be copied whole. */
+  /** The changes to apply in place, or undefined if the whole value must be copied again. */
   update: KeyUpdate | undefined;
   /** True if the value was last seen to exceed one batch. Such values are copied one at a time. */
   readonly isHuge: boolean;
@@ -45,20 +45,26 @@ interface LargeValue extends Pick<ChangedKey, 'isHuge'> {
 
 /** A round ends at these limits, which bound its memory. */
 const [roundKeysMax, roundBytesMax] = [50_000, 16 * MiB];
-/** A value above one of these sizes is large. */
+/**
+ * A value above either size is *large*: it is updated in place, instead of being copied after each
+ * change.
+ */
 const [smallElementsMax, smallBytesMax] = [128, 16 * KiB];
-/** The memory for remembering large values. A forgotten one is copied whole at its next change. */
+/** The memory limit of the `largeValues` cache. An evicted key is copied in full at its next change. */
 const largeValuesBytesMax = 64 * MiB;
 const rejectedKeysMax = 100_000;
 /** Redis also sends these commands when a key or field expires, so they do not prove that a client writes. */
 const expiryCommands = /^(del|unlink|hdel)$/;
 
 export class Follower {
-  /** The keys that Quorate lacks, by their stored names as latin1 strings, which all maps here use. */
+  /**
+   * The keys that could not be copied, with the reasons. All maps of this class are indexed by the
+   * key's name in Quorate, as a latin1 string.
+   */
   readonly rejected = new Map<string, KeyRejected>();
   /** The number of times that a key was brought up to date. */
   updateCount = 0;
-  /** The latest command of a client on a selected key. */
+  /** The replication offset and the key of the latest client write to an imported key. */
   lastWrite: { readonly offset: number; readonly key: Buffer } | undefined;
   private readonly options: FollowerOptions;
   private readonly largeValues = new LRUCache<string, LargeValue>({
@@ -131,7 +137,8 @@ export class Follower {
   }
 
   private async copyKey({ source, key, target, stored }: KeyPair): Promise<void> {
-    // The expiry is read after the value. If it changes in between, the stream names the key again.
+    // The expiry is read separately from the value. If the key changes between the two reads, that
+    // change appears in the replication stream, and a later round corrects the copy.
     const [[payload, role], expiresAtMs] = await Promise.all([
       source.connection.readAtomically([['DUMP', key], ['ROLE']]),
       source.readExpiry(key, 'string'),

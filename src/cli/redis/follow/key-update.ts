@@ -18,7 +18,7 @@ const replayableCommands: Readonly<Record<Exclude<ValueType, 'hash'>, RegExp>> =
   stream: /^(xadd|xtrim|xdel|xack|xclaim|xsetid|xgroup|xdelex|xackdel)$/,
 };
 
-/** A command without its key, which the replay inserts under its stored name. */
+/** A command without its key. It is replayed as `words`, then the key's name in Quorate, then `args`. */
 export interface ReplayedCommand {
   readonly words: readonly [name: string, ...subcommand: Buffer[]];
   readonly args: readonly Buffer[];
@@ -57,7 +57,10 @@ function removeKey(name: string, args: readonly Buffer[]): ReplayedCommand {
   return { words: [name, ...args.slice(0, keyIndex)], args: args.slice(keyIndex + 1) };
 }
 
-/** Returns what moving an element between two collections does to one of them, if the command reveals that. */
+/**
+ * Converts SMOVE, LMOVE or RPOPLPUSH to a command that has the same effect on `key` alone. Returns
+ * undefined if there is none, as for a destination list, whose new element is not among the arguments.
+ */
 function findEffectOfMove(
   name: string,
   [from = noBytes, to = noBytes, third = noBytes]: readonly Buffer[],
@@ -75,7 +78,8 @@ function listChangedFields(name: string, args: readonly Buffer[]): readonly Buff
   if (name === 'hdel') return args;
   if (/^h(m?set|setnx|incrby|incrbyfloat)$/.test(name)) return args.filter(isName);
   if (!/^h(p?expire(at)?|persist|setex|getex|getdel)$/.test(name)) return [];
-  // These commands have `FIELDS count`, and then the fields. Options that follow are harmless as fields.
+  // These commands list their fields after `FIELDS count`. A trailing option is mistaken for a field,
+  // which only causes one unnecessary read from the source.
   const listed = args.slice(args.findIndex((word) => /^fields$/i.test(String(word))) + 2);
   return name === 'hsetex' ? listed.filter(isName) : listed;
 }

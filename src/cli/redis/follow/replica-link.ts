@@ -15,7 +15,7 @@ import { ByteInput } from '../../../rdb/byte-input.js';
 import type { ServerOptions } from '../connection.js';
 import { Spool } from './spool.js';
 
-/** Reports that some changes of the source can no longer be learned, so that the import must start over. */
+/** Reports that the import has missed changes of the source, and must therefore start over. */
 export class HistoryLost extends Error {
   override readonly name = 'HistoryLost';
 
@@ -28,7 +28,7 @@ export class HistoryLost extends Error {
 
 export const failoverCause = 'has failed over or restarted';
 
-/** Redis pings its replicas every 10 s, and they give up after this silence too. */
+/** A connection that is silent for this long is broken, because Redis pings its replicas every 10 s. */
 const silenceMsMax = 60_000;
 const tickMs = 1000;
 const reconnectionsMax = 10;
@@ -179,7 +179,10 @@ async function readNonEmptyLine(input: ByteInput): Promise<string> {
   return line;
 }
 
-/** A snapshot starts with its length, or with a random marker that also follows its last byte. */
+/**
+ * Yields the bytes of a snapshot. The server first announces either their number, or a random marker
+ * that it repeats after the last byte.
+ */
 async function* readSnapshot(input: ByteInput): AsyncGenerator<Buffer> {
   const header = await readNonEmptyLine(input);
   const [, length, marker] = /^\$(?:(\d+)|EOF:(.{40}))$/.exec(header) ?? [];

@@ -39,7 +39,8 @@ export class Spool implements AsyncIterator<Buffer> {
 
   /** Takes the oldest bytes, and waits if there are none. */
   async next(): Promise<IteratorResult<Buffer>> {
-    // Reading never blocks, so it must yield for the socket that fills the queue.
+    // The files are read synchronously, so this yields to the event loop to let the socket receive
+    // data.
     await new Promise(setImmediate);
     for (;;) {
       this.requireOpen();

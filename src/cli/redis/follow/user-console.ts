@@ -1,6 +1,6 @@
 /** Shows the state of `--follow` on standard error, and waits for the user's request to finish. */
 
-/** A terminal has one status line, which is redrawn. A log gets a new line each time, so it gets fewer. */
+/** The time between status updates. It is longer for a log, where each update adds a line. */
 const statusIntervalsMs = { terminal: 200, log: 2000 };
 
 export class UserConsole {
@@ -9,7 +9,7 @@ export class UserConsole {
   private onRequest: (() => void) | undefined;
   private readonly handleRequest = (): void => this.onRequest?.();
 
-  /** Input is read from the start, so that a key that was pressed earlier cannot end the import later. */
+  /** Standard input is consumed from the start, so that pressing Enter before the prompt has no effect. */
   constructor() {
     process.on('SIGUSR2', this.handleRequest);
     process.stdin.on('data', this.handleRequest);
@@ -35,7 +35,7 @@ export class UserConsole {
     if (this.isTerminal) process.stderr.write('\r\x1b[K');
   }
 
-  /** Prints the start of a sentence, completes it with the ways to answer, and waits for one of them. */
+  /** Prints `prompt` followed by instructions, and waits until the user presses Enter or sends SIGUSR2. */
   waitForRequest(prompt: string): Promise<void> {
     this.print(`${prompt} press Enter, or run kill -USR2 ${process.pid}`);
     return new Promise((resolve) => (this.onRequest = resolve));
