@@ -32,7 +32,7 @@ const reconnectionsMax = 10;
  * Matches errors that concern only one key. WRONGTYPE means that the key changed its type while it
  * was being read.
  */
-const keyErrorPattern = /^(ERR|EXECABORT|BUSYGROUP|NOGROUP|WRONGTYPE) /;
+const keyErrorPattern = /^(ERR|EXECABORT|BUSYGROUP|CROSSSLOT|NOGROUP|WRONGTYPE) /;
 /**
  * Matches transient errors: Quorate had no leader for the key in time, or does not know whether it
  * applied the write, a script blocks Redis, or ioredis has lost the connection to a node.

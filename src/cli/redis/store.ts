@@ -24,6 +24,7 @@ import {
   type ElementServer,
 } from '../kv/element-reader.js';
 import { beginValue, hasExpired, listBatches, type RedisValue } from './value.js';
+import { WriteMerger } from './write-merger.js';
 
 const lengthCommands: Readonly<Record<ValueType, string>> = {
   string: 'STRLEN',
@@ -40,9 +41,11 @@ export class RedisStore {
   readonly toleranceMs: number;
   readonly server: ElementServer;
   private readonly dialect: Dialect;
+  private readonly writes: WriteMerger;
 
   constructor(connection: RedisConnection) {
     this.connection = connection;
+    this.writes = new WriteMerger(connection);
     this.dialect = detectDialect(connection);
     this.toleranceMs = this.dialect.toleranceMs;
     this.server = {
@@ -101,16 +104,16 @@ export class RedisStore {
         ...(expiresAtMs === 0 ? [] : ['PXAT', expiresAtMs]),
         ...(replaces ? [] : ['NX']),
       ];
-      await this.connection.execute('SET', key, ...listNames(firstBatch), ...options);
+      await this.writes.write(key, [['SET', key, ...listNames(firstBatch), ...options]]);
     } else if (value.laterBatches === undefined) {
       const expiry: RedisArgv[] = expiresAtMs === 0 ? [] : [['PEXPIREAT', key, expiresAtMs]];
       const commands = buildAddCommands(key, type, this.adaptBatch(type, firstBatch));
-      await this.connection.executeTransaction([['DEL', key], ...commands, ...expiry]);
+      await this.writes.write(key, [['DEL', key], ...commands, ...expiry]);
     } else await this.writeLargeCollection(key, type, value);
   }
 
   async delete(key: Buffer): Promise<void> {
-    await this.connection.execute('DEL', key);
+    await this.writes.write(key, [['DEL', key]]);
   }
 
   /**

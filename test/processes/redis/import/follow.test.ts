@@ -160,7 +160,7 @@ describe('quorate redis import --follow', function () {
     }
     await push(1);
     await finishAndVerify(running, low.url);
-    await cluster.startNode(2);
+    cluster.startNode(2);
   });
 
   it(`keeps pending entries when it lags behind a trim of ${describeServer('redis-8')}`, async function () {
