@@ -112,7 +112,7 @@ export function toBytes(word: Buffer | string | number | bigint): Buffer {
   return Buffer.isBuffer(word) ? word : Buffer.from(String(word), 'latin1');
 }
 
-/** Parses a score as any version of Redis formats it. Returns NaN for other text. */
+/** Parses a score as each version of Redis formats it. Returns NaN for other text. */
 export function parseScore(score: Buffer | undefined): number {
   if (score === undefined || score.length > 400) return NaN;
   return Number(score.toString('latin1').replace(/inf$/, 'Infinity').trim() || NaN);

@@ -17,7 +17,7 @@ import {
   readSample,
   sampleServers,
   strings,
-} from './sample-data.js';
+} from './samples.js';
 
 const buildFile = (records: string, header = 'REDIS0012'): Buffer =>
   appendChecksum(header, records, '\xff');

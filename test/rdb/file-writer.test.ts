@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { RdbFileWriter, type KeyToWrite } from '../../src/rdb/file-writer.js';
 import { toBytes, type Element } from '../../src/rdb/format.js';
-import { decodeFile } from './sample-data.js';
+import { decodeFile } from './samples.js';
 
 async function writeFile(
   fill: (writer: RdbFileWriter) => Promise<unknown>,

@@ -5,7 +5,7 @@
 import { Random } from '../../raft/random.js';
 import { MiB } from '../../src/bytes.js';
 import { KeyRejected, RdbError } from '../../src/rdb/format.js';
-import { decodeFile, readSample, sampleServers } from './sample-data.js';
+import { decodeFile, readSample, sampleServers } from './samples.js';
 
 const [seed = 1, count = 0] = process.argv.slice(2).map(Number);
 const random = new Random(seed);

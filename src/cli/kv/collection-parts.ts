@@ -19,8 +19,8 @@ import {
   type Batch,
 } from './collection-steps.js';
 import { getFieldExpiry, readPages, type ElementServer } from './element-reader.js';
-import { readStreamPages, type ExecuteCommand, type PlainReply } from './stream-pages.js';
-import { executeAsBytes, type RedisReply } from '../../client/store/redis.js';
+import { readStreamPages } from './stream-pages.js';
+import { createReadExecutor } from './read-executor.js';
 import { UsageError } from '../output.js';
 import { escapeControls } from '../terminal.js';
 import {
@@ -84,7 +84,7 @@ async function* readStreamParts(
 ): AsyncGenerator<CollectionPartItem & { readonly type: CollectionType }> {
   const type = 'stream';
   let number = 0;
-  for await (const page of readStreamPages(createCommandExecutor(client), Buffer.from(key))) {
+  for await (const page of readStreamPages(createReadExecutor(client), Buffer.from(key))) {
     // The last page holds only the row HEAD.
     const part = { type, number: ++number, isLast: page[1]?.toString() === 'HEAD' } as const;
     yield { key, type, value: encodeBulkStrings(page), part, expiresAtMs };
@@ -94,17 +94,7 @@ async function* readStreamParts(
 export async function createElementServer(client: QuorateClient): Promise<ElementServer> {
   const { level = 0 } = await client.topology();
   const hasFieldExpiry = hasFeature(level, 'fieldExpiry');
-  return { execute: createCommandExecutor(client), hasFieldExpiry, scan: { prefix: '', end: '0' } };
-}
-
-function createCommandExecutor(client: QuorateClient): ExecuteCommand {
-  return async ([name, ...args]) => toPlainReply(await executeAsBytes(client, name, args));
-}
-
-function toPlainReply(reply: RedisReply<Uint8Array>): PlainReply {
-  if (Array.isArray(reply)) return reply.map(toPlainReply);
-  if (reply instanceof Uint8Array) return Buffer.from(reply);
-  return typeof reply === 'number' || typeof reply === 'bigint' ? reply : null;
+  return { execute: createReadExecutor(client), hasFieldExpiry, scan: { prefix: '', end: '0' } };
 }
 
 /** Loads the parts of large collections sequentially, in the order of the `write` calls. */

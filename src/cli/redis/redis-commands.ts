@@ -33,7 +33,7 @@ interface ImportFlags extends ClientFlags {
   /** The only database of a file that is imported. */
   readonly fromDatabase?: string;
   readonly follow?: boolean;
-  readonly concurrency: string;
+  readonly concurrency?: string;
 }
 
 /** By default, a node's Redis port is this much lower than its gRPC client port. */
@@ -72,7 +72,10 @@ Each database keeps its number. If the URL names a database, only that one is co
       'accept that Redis functions, module indexes or some databases are not imported',
     )
     .option('--verify-only', 'only compare')
-    .option('--concurrency <n>', 'number of keys copied concurrently', '64')
+    .option(
+      '--concurrency <n>',
+      'number of keys copied concurrently (default: 256, or 64 in a scan)',
+    )
     .action(runImportCommand);
   withClientFlags(redis.command('export <file>').description('write all keys to an RDB file'))
     .option(
@@ -115,7 +118,12 @@ async function runImportCommand(location: string, flags: ImportFlags): Promise<v
         : parseInteger('--to-database', toDatabase, 0, databaseCount - 1),
     target: buildTargetOptions(flags, timeoutMs),
     pattern: match,
-    concurrency: parseInteger('--concurrency', flags.concurrency, 1, 256),
+    concurrency: parseInteger(
+      '--concurrency',
+      flags.concurrency ?? (isUrl && !follow ? '64' : '256'),
+      1,
+      256,
+    ),
     copies: !verifyOnly,
     isPartial: flags.partial === true,
     replaces: replace,

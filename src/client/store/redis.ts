@@ -50,7 +50,13 @@ export async function executeAsBytes(
   args: readonly RedisArgument[],
 ): Promise<RedisReply<Uint8Array>> {
   const command = parseCommand(name, args);
-  const reply = await client.command(command.key, command.argv);
+  return decodeBytesReply(await client.command(command.key, command.argv), command);
+}
+
+export function decodeBytesReply(
+  reply: Uint8Array,
+  command: ParsedCommand,
+): RedisReply<Uint8Array> {
   return new ReplyDecoder<Uint8Array>(reply, command, (bulk) => bulk).decodeNext();
 }
 

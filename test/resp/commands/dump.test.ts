@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { appendChecksum } from '../../rdb/sample-data.js';
+import { appendChecksum } from '../../rdb/samples.js';
 import { MemoryRedis } from '../support/memory-redis.js';
 
 const dumped = async (redis: MemoryRedis, key: string): Promise<Buffer> => {

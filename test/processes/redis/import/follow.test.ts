@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { freePorts } from '../../../../src/testing/ports.js';
-import { hasFieldExpiry, laterMs, sampleServers } from '../../../rdb/sample-data.js';
+import { hasFieldExpiry, laterMs, sampleServers } from '../../../rdb/samples.js';
 import { drawCommands } from '../../../resp/support/random-commands.js';
 import { argv, quorate as program } from '../../support/quorate-command.js';
 import { describeServer, listLargeValues, repeatCall, useServers, useTarget } from './support.js';

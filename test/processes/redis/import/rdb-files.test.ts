@@ -9,7 +9,7 @@ import {
   locateSample,
   readSample,
   sampleServers,
-} from '../../../rdb/sample-data.js';
+} from '../../../rdb/samples.js';
 import { argv } from '../../support/quorate-command.js';
 import { describeServer, listLargeValues, repeatCall, useServers, useTarget } from './support.js';
 

@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import { dirname, join } from 'node:path';
 import { freePorts, parsePort } from '../../../../src/testing/ports.js';
-import type { SampleServer } from '../../../rdb/sample-data.js';
+import type { SampleServer } from '../../../rdb/samples.js';
 import { findServer, isInstalled, RealRedis } from '../../../resp/support/real-redis.js';
 import { RedisClient, type RedisValue } from '../../../support/redis-client.js';
 import { startCluster, type ClusterOptions, type RunningCluster } from '../../support/fixture.js';
