@@ -27,6 +27,14 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('router/peer-forwarding')],
   },
   {
+    name: 'congested-peer-repeats-write',
+    breaks: 'A forwarded write with a large reply runs twice on a congested connection (D425)',
+    file: 'src/api/grpc/peer-endpoint.ts',
+    find: 'this.isReadOnly &&',
+    replace: '',
+    checks: [tests('router/peer-forwarding')],
+  },
+  {
     name: 'unfinished-requests-without-limit',
     breaks: 'Unfinished requests take memory without bound (D75)',
     file: 'src/api/grpc/request-budget.ts',

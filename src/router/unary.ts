@@ -48,6 +48,8 @@ export interface CallContext {
    * (rule D04). A handler sets this right before it proposes or forwards.
    */
   mayHaveApplied: boolean;
+  /** A handler sets this if the request only reads, so that it is safe to run again (rule D425). */
+  isReadOnly?: boolean;
   /**
    * Limits the total size of the values in the reply. Undefined for a reply with a single value.
    */

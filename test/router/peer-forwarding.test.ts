@@ -243,6 +243,33 @@ describe('requests that a node forwards on its peer connection to the leader', (
     expect(follower.receiver.breaks).to.equal(0);
   });
 
+  it('D425: run again later if they are large reads and the connection is congested', async () => {
+    const patient = { limits: { silenceMsMax: 60_000 } };
+    const { send, served, arrived, statuses } = await connectNodes(patient, patient);
+    const sent = ['first', 'failing', 'last', 'small', 'write'].map((text) => send(text));
+    await arrived(5);
+    const large = Buffer.alloc(32 * MiB);
+    const sizes = [32 * MiB, 32 * MiB, 2 * MiB, 10, 2 * MiB];
+    for (const [n, { text, call, done }] of served.entries()) {
+      call.isReadOnly = text !== 'write';
+      done(undefined, large.subarray(0, sizes[n]));
+    }
+    expect(statuses).to.have.length(3);
+    await allAnswered(...sent.slice(3));
+    await arrived(6);
+    // The first restarted read has reserved all the room, and frees it even though it fails.
+    expect(served).to.have.length(6);
+    served[5]?.done(new KvError('no', { code: 'KV_NOT_LEADER', outcome: 'notApplied' }), undefined);
+    await arrived(7);
+    served[6]?.done(undefined, Buffer.from('again'));
+    await allAnswered(...sent);
+    expect(served.slice(5).map(({ text }) => text)).to.deep.equal(['failing', 'last']);
+    expect(sent.slice(1, 3).flatMap(describeAnswers)).to.deep.equal([
+      'KV_NOT_LEADER notApplied',
+      'again',
+    ]);
+  });
+
   it('fail as not applied if the leader does not know their RPC', async () => {
     const { send } = await connectNodes();
     const sent = send('scan', { path: rpc.scanPage.path });

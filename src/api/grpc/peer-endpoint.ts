@@ -17,6 +17,7 @@ import {
   type CallRecord,
   type ChannelHandler,
 } from '../../transport/call-channel.js';
+import { DeferredReads } from '../../transport/deferred-reads.js';
 import { encodeError, toGrpcStatusName } from '../../wire/status.js';
 import { ReplyFlowControl, type ThrottledCall } from './reply-flow.js';
 import { computeDeadline, deadlineError, largeReplyPaths } from './unary-call.js';
@@ -90,6 +91,7 @@ class ChannelServer implements ChannelHandler {
   readonly channel: CallChannel;
   readonly options: PeerEndpointOptions;
   readonly replyFlow: ReplyFlowControl;
+  readonly deferredReads: DeferredReads;
   private readonly onIdle: () => void;
 
   constructor(channel: CallChannel, options: PeerEndpointOptions, onIdle: () => void) {
@@ -97,6 +99,7 @@ class ChannelServer implements ChannelHandler {
     this.options = options;
     this.onIdle = onIdle;
     this.replyFlow = new ReplyFlowControl(options.environment, undefined);
+    this.deferredReads = new DeferredReads(channel);
   }
 
   onRecord(record: CallRecord): void {
@@ -106,6 +109,7 @@ class ChannelServer implements ChannelHandler {
 
   onSent(bodyBytes: number): void {
     this.replyFlow.releaseBytes(bodyBytes);
+    this.deferredReads.restartReads();
   }
 
   onClose(): void {
@@ -119,6 +123,7 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
   readonly deadlineMs: number;
   readonly mayBeLarge: boolean;
   mayHaveApplied = false;
+  isReadOnly = false;
   waiterIndex = 0;
   generation = 0;
   private isAnswered = false;
@@ -156,12 +161,19 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
     else
       this.method(this.request.body, this, (error, reply) => {
         if (error !== undefined) this.fail(error);
-        else if (reply !== undefined) this.answer(RecordKind.reply, reply, 'OK');
+        else if (reply !== undefined && !this.deferIfCongested(reply))
+          this.answer(RecordKind.reply, reply, 'OK');
       });
   }
 
   expire(): void {
     this.fail(deadlineError(this.mayHaveApplied));
+  }
+
+  private deferIfCongested({ length }: Uint8Array): boolean {
+    return (
+      this.isReadOnly && !this.ended && this.server.deferredReads.deferIfCongested(this, length)
+    );
   }
 
   private fail(error: KvError): void {
@@ -171,8 +183,9 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
   private answer(kind: RecordKind, body: Uint8Array, status: string): void {
     if (this.isAnswered) return;
     this.isAnswered = true;
-    const { channel, options, replyFlow, isClosed } = this.server;
+    const { channel, options, replyFlow, deferredReads, isClosed } = this.server;
     options.environment.deadlines.remove(this);
+    deferredReads.remove(this);
     replyFlow.end(this, isClosed ? undefined : body.length);
     this.recordStatus(isClosed ? 'CANCELLED' : status);
     channel.queue({ kind, id: this.request.id, method: 0, timeoutMs: 0, body });

@@ -95,6 +95,11 @@ export interface BatchServiceOptions extends RpcEnvironment {
   readonly onUnsafeRetry?: UnsafeRetryReporter;
 }
 
+function isReadOperation(operation: Parameters<typeof unwrapOperation>[0]): boolean {
+  const body = unwrapOperation(operation);
+  return body !== undefined && !isWrite(body);
+}
+
 export class BatchService {
   private readonly options: BatchServiceOptions;
 
@@ -117,6 +122,7 @@ export class BatchService {
       return;
     }
     call.reservation?.grow((request.operations?.length ?? 0) * operationOverheadBytes);
+    if (call.forwarded) call.isReadOnly = request.operations?.every(isReadOperation) === true;
     const bytesMax = getReplyBytesMax(request.header, this.options.limits);
     const send = (reply: BatchReply): void =>
       sendResults(replyCodec, reply, { bytesMax, clock: this.options.clock, call, done });

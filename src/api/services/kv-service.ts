@@ -126,6 +126,7 @@ export class KvService {
     const positions = decodeToken(request.header, this.dispatch.clusterId, destination.hashSlot);
     const level = parseReadLevel(request, positions);
     const { redirect, mapVersion, wantPositions } = readRequestOptions(request.header, call);
+    if (call.forwarded) call.isReadOnly = true;
     if (request.withoutValue === true) call.ignoresValues = true;
     this.dispatch.read(
       {

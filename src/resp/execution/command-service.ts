@@ -131,6 +131,7 @@ function executeJob(
     host: { broker, notifier, info, clusterLevel },
     getPermissions: () => findPermissions(call, request.grant, onDenied),
   });
+  if (call.forwarded) call.isReadOnly = built.isRead;
   const jobRequest =
     ticket === undefined || built.isRead ? built : attachSession(built, ticket, slotJob.version);
   const [key] = jobRequest.job.keys;

@@ -108,6 +108,18 @@ describe('the replies of the Command RPC', () => {
 
   after(() => server.close());
 
+  it('D425: may be discarded by a peer connection only if all commands read', async () => {
+    const method = createMethod(server, () => undefined);
+    const isReadOnly = (...names: string[]): Promise<boolean | undefined> =>
+      new Promise((resolve) => {
+        const commands = names.map((name) => ({ words: [Buffer.from(name), Buffer.from('key')] }));
+        const call: CallContext = { ...openCall, forwarded: true };
+        method(rpc.command.request.encode({ commands }), call, () => resolve(call.isReadOnly));
+      });
+    expect(await isReadOnly('get', 'smembers')).to.equal(true);
+    expect(await isReadOnly('get', 'getdel')).to.equal(false);
+  });
+
   it("D261: are refused once they fill the node's memory, unless the command writes", async () => {
     const method = createMethod(server, () => undefined);
     const memory = new CallMemory(100_000, server.served.clock, () => undefined);
