@@ -52,4 +52,20 @@ export const largeValueMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'if (count >= 0)',
     checks: [stringTests],
   },
+  {
+    name: 'lost-string-version-unreported',
+    breaks: 'A watcher silently misses an event of an expanded string (D435)',
+    file: 'src/watch/watcher.ts',
+    find: 'hasGap = true',
+    replace: 'hasGap = false',
+    checks: [tests('watch/watch-service')],
+  },
+  {
+    name: 'collected-chunks-read-as-zeros',
+    breaks: 'An event has zeros in place of collected chunks (D436)',
+    file: 'src/shard/reads/joined-reads.ts',
+    find: 'missingChunks === 0',
+    replace: 'missingChunks >= 0',
+    checks: [stringTests],
+  },
 ];

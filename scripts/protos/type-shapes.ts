@@ -81,7 +81,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   SettingInfo: ['valueNames'],
   ShardFiguresReply: ['databases', 'expiring'],
   ShardFiguresRequest: ['withSlots', 'withDatabases', 'withUsage', 'keysOnly', 'withExpiring'],
-  ShardViewQuery: ['reverse', 'keysOnly', 'collections', 'withMetadata'],
+  ShardViewQuery: ['reverse', 'keysOnly', 'collections', 'stringId'],
   ShardViewRequest: ['pageBytes', 'close'],
   ShowLeaseReply: ['keys'],
   StatsRequest: 'all',

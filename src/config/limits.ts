@@ -2,7 +2,7 @@ import { MiB, KiB } from '../bytes.js';
 import { jobBudget } from './job-budget.js';
 import { hasFeature, supportedClusterLevel } from './level.js';
 
-/** A longer Redis string is expanded, because a larger log entry would delay the heartbeats behind it. */
+/** The size limit of a value in one record. A longer Redis string is stored in chunks, because a larger log entry would delay the heartbeats behind it. */
 export const recordValueBytesMax = 4 * MiB;
 
 /** The limits on the size of values. Read them anew for each request, because the cluster level raises them. */
@@ -85,7 +85,7 @@ export function stepBytesMax(requestBytesMax: number, batchLengthMax: number): n
   return Math.min(changeBytes + stepHeadroomBytes, entryBytesLimit);
 }
 
-/** The options `--value-bytes-max` and `--request-bytes-max`. One that is set holds for both protocols. */
+/** The options `--value-bytes-max` and `--request-bytes-max`. If set, an option applies to both gRPC and Redis. */
 export interface SizeOptions {
   readonly keyBytesMax: number;
   readonly valueBytesMax?: number | undefined;
@@ -94,7 +94,7 @@ export interface SizeOptions {
 
 /** The room that a request needs besides its key and value. */
 export const requestOverheadBytes = KiB;
-/** The default holds a key and a value of the maximum size. */
+/** By default, a request has room for a key and a value of the maximum size. */
 export const defaultRequestBytesMax = recordValueBytesMax + 64 * KiB;
 /** Below cluster level 6, the default limits are those of the older nodes. */
 export const [oldValueBytesMax, oldRequestBytesMax] = [MiB, 4 * MiB];
@@ -124,7 +124,7 @@ export function resolveValueLimits(
   };
 }
 
-/** Computes the size limit of a KV.Command message, which also frames each argument and command. */
+/** Computes the size limit of a KV.Command message, which is a Redis request plus a sixteenth for protobuf framing. */
 export function computeCommandMessageBytesMax(options: SizeOptions): number {
   return Math.ceil((resolveValueLimits(options).redisRequestBytesMax * 17) / 16);
 }

@@ -27,7 +27,7 @@ export function lacksValue({ kv }: KeyEvent): boolean {
   return kv?.type === 'string';
 }
 
-/** Returns the size of an event as it will be sent. That of an expanded string fills a reply by itself. */
+/** Returns the size of an event as it will be sent. An expanded string counts with its whole length. */
 export function measureEvent({ kv }: KeyEvent): number {
   return (
     eventOverheadBytes +

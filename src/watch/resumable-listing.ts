@@ -141,7 +141,9 @@ export class ResumableListing {
 
   private async waitForSink(): Promise<boolean> {
     if (this.owner.isStalled) this.keepPositionRecent();
-    return !this.isClosed && this.owner.waitForSink();
+    const hasRoom = !this.isClosed && (await this.owner.waitForSink());
+    // A reset may have closed the listing during the wait.
+    return hasRoom && !this.isClosed;
   }
 
   /** Called only when the listing takes long, so that a short one makes no additional reads. */

@@ -3,12 +3,12 @@
  * version ids, because a SETBIT must not cost a copy of its bitmap. The node reads the present string
  * once for all watchers, and rebuilds the version of each event from the string's undo log.
  *
- * Invariant (D435): an event has exactly the value of its revision. If that version is gone, the event
- * is omitted, and a later event of the key follows. For example, a watcher that is 1,000 SETBITs behind
- * receives only the last 300 or so.
+ * Invariant (D435): an event has exactly the value of its revision. If that version is gone, the
+ * watcher is reset. For example, that happens to a watcher that is 1,000 SETBITs behind.
  */
 import type { KeyEvent } from '../../proto/messages.js';
 import type { KeyValue } from '../shard/apply/command.js';
+import { collectionIdBytes } from '../shard/values/element-codec.js';
 import { toMapKey } from '../shard/values/packed.js';
 import { readStringLength } from '../shard/values/string/chunk-codec.js';
 import { rebuildVersion } from '../shard/values/string/undo-log.js';
@@ -24,10 +24,14 @@ interface CachedString {
   latest?: KeyEvent;
 }
 
+function buildCacheKey(key: Uint8Array, versionId: Uint8Array): string {
+  return toMapKey(versionId.subarray(0, collectionIdBytes)) + toMapKey(key);
+}
+
 export class StringVersions {
   private readonly reader: Pick<WatchStarts, 'readWithMetadata'>;
   private readonly bytesMax: number;
-  /** The strings by key, in the order in which they were read. */
+  /** The strings by collection id and key, in the order in which they were read. */
   private readonly cache = new Map<string, CachedString>();
 
   constructor(reader: StringVersions['reader'], bytesMax: number) {
@@ -35,11 +39,11 @@ export class StringVersions {
     this.bytesMax = bytesMax;
   }
 
-  /** Returns the event with its value, or undefined if it must be omitted. Rejects with KvError. */
+  /** Returns the event with its value, or undefined if that version is gone. Rejects with KvError. */
   async completeEvent(event: KeyEvent): Promise<KeyEvent | undefined> {
     if (event.kv?.type !== 'string') return event;
     const { key, revision, expiresAtMs, value: versionId } = event.kv;
-    const [cached, present] = await this.readSince(key, revision, readStringLength(versionId));
+    const [cached, present] = await this.readStringSince(key, revision, versionId);
     if (cached.latest?.kv?.revision === revision) return cached.latest;
     const value = present && rebuildVersion(present.value, versionId);
     if (value === undefined) return undefined;
@@ -58,15 +62,15 @@ export class StringVersions {
     this.cache.clear();
   }
 
-  /** Returns a read that has seen `revision`. The loop ends, because any read that begins now sees it. */
-  private async readSince(
+  /** Returns the string as of `revision` or later. If the cached copy is older, it reads the string again. */
+  private async readStringSince(
     key: Uint8Array,
     revision: number,
-    bytes: number,
+    versionId: Uint8Array,
   ): Promise<readonly [CachedString, KeyValue | undefined]> {
-    const name = toMapKey(key);
+    const name = buildCacheKey(key, versionId);
     for (let isFresh = false; ; isFresh = true) {
-      const cached = this.cache.get(name) ?? this.startRead(key, revision, bytes);
+      const cached = this.cache.get(name) ?? this.startRead(key, revision, versionId);
       const present = await cached.reading.catch((error: unknown) => {
         this.cache.delete(name);
         throw error;
@@ -78,17 +82,18 @@ export class StringVersions {
     }
   }
 
-  private startRead(key: Uint8Array, afterRevision: number, bytes: number): CachedString {
+  private startRead(key: Uint8Array, afterRevision: number, versionId: Uint8Array): CachedString {
+    const bytes = readStringLength(versionId);
     let total = bytes;
     for (const [name, other] of [...this.cache].reverse())
       if ((total += other.bytes) > this.bytesMax) this.cache.delete(name);
     const cached = {
-      reading: this.reader.readWithMetadata(key),
+      reading: this.reader.readWithMetadata(key, versionId.subarray(0, collectionIdBytes)),
       afterRevision,
       bytes,
       wasUsed: true,
     };
-    this.cache.set(toMapKey(key), cached);
+    this.cache.set(buildCacheKey(key, versionId), cached);
     return cached;
   }
 }

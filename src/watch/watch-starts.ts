@@ -79,9 +79,9 @@ export class WatchStarts {
     };
   }
 
-  /** Reads the present state of a key, with its value as `packWithMetadata` returns it. */
-  async readWithMetadata(key: Uint8Array): Promise<KeyValue | undefined> {
-    const query = { range: singleKeyInterval(key), withMetadata: true };
+  /** Reads the latest version of an expanded string, as `ViewQuery.stringId` describes. */
+  async readWithMetadata(key: Uint8Array, stringId: Uint8Array): Promise<KeyValue | undefined> {
+    const query = { range: singleKeyInterval(key), stringId };
     const view = await this.views.open(query, { ended: false });
     try {
       for (;;) {

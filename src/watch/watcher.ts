@@ -58,8 +58,9 @@ export class Watcher implements Watch, ListingOwner {
   /** Undefined until the watch has a position. */
   private merge: ShardMerge | undefined;
   private listing: ResumableListing | undefined;
-  private wakeListing: (() => void) | undefined;
-  /** A reply that waits for the value of an expanded string, and those behind it. The watch stalls meanwhile. */
+  /** After a reset, both the closed listing and its successor may be waiting for the sink. */
+  private readonly sinkWaiters: (() => void)[] = [];
+  /** The first of these replies waits for the value of an expanded string. The watch stalls until all are sent. */
   private readonly delayedReplies: WatchReply[] = [];
 
   constructor(options: WatcherOptions, host: WatcherHost) {
@@ -90,7 +91,7 @@ export class Watcher implements Watch, ListingOwner {
 
   resume(): void {
     this.stalledSinceMs = undefined;
-    this.wakeListing?.();
+    for (const wake of this.sinkWaiters.splice(0)) wake();
     this.advance();
   }
 
@@ -98,7 +99,7 @@ export class Watcher implements Watch, ListingOwner {
     if (this.ended) return;
     this.ended = true;
     this.stopFollowing();
-    this.wakeListing?.();
+    for (const wake of this.sinkWaiters.splice(0)) wake();
     this.host.onClosed(this);
   }
 
@@ -162,14 +163,19 @@ export class Watcher implements Watch, ListingOwner {
 
   async waitForSink(): Promise<boolean> {
     while (this.isStalled && !this.ended)
-      await new Promise<void>((resolve) => (this.wakeListing = resolve));
+      await new Promise<void>((resolve) => this.sinkWaiters.push(resolve));
     return !this.ended;
   }
 
   reset(reason: string): void {
-    this.host.counts.resets++;
     // After a forced recovery, a cached string may have a revision that the key will get again.
     this.host.strings.clear();
+    this.reportGap(reason);
+  }
+
+  /** Fails a strict watch. Any other watch gets RESET and starts again with the existing keys. */
+  private reportGap(reason: string): void {
+    this.host.counts.resets++;
     this.stopFollowing();
     if (this.options.strict) {
       const message = `the watch has lost events, because ${reason}: start it again with current`;
@@ -211,14 +217,22 @@ export class Watcher implements Watch, ListingOwner {
 
   private async sendDelayedReplies(): Promise<void> {
     const { clock, strings } = this.host;
+    let hasGap = false;
     for (const reply of this.delayedReplies) {
       // Rebuilding a version copies the string, so a backlog of events must yield.
       await yieldToEventLoop(clock);
       if (this.ended) return;
       const events = await Promise.all(reply.events.map((event) => strings.completeEvent(event)));
-      this.writeToSink({ ...reply, events: events.filter((event) => event !== undefined) });
+      if (!events.every((event) => event !== undefined)) {
+        // The later replies are dropped too, because their resume tokens lie beyond the lost event.
+        hasGap = true;
+        break;
+      }
+      this.writeToSink({ ...reply, events });
     }
     this.delayedReplies.length = 0;
+    if (hasGap && !this.ended)
+      this.reportGap('an earlier value of a large string is no longer stored');
     if (!this.isStalled) this.resume();
   }
 

@@ -24,7 +24,7 @@ import { putAppliedMarker, readAppliedMarker, replicaPrefix } from '../../storag
 import { ManualClock } from '../support/manual-clock.js';
 import { FakeDisk } from './fake-disk.js';
 
-/** A put such as "a=1", or a mark. */
+/** A put such as "a=1", or a mark. "a=lost" puts an expanded string whose value cannot be read. */
 export type Change = string | Mark | PieceMark;
 
 export class FakeReplica implements Replica {
@@ -71,7 +71,8 @@ export class FakeReplica implements Replica {
           continue;
         }
         const [key = noBytes, bytes = noBytes] = change.split('=').map((part) => Buffer.from(part));
-        batch?.addPut(slotOf(key), key, { revision: index, expiresAtMs: 0, bytes }, 'set', true);
+        const value = change.endsWith('=lost') ? lostString : { bytes };
+        batch?.addPut(slotOf(key), key, { revision: index, expiresAtMs: 0, ...value }, 'set', true);
       }
       batch?.endEntry({ index, term: 1 });
       const writes = this.disk.engine.batch();
@@ -110,6 +111,7 @@ export class FakeReplica implements Replica {
 }
 
 const noBytes = Buffer.alloc(0);
+const lostString = { type: 'string', bytes: Buffer.alloc(64) } as const;
 
 export class FakeShard {
   readonly id: number;
@@ -275,7 +277,7 @@ export class FakeCluster {
       findAddress: String,
       findReplica: (shard) => this.shards.get(shard)?.replicas[node - 1],
       starts: {
-        readWithMetadata: () => Promise.reject(new Error('these shards have no expanded strings')),
+        readWithMetadata: () => Promise.resolve(undefined),
         locate: (keys) => Promise.resolve(this.locate(keys)),
         list: (keys, _call, lastKey) => Promise.resolve(this.list(this.locate(keys), lastKey)),
       },

@@ -89,6 +89,16 @@ for (const node of [1, 3])
       expect(await finish(sink)).to.equal('b=0 b=1 a=2 c=1 d=0 synced b=3 c=3');
     });
 
+    it('D435: starts again if a replayed value is lost, and reaches synced after each reset', async () => {
+      const sink = await stall();
+      write(one, 'b=lost');
+      write(one, 'b=1');
+      expect(await finish(sink)).to.equal('b=0 reset b=1 c=0 d=0 synced');
+      write(one, 'b=lost');
+      write(one, 'b=2', 'c=2');
+      expect(await finish(sink)).to.match(/synced reset b=2 c=2 d=0 synced$/);
+    });
+
     it('D210: follows a listed key to a new shard', async () => {
       const sink = await stall();
       const three = cluster.addShard();

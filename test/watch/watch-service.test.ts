@@ -94,6 +94,22 @@ for (const [node, place] of [
       expect(sink.events).to.deep.equal([]);
     });
 
+    it('D435: resets only the watchers that need a lost value of an expanded string', async () => {
+      const sinks = [await open(), await open({ keysOnly: true }), await open({ key: bytes('l') })];
+      const strict = await open({ strict: true });
+      for (const change of ['k=lost', 'l=1']) {
+        a.commit(change);
+        await cluster.run(250);
+      }
+      expect(sinks.map(({ events }) => events.join())).to.deep.equal([
+        'reset,synced,l=1',
+        'k=,l=',
+        'l=1',
+      ]);
+      expect([strict.events, strict.error?.code]).to.deep.equal([[], 'KV_COMPACTED']);
+      expect(await eventsAfter(strict.token)).to.deep.equal(['reset', 'synced']);
+    });
+
     it('W2: resets if a shard was removed before its events were delivered', async () => {
       const { token, watch } = await open();
       watch?.cancel();

@@ -219,7 +219,7 @@ export class RespConnection implements ConnectedClient {
     const unreadMax = Math.max(this.limits.unreadBytesMax, subscriberBufferBytesMin);
     if (this.socket.destroyed) return;
     const { unreadBytes } = this.flow;
-    // One message may be as large as the limit, so the largest one that may be unread does not count.
+    // One message may be as large as the limit, so the largest unread message is not counted.
     const exemptBytes = Math.min(this.largestMessageBytes, unreadBytes);
     this.largestMessageBytes = Math.max(exemptBytes, bytes.length);
     if (unreadBytes - exemptBytes <= unreadMax) this.flow.replies.addMessage(bytes);

@@ -348,7 +348,7 @@ function checkKeyCount(count: number, limits: ApiLimits, host: JobHost | undefin
 }
 
 function isHeavy(steps: readonly JobCommand[], keys: readonly Buffer[]): boolean {
-  // A light job logs its keys in one entry, including any that are too long to exist.
+  // A light job writes all its key names into one log entry, even overlong ones, so their size must be bounded.
   if (measureArgv(keys) > defaultRequestBytesMax) return true;
   return keys.length > lightJob.keys || steps.some(({ argv }) => argv.length > lightArgumentsMax);
 }

@@ -221,7 +221,7 @@ export class CommandReader {
     return 'more';
   }
 
-  /** The payload of RESTORE is longer than the value that it holds, so only its command has a limit. */
+  /** The payload of RESTORE is longer than the value that it holds, so only the size limit of a whole command applies to it. */
   private get isRestorePayloadNext(): boolean {
     return (
       this.argv.length === 3 && this.argv[0]?.toString('latin1', 0, 8).toLowerCase() === 'restore'

@@ -23,7 +23,7 @@ const messageOverheadBytes = 200;
 const rpcBytesMax = MiB;
 /** A node that hangs delays publishers for a batch and a probe, which is less than a job's deadline. */
 export const relayTimeoutMs = 3000;
-/** A batch with a larger message gets proportionally more time. */
+/** A batch gets `relayTimeoutMs` for every this many bytes, so that a large message does not time out. */
 const bytesPerTimeout = 8 * MiB;
 export const probeIntervalMs = 100;
 const attemptsMax = 3;

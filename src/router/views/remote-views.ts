@@ -147,14 +147,14 @@ export class ViewServer {
     const range = { start, end };
     if (isEmptyInterval(range)) throw invalid('a view needs a start below its end');
     const limit = request.limit ?? Infinity;
-    const { withMetadata = false } = request;
+    const { stringId } = request;
     const view = await this.openLocal(shardId, {
       range,
       reverse,
       keysOnly,
       collections,
       limit,
-      withMetadata,
+      ...(stringId !== undefined && stringId.length > 0 && { stringId: Buffer.from(stringId) }),
     });
     if (limit === 0) return view.position;
     this.close(id);

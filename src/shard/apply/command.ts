@@ -116,7 +116,7 @@ export interface KeyValue {
   readonly type?: string;
   /** The lease to which the key is attached. Reads report it, but the results of writes do not. */
   readonly lease?: LeaseId | null | undefined;
-  /** The metadata of an expanded string, while `value` is still empty. The shard joins it before it replies. */
+  /** Holds the metadata of an expanded string whose chunks have not yet been read into `value`. No reply contains it. */
   readonly unjoined?: Uint8Array;
 }
 

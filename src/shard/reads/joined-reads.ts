@@ -16,7 +16,9 @@ import { noBytes } from '../../bytes.js';
 import type { Pause } from '../../observe/time-slice.js';
 import type { KeyValue } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
-import { joinChunks } from '../values/string/chunk-codec.js';
+import { readElementCount } from '../values/collections.js';
+import { packWithMetadata } from '../values/string/undo-log.js';
+import { joinChunks, type ChunkReader } from '../values/string/chunk-codec.js';
 import { decodeVisibleValue, type VisibleValue } from './read-gate.js';
 
 /** The snapshot and slot from which a value record was read. */
@@ -27,20 +29,48 @@ export interface RecordOrigin {
 
 /** Returns `kv` with its whole value. */
 export async function joinKeyValue(
-  { engine, prefix }: ShardMachine,
+  machine: ShardMachine,
   { unjoined, ...kv }: KeyValue,
-  { snapshot, slotInstance }: RecordOrigin,
+  origin: RecordOrigin,
   pause: Pause,
 ): Promise<KeyValue> {
   if (unjoined === undefined) return kv;
-  const value = await joinChunks(unjoined, async (chunkKeys) => {
+  return { ...kv, value: await joinChunks(unjoined, createChunkReader(machine, origin, pause)) };
+}
+
+/**
+ * Returns `kv` with its value in the format of `packWithMetadata`. The string may have been removed, so
+ * the value is empty if the garbage collector has already deleted any of its chunks (D436).
+ */
+export async function joinWithMetadata(
+  machine: ShardMachine,
+  { unjoined, ...kv }: KeyValue,
+  origin: RecordOrigin,
+  pause: Pause,
+): Promise<KeyValue> {
+  if (unjoined === undefined) return kv;
+  const readChunks = createChunkReader(machine, origin, pause);
+  let missingChunks = readElementCount(unjoined);
+  const value = await joinChunks(unjoined, async (keys) => {
+    const records = await readChunks(keys);
+    missingChunks -= records.filter((record) => record !== undefined).length;
+    return records;
+  });
+  return { ...kv, value: missingChunks === 0 ? packWithMetadata(unjoined, value) : noBytes };
+}
+
+function createChunkReader(
+  { engine, prefix }: ShardMachine,
+  { snapshot, slotInstance }: RecordOrigin,
+  pause: Pause,
+): ChunkReader {
+  return async (chunkKeys) => {
     const keys = chunkKeys.map((key) => slotKey(prefix, slotInstance, KeyKind.element, key));
     const [start = noBytes, last = noBytes] = [keys[0], keys.at(-1)];
     await pause();
     await engine.prefetchPage?.(() => ({ start, end: getNextKey(last), lengthMax: keys.length }));
     return keys.map((key) => snapshot.get(key));
-  });
-  return { ...kv, value };
+  };
 }
 
 /**

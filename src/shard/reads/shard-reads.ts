@@ -73,7 +73,7 @@ interface PendingRead {
   readonly budget: ReplyBudget | undefined;
   /** True if the keys have independent callers, who must not wait long for each other's locks. */
   readonly isMerged: boolean;
-  /** No string is joined for a request that has ended, or that ignores values. */
+  /** The chunks of expanded strings are not read if this request has ended or ignores values. */
   readonly call: Pick<ShardCall, 'ended' | 'ignoresValues'>;
   readonly done: ReadCallback;
 }

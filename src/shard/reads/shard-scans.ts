@@ -346,7 +346,7 @@ export class ShardScans {
     }
   }
 
-  /** Returns a page with just this key. If the key is now locked or no string, the next page starts at it. */
+  /** Returns a page with just this key. If the key is now locked or no longer holds a string, the next page starts at it. */
   private async readExpandedString(
     slotInstance: { readonly slot: Slot; readonly instance: number },
     key: Uint8Array,

@@ -15,6 +15,7 @@ import {
   type PieceMark,
   type TransferMark,
 } from './shard-event.js';
+import type { StringStatusChange } from './recent-strings.js';
 import { extractVersionId } from '../values/string/undo-log.js';
 
 /** The part of the writer's bytes that holds one log entry's events. */
@@ -35,6 +36,8 @@ export class EventBatch {
   readonly writer: ByteWriter;
   /** The entries that have events. */
   readonly entries: EntryExtent[] = [];
+  /** The expanded strings that the batch has stored or removed, in log order. */
+  readonly stringChanges: StringStatusChange[] = [];
   private activations: TransferMark[] = [];
   /** Every put reuses this object, so that a put allocates nothing for its event. */
   private readonly put: { -readonly [Field in keyof KeyChange]: KeyChange[Field] } = {

@@ -11,6 +11,7 @@ import { copyBytes } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
 import { EventBatch } from './event-batch.js';
 import type { HistoryRing, RingUser } from './history-ring.js';
+import { RecentStrings } from './recent-strings.js';
 import { copyWantedEvents, decodeEvents, type EntryEvents, type KeyFilter } from './shard-event.js';
 import type { StoredHistory } from './stored/stored-history.js';
 
@@ -45,6 +46,7 @@ export class EventHistory implements RingUser {
    * buffer in memory.
    */
   readonly stored: StoredHistory | undefined;
+  readonly recentStrings = new RecentStrings();
   private readonly ring: HistoryRing;
   /** The highest index whose events may be missing, not counting those still in `indexes`. */
   private droppedIndex: LogIndex = 0;
@@ -139,6 +141,7 @@ export class EventHistory implements RingUser {
     this.lastIndex = lastIndex;
     if (batch === undefined) this.dropThrough(lastIndex);
     else {
+      for (const change of batch.stringChanges) this.recentStrings.setStatus(change);
       const bytes = batch.writer.view();
       for (const { index, from, to, activations } of batch.entries) {
         this.append(index, bytes, from, to);

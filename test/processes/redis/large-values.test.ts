@@ -80,6 +80,10 @@ describe('large values, through a node that does not lead', function () {
       bitmap[bitmap.length - n] = 0x80;
       versions.push(hashValue(bitmap));
     }
+    await redis.append('{v}log', page.subarray(0, 100_000));
+    await redis.append('{v}log', page.subarray(100_000, 110_000));
+    await redis.del('{v}log');
+    versions.push(...[100_000, 110_000].map((end) => hashValue(page.subarray(0, end))), 'delete');
     const watched: string[] = [];
     for await (const event of watch)
       if (

@@ -7,6 +7,9 @@ import { decodeValue, type StoredValue } from '../../../src/shard/apply/codecs/v
 import type { ViewQuery } from '../../../src/shard/reads/views/shard-view.js';
 import { writeInRound } from '../../../src/shard/transactions/grpc/txn-executor.js';
 import { chunkBytes } from '../../../src/shard/values/string/chunk-codec.js';
+import { chunkRetentionMs } from '../../../src/shard/watch/recent-strings.js';
+import { ExpandedString } from '../../../src/shard/values/string/expanded-string.js';
+import { WorkMeter } from '../../../src/shard/values/work-meter.js';
 import { isKeyChange } from '../../../src/shard/watch/shard-event.js';
 import { RangeView } from '../../../src/router/views/range-view.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
@@ -115,6 +118,16 @@ describe('Redis commands on an expanded string', function () {
     );
     for (const [n, reply] of replies.entries())
       expect(reply).to.have.length(n === 1 ? 4 * MiB + 1 : initial.length);
+  });
+
+  it('count a write as a change even if it is interrupted, so that its job is rolled back', async () => {
+    const value = new ExpandedString();
+    value.work = Object.assign(new WorkMeter(() => Promise.resolve()), {
+      charge: () => value.size > 0,
+      pause: () => Promise.reject(new Error('out of time')),
+    });
+    expect(await value.write(0, Buffer.alloc(MiB, 1)).catch(String)).to.equal('Error: out of time');
+    expect(value.changes).to.equal(1);
   });
 
   it('give the same replies as redis-server', async function () {
@@ -244,6 +257,7 @@ describe('the events of an expanded string', () => {
   /** Runs all commands first. Then it returns the value after each command, and that of each event. */
   async function watchLate(
     commands: readonly string[],
+    beforeReading?: () => Promise<void>,
   ): Promise<{ stored: unknown[]; watched: unknown[] }> {
     const events: KeyEvent[] = [];
     served.shard.history.observe((entries) => {
@@ -252,13 +266,17 @@ describe('the events of an expanded string', () => {
     });
     const [stored, watched]: [unknown[], unknown[]] = [[], []];
     for (const command of commands) stored.push((await client.askAll([command, 'GET k']))[1]);
-    const readWithMetadata = async (key: Uint8Array): Promise<KeyValue | undefined> =>
-      (await readRange(key, { withMetadata: true }))[0];
+    const readWithMetadata = async (
+      key: Uint8Array,
+      stringId: Uint8Array,
+    ): Promise<KeyValue | undefined> => (await readRange(key, { stringId }))[0];
+    await beforeReading?.();
     const versions = new StringVersions({ readWithMetadata }, MiB);
     for (const event of events) {
       const { kind, kv } = (await versions.completeEvent(event)) ?? {};
       expect(kv?.type).to.equal(undefined);
       if (kv) watched.push(kind === KeyEventKind.PUT ? text(kv.value) : null);
+      else watched.push('lost');
     }
     return { stored, watched };
   }
@@ -275,13 +293,34 @@ describe('the events of an expanded string', () => {
     expect(watched).to.deep.equal(stored);
   });
 
-  it('D435: are omitted if the undo log no longer reaches their version', async () => {
+  it('D435: are reported as lost if the undo log no longer reaches their version', async () => {
     const { stored, watched } = await watchLate([
       'SETBIT k 0 1',
       `SETRANGE k 0 ${'v'.repeat(5000)}`,
       'APPEND k x',
     ]);
-    expect(watched).to.deep.equal(stored.slice(1));
+    expect(watched).to.deep.equal(['lost', ...stored.slice(1)]);
+  });
+
+  for (const command of ['DEL k', 'SET k short', 'RENAME k {k}2', 'RENAME k elsewhere'])
+    it(`D436: keep their values after ${command}`, async () => {
+      const append = `APPEND k ${'v'.repeat(10_000)}`;
+      const { stored, watched } = await watchLate([append, append, command], () =>
+        served.pass(1000),
+      );
+      expect(watched.slice(0, 2)).to.deep.equal(stored.slice(0, 2));
+      expect(watched).not.to.include('lost');
+    });
+
+  it('D436: are reported as lost once the chunks have been collected', async () => {
+    const { watched } = await watchLate(['APPEND k x', 'DEL k'], async () => {
+      await served.pass(2 * chunkRetentionMs);
+      await served.until(
+        'the collection',
+        () => served.shard.slotState(slotOf(bytes('k'))).bytes < 500,
+      );
+    });
+    expect(watched).to.deep.equal(['lost', null]);
   });
 
   it('D435: are never rebuilt from a later string of the same key', async () => {
@@ -291,6 +330,6 @@ describe('the events of an expanded string', () => {
       'SETBIT k 900000 1',
       'APPEND k x',
     ]);
-    expect(watched).to.deep.equal(stored.slice(1));
+    expect(watched).to.deep.equal(stored);
   });
 });

@@ -140,7 +140,7 @@ export class CommandApplier {
 
   // ---- single writes
 
-  /** Called by `joinResultStrings`. */
+  /** Reads the content of an expanded string from its chunks, for the result of a write. */
   joinString(key: Uint8Array, metadata: Uint8Array): Promise<Uint8Array> {
     return this.state.joinString(this.state.findSlot(key), metadata);
   }

@@ -2,7 +2,7 @@
  * Fills in the expanded strings that a gRPC write returns, such as the previous value of a put.
  *
  * That happens after the write, and only for values that fit its reply, so a replica without a waiting
- * client reads no chunks. Those of a replaced string still exist, because only a later log entry collects
+ * client reads no chunks. The chunks of a replaced string still exist, because only a later log entry collects
  * them (D434).
  */
 import { awaitRead, type ApplySteps } from '../apply-steps.js';

@@ -293,7 +293,10 @@ export function countValueBytes(result: WriteResult): number {
   }
 }
 
-/** An expanded string exceeds `resultBytesMax`, so no session record stores it unjoined (D434). */
+/**
+ * Returns the length of a value. An expanded string counts in full even before its chunks are read, so it
+ * exceeds `resultBytesMax`, and no session stores it with an empty value (D434).
+ */
 function measureValue(kv: KeyValue | undefined): number {
   return kv?.unjoined === undefined ? (kv?.value.length ?? 0) : readStringLength(kv.unjoined);
 }

@@ -6,9 +6,11 @@
  * class, so a key that only moves causes none (W1).
  */
 import { KeyKind } from '../../../../storage/index.js';
+import { copyBytes } from '../../../bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { toMapKey } from '../../values/packed.js';
 import { collectionIdBytes, encodeGarbageMarker } from '../../values/element-codec.js';
+import { chunkRetentionMs } from '../../watch/recent-strings.js';
 import type { ChangeCause } from '../../watch/shard-event.js';
 import { buildFieldsExpiry, buildGarbageExpiry, listValueExpiries } from './expiry-index.js';
 import type { Mutation } from '../commands/optimistic-commit.js';
@@ -85,6 +87,10 @@ export class StoredValues {
         : new Set([...liveCollections, toMapKey(collectionId)]),
     );
     this.state.put(slot, KeyKind.value, key, encodeValue(value));
+    if (value.type === 'string' && collectionId !== undefined) {
+      const status = { kind: 'stored', key: copyBytes(key) } as const;
+      this.state.events?.stringChanges.push({ slot, collectionId, status });
+    }
     for (const due of listValueExpiries(key, value)) this.state.scheduleExpiry(slot, due);
   }
 
@@ -152,6 +158,11 @@ export class StoredValues {
     if (collectionId === undefined || liveCollections.has(toMapKey(collectionId))) return;
     if (old.type === 'stream') this.state.droppedStreams.push(key);
     const garbage = { change: this.getChangeNumber(slot), dueMs: this.state.logTimeMs };
+    if (old.type === 'string') {
+      garbage.dueMs += chunkRetentionMs;
+      const status = { kind: 'removed', record: copyBytes(encodeValue(old)) } as const;
+      this.state.events?.stringChanges.push({ slot, collectionId, status });
+    }
     this.state.add(slot, KeyKind.garbage, collectionId, encodeGarbageMarker(garbage));
     this.state.scheduleExpiry(slot, buildGarbageExpiry(collectionId, garbage));
   }

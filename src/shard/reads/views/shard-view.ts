@@ -27,8 +27,8 @@ import {
   type SlotSurvey,
   type ViewPosition,
 } from './view-position.js';
-import { joinKeyValue } from '../joined-reads.js';
-import { packWithMetadata } from '../../values/string/undo-log.js';
+import { joinKeyValue, joinWithMetadata } from '../joined-reads.js';
+import { openStringCursor } from './string-cursor.js';
 
 /** The bytes that a key counts toward a page besides itself and its value. */
 const keyOverheadBytes = 32;
@@ -39,8 +39,11 @@ export interface ViewQuery {
   readonly keysOnly?: boolean;
   /** True to include the keys that hold collections. */
   readonly collections?: boolean;
-  /** True to return each value as `packWithMetadata` does, so that a watch can rebuild earlier versions. */
-  readonly withMetadata?: boolean;
+  /**
+   * Asks only for the expanded string with this collection id, which the range's first key holds or
+   * recently held. Its value has the format of `packWithMetadata`, or is empty if chunks are missing.
+   */
+  readonly stringId?: Uint8Array;
   /** The maximum number of keys. With 0 the view has only its position, and holds nothing. */
   readonly limit?: number;
 }
@@ -132,12 +135,13 @@ export class ShardViews {
   }
 
   private openRecords(
-    { range, limit, reverse = false }: ViewQuery,
+    { range, limit, reverse = false, stringId }: ViewQuery,
     { slots: spans }: ViewPosition,
     { instances }: SlotSurvey,
   ): RecordSource {
     const { machine, gate } = this.options;
     if (limit === 0) return noRecords;
+    if (stringId !== undefined) return openStringCursor(machine, range.start, stringId);
     // The values of one hash tag are stored in key order, so the index would only add a lookup for each.
     return machine.keyIndex.phase === 'complete' && findIntervalSlot(range) === undefined
       ? openIndexCursor({ machine, range, reverse, spans, instances })
@@ -197,6 +201,7 @@ class LocalView implements ShardView {
 
   private async readKeys(bytesMax: number): Promise<readonly KeyValue[]> {
     const { machine, records, query, clock, pause } = this.options;
+    const join = query.stringId === undefined ? joinKeyValue : joinWithMetadata;
     const untilMs = clock.monotonicMs() + pageMsMax;
     const kvs: KeyValue[] = [];
     for (let bytes = 0; bytes < bytesMax && !this.isDone;) {
@@ -206,16 +211,11 @@ class LocalView implements ShardView {
       const kv = record && decodeVisibleValue(record.key, record.stored, record.logTimeMs).kv;
       if (record && kv !== undefined && (query.collections === true || !kv.type)) {
         let returned = query.keysOnly === true ? { ...kv, value: noBytes } : kv;
-        if (announced !== undefined) returned = await joinKeyValue(machine, kv, announced, pause);
+        if (announced !== undefined) returned = await join(machine, kv, announced, pause);
         else if (kv.unjoined !== undefined && query.keysOnly !== true) {
           this.announced = record;
           return [...kvs, { ...kv, type: 'string' }];
         }
-        if (query.withMetadata === true)
-          returned = {
-            ...returned,
-            value: packWithMetadata(kv.unjoined ?? noBytes, returned.value),
-          };
         kvs.push(returned);
         bytes += countPageBytes(returned);
         this.keysLeft--;

@@ -12,7 +12,7 @@ import { bytesPerUnit, nonYieldingMeter, type WorkMeter } from '../work-meter.js
 import { chunkBytes, chunksPerRead, decodeChunkId, encodeChunkId } from './chunk-codec.js';
 import { prependUndoEntry, undoLogBytesMax } from './undo-log.js';
 
-/** A longer string is expanded when a command changes a part of it. No expanded string is shorter. */
+/** A command that changes part of a string rewrites the whole string up to this size, and expands a longer one. */
 export const rewrittenStringBytesMax = 64 * KiB;
 
 const zeroChunk = Buffer.alloc(chunkBytes);
@@ -20,7 +20,7 @@ const chunkUnits = chunkBytes / bytesPerUnit;
 
 export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> {
   readonly type = 'string';
-  /** The version (undo-log.ts), which the metadata holds in place of a first sequence number. */
+  /** The string's version (undo-log.ts). It is stored in the metadata field that holds a list's first sequence number. */
   first = 0;
   undoLog: Buffer = noBytes;
   work = nonYieldingMeter;
@@ -32,7 +32,7 @@ export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> 
   stored: StoredElements | undefined;
   /** The new contents by chunk number. They may alias other values, so they are never modified. */
   private readonly changedChunks = new Map<number, Buffer>();
-  /** The latest read of a single stored chunk, because a command reads a chunk before it writes it. */
+  /** Caches the chunk that was last read alone, because a command reads a chunk before it writes it. */
   private lastRead: { readonly chunk: number; readonly content: Buffer | undefined } | undefined;
 
   static open(
@@ -69,7 +69,7 @@ export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> 
     return this.skim(from, to);
   }
 
-  /** Works like `read` for bytes that the caller does not keep, which no read limit counts. */
+  /** Works like `read`, but does not count toward the job's read limit, so the caller must not keep the bytes. */
   async skim(from: number, to: number): Promise<Buffer> {
     const bytes = Buffer.alloc(this.measureRange(from, to));
     const end = bytes.length === 0 ? 0 : Math.ceil((from + bytes.length) / chunkBytes);
@@ -92,6 +92,8 @@ export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> 
       overwritten,
     });
     this.first++;
+    // The change counts from now on, because a job that fails between two chunks must be rolled back.
+    this.changes++;
     const end = bytes.length === 0 ? 0 : Math.ceil((offset + bytes.length) / chunkBytes);
     for (let first = Math.floor(offset / chunkBytes); first < end; first += chunksPerRead) {
       const contents = await this.readChunks(first, Math.min(end, first + chunksPerRead));
@@ -104,7 +106,6 @@ export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> 
       }
     }
     this.byteLength = Math.max(this.byteLength, offset + bytes.length);
-    this.changes++;
   }
 
   private measureRange(from: number, to: number): number {

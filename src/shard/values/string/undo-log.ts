@@ -18,7 +18,7 @@ const logOffset = versionOffset + 8;
 export interface UndoEntry {
   readonly previousLength: number;
   readonly offset: number;
-  /** The first `undoLogBytesMax` bytes suffice, because such an entry is cut off anyway. */
+  /** The bytes that the write replaced. Those beyond `undoLogBytesMax` may be missing, because the log cannot hold them. */
   readonly overwritten: Buffer;
 }
 
@@ -39,7 +39,7 @@ export function extractVersionId(metadata: Uint8Array): Uint8Array {
   return metadata.subarray(0, logOffset);
 }
 
-/** Packs a value for `rebuildVersion`. The metadata is empty unless the value is an expanded string. */
+/** Packs an expanded string's metadata and content into one value, which `rebuildVersion` reads. */
 export function packWithMetadata(metadata: Uint8Array, value: Uint8Array): Buffer {
   const length = Buffer.allocUnsafe(4);
   length.writeUInt32BE(metadata.length);
@@ -48,6 +48,7 @@ export function packWithMetadata(metadata: Uint8Array, value: Uint8Array): Buffe
 
 /** Returns a version of a packed string, or undefined if its undo log does not lead back to it. */
 export function rebuildVersion(packed: Uint8Array, versionId: Uint8Array): Buffer | undefined {
+  if (packed.length === 0) return undefined;
   const [bytes, wanted] = [asBuffer(packed), asBuffer(versionId)];
   const valueOffset = 4 + bytes.readUInt32BE();
   const [metadata, current] = [bytes.subarray(4, valueOffset), bytes.subarray(valueOffset)];

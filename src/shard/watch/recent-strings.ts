@@ -1,0 +1,43 @@
+/**
+ * Remembers what became of a replica's recently changed expanded strings. A watch reads the value of
+ * an event only when it sends the event, and by then the string may have been renamed or deleted.
+ */
+import type { Slot } from '../../slots/slot.js';
+import { toMapKey } from '../values/packed.js';
+
+/** The chunks of a removed string are collected this much later, so that watches can still read them (D436). */
+export const chunkRetentionMs = 5000;
+/** An entry has up to 4 KiB, so a replica's entries take about 1 MiB at most. */
+const entriesMax = 256;
+
+export type StringStatus =
+  | { readonly kind: 'stored'; readonly key: Uint8Array }
+  /** `record` is the string's last value record. The chunks of a removed string never change again. */
+  | { readonly kind: 'removed'; readonly record: Uint8Array };
+
+export interface StringStatusChange {
+  readonly slot: Slot;
+  readonly collectionId: Uint8Array;
+  readonly status: StringStatus;
+}
+
+export class RecentStrings {
+  /** The least recently changed string comes first. */
+  private readonly statuses = new Map<string, StringStatus>();
+
+  setStatus({ slot, collectionId, status }: StringStatusChange): void {
+    const name = buildName(slot, collectionId);
+    this.statuses.delete(name);
+    this.statuses.set(name, status);
+    const [oldest = name] = this.statuses.keys();
+    if (this.statuses.size > entriesMax) this.statuses.delete(oldest);
+  }
+
+  findStatus(slot: Slot, collectionId: Uint8Array): StringStatus | undefined {
+    return this.statuses.get(buildName(slot, collectionId));
+  }
+}
+
+function buildName(slot: Slot, collectionId: Uint8Array): string {
+  return `${slot} ${toMapKey(collectionId)}`;
+}
