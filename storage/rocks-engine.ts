@@ -422,6 +422,7 @@ export class RocksEngine implements Engine {
     await Promise.all([...this.iterators].map((iterator) => iterator.close()));
     await this.tasks.close();
     await this.syncsEnded;
+    this.tombstones.save();
     await this.sampleFile.close();
     await this.db.close();
   }

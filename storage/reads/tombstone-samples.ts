@@ -39,10 +39,14 @@ export class TombstoneSamples {
   recordDelete(key: Uint8Array, hash: number): void {
     if (hash % deletesPerSample !== 0) return;
     this.add(toKeyText(key.subarray(0, sampleBytesMax)));
-    if (++this.unsavedSamples < Math.max(unsavedSamplesMin, this.sorted.length * unsavedShareMin))
-      return;
+    if (++this.unsavedSamples >= Math.max(unsavedSamplesMin, this.sorted.length * unsavedShareMin))
+      this.save();
+  }
+
+  /** Writes the sample in the background, if it has new keys. The engine also calls this when it closes. */
+  save(): void {
+    if (this.unsavedSamples > 0) this.file?.write(this.oldestFirst);
     this.unsavedSamples = 0;
-    this.file?.write(this.oldestFirst);
   }
 
   private add(text: string): void {

@@ -81,7 +81,9 @@ describe('R83: a page read across many tombstones', () => {
     for (const reverse of [false, true]) {
       const pairs = engine.openSnapshot(range).page({ ...range, reverse, lengthMax: 100 });
       const expected = reverse ? live.toReversed() : live;
-      expect(pairs.map(toNumber)).to.deep.equal(expected.slice(0, pairs.length)).and.include(6001);
+      expect(pairs.map(toNumber)).to.deep.equal(expected.slice(0, pairs.length));
+      // One large value fills a page, so the page ends between the two if a segment does.
+      expect(pairs.map(toNumber)).to.include(reverse ? 6001 : 6000);
     }
   });
 
