@@ -375,7 +375,7 @@ describe('the lock service', () => {
         (await a.call(rpc.lock, { ...first, ...fields })).status,
         JSON.stringify(fields),
       ).to.equal('KV_INVALID');
-    for (const fields of [{ name: 'x'.repeat(4080) }, { value: Buffer.alloc(MiB + 1) }])
+    for (const fields of [{ name: 'x'.repeat(4080) }, { value: Buffer.alloc(4 * MiB + 1) }])
       expect((await a.call(rpc.lock, { ...first, ...fields })).status).to.equal('KV_TOO_LARGE');
     expect((await a.call(rpc.keepLock, { ...first, fence: 0 })).status).to.equal('KV_INVALID');
     const withoutWatches = new LockNode(world, { canWatch: false });

@@ -262,8 +262,8 @@ describe('shard codecs', () => {
       [{ slot: 1, dueMs: 2, kind: 'session', revision: 0, key: bytes('k') }],
       1,
     );
-    due[head + 2 + 8] = 6;
-    expect(() => decodeCommand(due)).to.throw(UnknownCommand, 'due kind 6');
+    due[head + 2 + 8] = 99;
+    expect(() => decodeCommand(due)).to.throw(UnknownCommand, 'due kind 99');
   });
 
   it('D16: throw on a flag from a newer version instead of ignoring it', () => {
