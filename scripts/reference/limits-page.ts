@@ -10,7 +10,9 @@ import { pendingBytesMax, pendingOperationsMax } from '../../src/client/batching
 import { timeoutMsMax as clientTimeoutMsMax } from '../../src/client/client-options.js';
 import { commandTimeoutMs } from '../../src/router/command-deadline.js';
 import { pausedChangesMax } from '../../src/cluster/migration/drivers.js';
+import { buildApiLimits } from '../../src/config/api-limits.js';
 import { instancesMax, loadConfig } from '../../src/config/config.js';
+import { supportedClusterLevel } from '../../src/config/level.js';
 import { defaultLimits, oldRequestBytesMax, oldValueBytesMax } from '../../src/config/limits.js';
 import { divideMemory } from '../../src/config/memory-budget.js';
 import { seedsMax } from '../../src/config/seed-options.js';
@@ -42,6 +44,7 @@ import {
   preAuthCommandBytesMax,
   preAuthCommandsMax,
 } from '../../src/resp/connection/admission.js';
+import { monitorsMax } from '../../src/resp/connection/monitors.js';
 import { outboxMessagesMax } from '../../src/resp/pubsub/outbox.js';
 import {
   resultDepthMax,
@@ -87,6 +90,7 @@ const config = loadConfig(
   { cores: 2, memoryMib: 2048, isMemoryLimited: true },
 );
 const memory = divideMemory(config);
+const apiLimits = buildApiLimits(config, () => supportedClusterLevel);
 
 const count = (value: number): string => value.toLocaleString('en');
 
@@ -121,9 +125,15 @@ const requests: readonly Row[] = [
     '--value-bytes-max',
   ],
   [
-    'request, or message of a stream',
+    'gRPC request, or message of a gRPC stream',
     `${count(defaultLimits.requestBytesMax / 1024)} KiB`,
-    tooLargeOrErr,
+    tooLarge,
+    '--request-bytes-max',
+  ],
+  [
+    'Redis command',
+    `${size(defaultLimits.redisRequestBytesMax)}, or ${size(oldRequestBytesMax)} below cluster level 6`,
+    '`ERR`',
     '--request-bytes-max',
   ],
   [
@@ -344,6 +354,7 @@ const redis: readonly Row[] = [
     '--redis-tracking-mib',
   ],
   ['prefixes of CLIENT TRACKING, per connection', count(prefixesMax), '`ERR`'],
+  ['connections in MONITOR, per node', count(monitorsMax), '`ERR`'],
 ];
 
 const connections: readonly Row[] = [
@@ -359,7 +370,7 @@ const connections: readonly Row[] = [
   ],
   [
     'partly received gRPC requests per node',
-    size(memory.grpcInputBytes),
+    `${count(Math.floor(apiLimits.unfinishedBytesMax / MiB))} MiB`,
     `Stalled requests fail with ${overloaded}, and then new ones`,
     '--memory-mib',
   ],
@@ -457,7 +468,8 @@ export function renderLimitsPage(): string {
     'This page lists the limits that an application or an operator can meet. The last column names the\n' +
       '[server option](server-options.md) that changes a limit, and the others are fixed. [Errors](errors.md) explains the codes.',
     `Some limits follow the node's memory. They are given for \`--memory-mib ${config.memoryMib}\`, and\n` +
-      '[tuning](../operate/tuning.md#the-memory-limit) shows how a node divides its memory. Redis collections have no size limit.',
+      '[tuning](../operate/tuning.md#the-memory-limit) shows how a node divides its memory, and\n' +
+      '[what that leaves out](../operate/tuning.md#memory-outside-the-limit). Redis collections have no size limit.',
     renderSection('Keys and requests', requests),
     renderSection('Transactions', transactions),
     renderSection('Watches, ranges and leases', coordination),

@@ -75,8 +75,8 @@ export function renderRedisCommandsPage(): string {
   const sorted = [...commands.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
   return renderPage('Redis commands', [
     `Quorate supports these ${commands.size} commands with the syntax of Redis 7.4, or of the later Redis or Valkey that added them.\n` +
-      `[Redis compatibility](../develop/redis.md) lists the\n` +
-      'differences and limits. XRESTORE exists only in Quorate, for `kv load` and `redis import`. Other commands return `ERR unknown command`.',
+      'Other pages list their [differences from Redis](redis-differences.md) and their [limits](limits.md#redis-commands).\n' +
+      'XRESTORE exists only in Quorate, for `kv load` and `redis import`. Other commands return `ERR unknown command`.',
     'The permission applies to each key of the command, and only while [access control](../operate/security.md#users-and-permissions) is\n' +
       'enabled. With `--redis-plain-order slot`, a *multi-slot* command is atomic only per slot.',
     ...Object.entries(groupTitles).flatMap(([group, title]) => [
