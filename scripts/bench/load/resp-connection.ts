@@ -38,7 +38,9 @@ interface PendingRequest extends RespResult {
 export class RespConnection {
   private readonly socket: Socket;
   private readonly pending: PendingRequest[] = [];
-  private unread: Buffer = Buffer.of();
+  private unread: Buffer[] = [];
+  /** The bytes that the current string still lacks. Its chunks are joined only once, when it is complete. */
+  private missingBytes = 0;
   /** The elements that the current reply still lacks, in arrays of any depth. */
   private missingElements = 0;
   private closeReason = 'the connection was closed';
@@ -85,7 +87,10 @@ export class RespConnection {
   }
 
   private scanReplies(chunk: Buffer): void {
-    const bytes = this.unread.length === 0 ? chunk : Buffer.concat([this.unread, chunk]);
+    this.unread.push(chunk);
+    this.missingBytes -= chunk.length;
+    if (this.missingBytes > 0) return;
+    const bytes = this.unread.length === 1 ? chunk : Buffer.concat(this.unread);
     let start = 0;
     for (let request = this.pending[0]; request !== undefined; request = this.pending[0]) {
       const lineEnd = bytes.indexOf(0x0a, start) + 1;
@@ -93,7 +98,8 @@ export class RespConnection {
       const line = bytes.toString('latin1', start, lineEnd - 2);
       const length = Number(line.slice(1));
       const end = line[0] === '$' && length >= 0 ? lineEnd + length + 2 : lineEnd;
-      if (end > bytes.length) break;
+      this.missingBytes = end - bytes.length;
+      if (this.missingBytes > 0) break;
       start = end;
       if (end > lineEnd) request.lastBulk = bytes.subarray(lineEnd, end - 2);
       if (line[0] === '-') request.error ??= line.slice(1);
@@ -103,6 +109,6 @@ export class RespConnection {
       if (this.missingElements === 0 && --request.replyCount === 0)
         this.pending.shift()?.resolve(request);
     }
-    this.unread = bytes.subarray(start);
+    this.unread = start < bytes.length ? [bytes.subarray(start)] : [];
   }
 }
