@@ -9,7 +9,7 @@ import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../shard/values
 import { rpc } from '../../wire/rpc.js';
 import type { Argv } from '../command.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
-import { asBuffer } from '../../bytes.js';
+import { asBuffer, noBytes } from '../../bytes.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 
 const wireTypes = { varint: 0, fixed64: 1, delimited: 2, fixed32: 5 } as const;
@@ -17,20 +17,27 @@ const commandTag = (2 << 3) | wireTypes.delimited;
 const replyTag = (2 << 3) | wireTypes.delimited;
 const wordTag = (1 << 3) | wireTypes.delimited;
 
-/** Returns the encoding of a request that has nothing but these commands. */
-export async function encodeCommands(commands: readonly Argv[], work: WorkMeter): Promise<Buffer> {
+/** Returns the encoding of a request that has these commands, after the fields that `head` encodes. */
+export async function encodeCommands(
+  commands: readonly Argv[],
+  work: WorkMeter,
+  head: Uint8Array = noBytes,
+): Promise<Buffer> {
   const sizes = await work.map(
     commands,
     (argv) => argv.reduce((sum, { length }) => sum + measureField(length), 0),
     cheapStepUnits,
   );
-  const bytes = Buffer.alloc(sizes.reduce((sum, size) => sum + measureField(size), 0));
-  let at = 0;
+  const bytes = Buffer.alloc(sizes.reduce((sum, size) => sum + measureField(size), head.length));
+  bytes.set(head);
+  let at = head.length;
   for (const [n, argv] of commands.entries()) {
     at = writeHeader(bytes, at, commandTag, sizes[n] ?? 0);
     for (const word of argv) {
       at = writeHeader(bytes, at, wordTag, word.length);
-      bytes.set(word, at);
+      if (word.length <= recordValueBytesMax) bytes.set(word, at);
+      else
+        await work.forSlices(0, word.length, (from, to) => word.copy(bytes, at + from, from, to));
       at += word.length;
       if (work.charge(cheapStepUnits + word.length / bytesPerUnit)) await work.pause();
     }

@@ -8,10 +8,14 @@
 import { randomUUID } from 'node:crypto';
 import { MiB } from '../../bytes.js';
 import { hasFeature } from '../../config/level.js';
+import { recordValueBytesMax } from '../../config/limits.js';
 import type { Clock } from '../../observe/clock.js';
 import { redisFlowCounts } from '../../observe/keyspace-counts.js';
+import { Mutex } from '../../parallel.js';
 import type { RpcForwarder } from '../../router/forwarder.js';
+import { WorkMeter } from '../../shard/values/work-meter.js';
 import { rpc } from '../../wire/rpc.js';
+import { encodeCommands } from '../execution/large-requests.js';
 import type { Message } from './broker.js';
 
 /**
@@ -89,6 +93,7 @@ export class PubSubRelay {
   private readonly options: PubSubRelayOptions;
   private readonly queuesByAddress = new Map<string, PeerQueue>();
   private readonly waitingPublishers: (() => void)[] = [];
+  private readonly encodingMutex = new Mutex();
   private isClosed = false;
 
   constructor(options: PubSubRelayOptions) {
@@ -172,8 +177,28 @@ export class PubSubRelay {
     this.queuesByAddress.delete(address);
   }
 
+  /**
+   * Copying a message of 32 MiB for all nodes in one event-loop tick could cause an election. So it is
+   * encoded in steps and for one node at a time, which also makes each send fall into a tick of its own.
+   */
+  private encodeInSteps(
+    head: Uint8Array,
+    commands: readonly { readonly words: readonly Buffer[] }[],
+  ): Promise<Buffer> {
+    const work = new WorkMeter(
+      () => new Promise((resolve) => this.options.clock.atEndOfTick(resolve)),
+    );
+    return this.encodingMutex.run(() =>
+      encodeCommands(
+        commands.map(({ words }) => words),
+        work,
+        head,
+      ),
+    );
+  }
+
   /** Resolves to whether the node has acknowledged the batch in time. */
-  private sendBatch(
+  private async sendBatch(
     address: string,
     queue: PeerQueue,
     batch: readonly Message[],
@@ -188,9 +213,13 @@ export class PubSubRelay {
     const commands = batch.map(({ channel, payload, isSharded }) => ({
       words: [Buffer.from(isSharded ? 'SPUBLISH' : 'PUBLISH'), channel, payload],
     }));
-    const request = rpc.command.request.encode({ header: {}, commands, protocol: 2, relay });
+    const message = { header: {}, commands, protocol: 2, relay };
+    const isLarge = batch.some(({ payload }) => payload.length > recordValueBytesMax);
+    const request = isLarge
+      ? await this.encodeInSteps(rpc.command.request.encode({ ...message, commands: [] }), commands)
+      : rpc.command.request.encode(message);
     const timeoutMs = relayTimeoutMs * Math.max(1, Math.ceil(request.length / bytesPerTimeout));
-    const deadlineMs = nowMs + timeoutMs;
+    const deadlineMs = clock.monotonicMs() + timeoutMs;
     const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
     return new Promise((resolve) => {
       const cancel = clock.after(timeoutMs, () => resolve(false));

@@ -1,12 +1,15 @@
 import { expect } from 'chai';
+import { randomBytes } from 'node:crypto';
 import { KiB, MiB } from '../../../src/bytes.js';
 import { defaultLimits } from '../../../src/config/limits.js';
+import { systemClock } from '../../../src/observe/clock.js';
 import { redisFlowCounts } from '../../../src/observe/keyspace-counts.js';
 import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { probeIntervalMs, PubSubRelay, relayTimeoutMs } from '../../../src/resp/pubsub/relay.js';
 import { connectionLostError, type ForwardRequest } from '../../../src/router/forwarder.js';
 import type { UnaryDone, UnaryMethod } from '../../../src/router/unary.js';
+import { rpc } from '../../../src/wire/rpc.js';
 import { waitUntil } from '../../api/client-port.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -123,6 +126,34 @@ describe('pub/sub messages to another node', () => {
       await carry('deliver', 'deliver');
       expect(await hear()).to.deep.equal([1, 2, 3]);
     });
+
+  it('of many megabytes are encoded over several ticks, for one node at a time', async () => {
+    const payload = randomBytes(5 * MiB);
+    const requests: Uint8Array[] = [];
+    new PubSubRelay({
+      calls: {
+        forward: ({ request }, done) => {
+          requests.push(request);
+          done(undefined, Buffer.of());
+        },
+      },
+      clock: systemClock,
+      addresses: () => ['one', 'other'],
+      clusterLevel: () => 6,
+      queuedBytesMax,
+    }).send({ channel: Buffer.from('c'), payload, isSharded: false });
+    let countsByTick = '';
+    while (requests.length < 2 && countsByTick.length < 1000) {
+      await new Promise(setImmediate);
+      countsByTick += requests.length;
+    }
+    expect(countsByTick).to.match(/^000+111+2$/);
+    for (const request of requests) {
+      const { commands, relay: position } = rpc.command.request.decode(request);
+      expect(payload.equals(commands?.[0]?.words?.[2] ?? Buffer.of())).to.equal(true);
+      expect(position?.stream).to.have.length(36);
+    }
+  });
 
   it('D252: disconnect the subscribers that missed one, even if no further message follows', async () => {
     const [sentinel, idle] = [await subscribe('+switch-master'), there.client()];
