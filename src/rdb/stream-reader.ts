@@ -28,7 +28,7 @@ function requireIntact(isIntact: boolean, part: string): void {
 }
 
 export async function* readStream(reader: ScalarReader, revision: number): AsyncGenerator<Element> {
-  let entryCount = 0;
+  let [entryCount, firstId] = [0, ''];
   for (let left = await reader.readCount(); left > 0; left--) {
     const [baseId, listpack] = [await reader.readString(), await reader.readString()];
     await reader.hooks.chargeBytes(0);
@@ -36,7 +36,7 @@ export async function* readStream(reader: ScalarReader, revision: number): Async
     for (const { row, isDeleted } of readEntriesIfSupported(reader, baseId, listpack)) {
       if (isDeleted) await reader.hooks.chargeBytes(row.length * idBytes);
       else {
-        entryCount++;
+        if (entryCount++ === 0) firstId = String(row[1]);
         yield row;
       }
     }
@@ -47,7 +47,8 @@ export async function* readStream(reader: ScalarReader, revision: number): Async
   if (revision >= 2) await readId(reader);
   const deletedIdMax = revision >= 2 ? await readId(reader) : '0-0';
   const entriesAdded = revision >= 2 ? await reader.readInteger() : length;
-  for (let left = await reader.readCount(); left > 0; left--) yield* readGroup(reader, revision);
+  for (let left = await reader.readCount(); left > 0; left--)
+    yield* readGroup(reader, revision, { length, firstId, lastId });
   if (revision >= 4) await skipProducers(reader);
   yield buildRow('HEAD', lastId, entriesAdded, deletedIdMax);
 }
@@ -98,10 +99,35 @@ function* readEntries(
   requireIntact(items.next().done === true, 'the entries');
 }
 
-async function* readGroup(reader: ScalarReader, revision: number): AsyncGenerator<Element> {
+interface StreamExtent {
+  readonly length: number;
+  readonly firstId: string;
+  readonly lastId: string;
+}
+
+/**
+ * Revision 1 does not store how many entries a group has read. Like Redis, this derives the number if the
+ * group is at either end of the stream, and otherwise returns -1 for unknown.
+ */
+function deriveEntriesRead(deliveredId: string, { length, firstId, lastId }: StreamExtent): number {
+  if (length === 0 || deliveredId === lastId) return length;
+  if (deliveredId === firstId) return 1;
+  const toNumber = (id: string): bigint =>
+    id.split('-').reduce((high, low) => (high << 64n) + BigInt(low), 0n);
+  return toNumber(deliveredId) < toNumber(firstId) ? 0 : -1;
+}
+
+async function* readGroup(
+  reader: ScalarReader,
+  revision: number,
+  extent: StreamExtent,
+): AsyncGenerator<Element> {
   const { input } = reader;
   const [group, deliveredId] = [await reader.readString(), await readId(reader)];
-  const entriesRead = revision >= 2 ? BigInt.asIntN(64, BigInt(await reader.readInteger())) : -1;
+  const entriesRead =
+    revision >= 2
+      ? BigInt.asIntN(64, BigInt(await reader.readInteger()))
+      : deriveEntriesRead(deliveredId, extent);
   yield buildRow('GROUP', group, deliveredId, entriesRead);
   const pending = new PendingTable();
   await reader.readEach(async () => {

@@ -179,7 +179,8 @@ export function areRowsEqual(
       : other[at]?.equals(word) === true;
   // Redis before 7.0 lacks the counters that Quorate advances when it replays commands.
   if (isBeforeRedis7 && kind === 'HEAD') return one.slice(0, 2).every(isSame);
-  if (kind === 'CONSUMER') return one.slice(0, 3).every(isSame);
+  if (kind === 'CONSUMER' || (isBeforeRedis7 && kind === 'GROUP'))
+    return one.slice(0, 3).every(isSame);
   return one.length === other.length && one.every(isSame);
 }
 

@@ -55,7 +55,7 @@ export class RoundElements implements StoredElements {
     { slot, budget, elementBytes, decodeContent, hasRankQueries = false }: RoundElementsOptions,
   ) {
     this.decodeContent = decodeContent ?? decodeElementContent;
-this.hasRankQueries = hasRankQueries;
+    this.hasRankQueries = hasRankQueries;
     this.collectionId = collectionId;
     this.slot = slot;
     this.budget = budget;
