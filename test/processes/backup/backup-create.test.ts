@@ -3,7 +3,7 @@ import type { ChildProcess } from 'node:child_process';
 import { join } from 'node:path';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import type { QuorateClient } from '../../../src/client/index.js';
-import { bytes, withCluster } from '../support/fixture.js';
+import { bytes, startCluster, type RunningCluster } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 
 /**
@@ -49,37 +49,54 @@ async function restoreAfterKill(folder: string, directory: string): Promise<read
 describe('quorate backup create', function () {
   this.timeout(60_000);
 
-  it('takes a consistent full backup during writes, then an incremental one, and both can be restored into a one-shard cluster', () =>
-    withCluster({ nodes: 3, shards: 3 }, async ({ cluster, client, directory }) => {
-      const quorate = new QuorateCommand(cluster.endpoints);
-      const folder = join(directory, 'backup');
-      await client.put({ key: bytes('large'), value: Buffer.alloc(900_000, 'x') });
-      await client.command(bytes('list'), ['RPUSH', 'list', 'a', 'b']);
-      const stop = new AbortController();
-      const writing = writeChain(client, stop.signal);
-      await quorate.expect(argv`backup create ${folder}`, 0, /is complete: [\d,]+ keys/);
-      stop.abort();
-      const written = await writing;
-      const { out } = await quorate.run(['backup', 'cat', folder]);
-      const numbers = [...out.matchAll(/"key":"chain-(\d+)"/g)].map(([, n]) => Number(n));
-      expect(numbers.length).to.be.greaterThan(0);
-      expect(numbers.length, 'chain').to.equal(Math.max(...numbers) + 1);
-      expect(numbers.length).to.be.lessThan(written);
-      expect(out)
-        .to.match(/"key":"large"/)
-        .and.match(/"key":"list"/);
+  // Each test continues with the backups of the previous one.
+  let running: RunningCluster;
+  let quorate: QuorateCommand;
+  let folder: string;
 
-      await quorate.expect(argv`backup create ${folder}`, 0, /is complete/);
-      await client.put({ key: bytes('new'), value: bytes('x') });
-      const last = argv`backup create ${folder} --since latest --per-shard`;
-      await quorate.expect(last, 0, /complete: .*; 1 of [\d,]+ slots were copied/);
-      await quorate.expect(argv`backup list ${folder}`, 0, /one per shard/);
-      await quorate.expect(argv`backup create ${folder} --rate fast`, 2, /--rate must be a number/);
-      const { out: all } = await quorate.run(['kv', 'dump']);
-      await cluster.stop();
-      const restored = await restoreAfterKill(folder, join(directory, 'new'));
-      expect(restored).to.deep.equal(
-        [...all.matchAll(/"key":"([^"]+)"/g)].map(([, key = '']) => key).sort(),
-      );
-    }));
+  before(async () => {
+    running = await startCluster({ nodes: 3, shards: 3 });
+    quorate = new QuorateCommand(running.cluster.endpoints);
+    folder = join(running.directory, 'backup');
+  });
+  after(() => running.stop());
+
+  it('takes a consistent full backup during writes', async () => {
+    const { client } = running;
+    await client.put({ key: bytes('large'), value: Buffer.alloc(900_000, 'x') });
+    await client.command(bytes('list'), ['RPUSH', 'list', 'a', 'b']);
+    const stop = new AbortController();
+    const writing = writeChain(client, stop.signal);
+    await quorate.expect(argv`backup create ${folder}`, 0, /is complete: [\d,]+ keys/);
+    stop.abort();
+    const written = await writing;
+    const { out } = await quorate.run(['backup', 'cat', folder]);
+    const numbers = [...out.matchAll(/"key":"chain-(\d+)"/g)].map(([, n]) => Number(n));
+    expect(numbers.length).to.be.greaterThan(0);
+    expect(numbers.length, 'chain').to.equal(Math.max(...numbers) + 1);
+    expect(numbers.length).to.be.lessThan(written);
+    expect(out)
+      .to.match(/"key":"large"/)
+      .and.match(/"key":"list"/);
+  });
+
+  it('copies only the changed slots into an incremental backup', async () => {
+    const { client } = running;
+    await quorate.expect(argv`backup create ${folder}`, 0, /is complete/);
+    await client.put({ key: bytes('new'), value: bytes('x') });
+    const last = argv`backup create ${folder} --since latest --per-shard`;
+    await quorate.expect(last, 0, /complete: .*; 1 of [\d,]+ slots were copied/);
+    await quorate.expect(argv`backup list ${folder}`, 0, /one per shard/);
+    await quorate.expect(argv`backup create ${folder} --rate fast`, 2, /--rate must be a number/);
+  });
+
+  it('makes backups that can be restored into a one-shard cluster', async () => {
+    const { cluster, directory } = running;
+    const { out: all } = await quorate.run(['kv', 'dump']);
+    await cluster.stop();
+    const restored = await restoreAfterKill(folder, join(directory, 'new'));
+    expect(restored).to.deep.equal(
+      [...all.matchAll(/"key":"([^"]+)"/g)].map(([, key = '']) => key).sort(),
+    );
+  });
 });

@@ -77,12 +77,18 @@ describe('ranges on a real cluster with access control', function () {
     adminToken = await enableAccessControl(cluster, certificates);
     options = { endpoints: cluster.endpoints, tls: certificates.user, timeoutMs: 60_000 };
     client = new QuorateClient(options);
-    const puts = [...keys, ...rareKeys].map((key) => ({
-      put: { key: bytes(key), value: bytes('v') },
-    }));
-    expect((await client.batch(puts)).filter(({ error }) => error)).to.eql([]);
     for (const key of largeKeys) await client.put({ key: bytes(key), value: largeValue });
   });
+
+  // All operations of a batch share one deadline, so a single batch would test the machine's speed.
+  const puts = [...keys, ...rareKeys].map((key) => ({
+    put: { key: bytes(key), value: bytes('v') },
+  }));
+  for (let from = 0; from < puts.length; from += 10_000)
+    before(`load keys from number ${from}`, async () => {
+      const results = await client.batch(puts.slice(from, from + 10_000));
+      expect(results.find(({ error }) => error)?.error?.message).to.equal(undefined);
+    });
 
   after(async () => {
     client?.close();
