@@ -6,7 +6,13 @@ import { buildCommit, type CommitBuild } from '../../scripts/build-commit.js';
 import { defaultServerEntryPoint, type LocalCluster } from '../../src/testing/local-cluster.js';
 import * as client from '../../src/client/index.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { bytes, text, withCluster } from '../processes/support/fixture.js';
+import {
+  bytes,
+  startCluster,
+  text,
+  withCluster,
+  type RunningCluster,
+} from '../processes/support/fixture.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
 import { SeedNodes } from '../processes/support/seed-nodes.js';
 import { DashboardClient } from '../support/dashboard-client.js';
@@ -28,38 +34,44 @@ async function expectRedisServes({ nodes }: LocalCluster): Promise<void> {
     redis.close();
     expect(reply).to.equal(1);
   }
+  // These four keys are in four shards.
+  const keys = ['a', 'b', 'c', 'd'];
   for (const port of ports) {
-    const [redis, worker] = [new RedisClient(port), new RedisClient(port)];
-    try {
-      // These four keys are in four shards.
-      for (const key of ['a', 'b', 'c', 'd']) {
-        const blocked = worker.ask(`BLPOP {${key}}queue 20`);
-        const replies = await redis.askAll([
-          `DEL ${key}`,
-          `WATCH ${key}`,
-          'MULTI',
-          `HSET ${key} f 1`,
-          `EXPIRE ${key} 600`,
-          'EXEC',
-          `EVAL return(redis.call('hget',KEYS[1],'f')) 1 ${key}`,
-          `RPUSH {${key}}queue job`,
-        ]);
-        expect(replies.slice(-3)).to.deep.equal([[1, 1], '1', 1]);
-        expect(await blocked).to.deep.equal([`{${key}}queue`, 'job']);
-        expect(await redis.ask(`TTL ${key}`)).to.be.within(540, 600);
-        expect(await redis.askAll([`SET ${key} cached EX 300`, `GET ${key}`])).to.deep.equal([
-          'OK',
-          'cached',
-        ]);
-        expect(await redis.ask(`TTL ${key}`)).to.be.within(240, 300);
-        const sha = String(await redis.ask('SCRIPT LOAD return(KEYS[1])'));
-        expect(await redis.ask(`EVALSHA ${sha} 1 ${key}`)).to.equal(key);
-      }
-      expect(await redis.ask('KEYS ?')).to.have.members(['a', 'b', 'c', 'd']);
-    } finally {
-      redis.close();
-      worker.close();
-    }
+    await Promise.all(keys.map((key) => expectRedisServesKey(port, key)));
+    const redis = new RedisClient(port);
+    const listed = await redis.ask('KEYS ?');
+    redis.close();
+    expect(listed).to.have.members(keys);
+  }
+}
+
+async function expectRedisServesKey(port: number, key: string): Promise<void> {
+  const [redis, worker] = [new RedisClient(port), new RedisClient(port)];
+  try {
+    const blocked = worker.ask(`BLPOP {${key}}queue 20`);
+    const replies = await redis.askAll([
+      `DEL ${key}`,
+      `WATCH ${key}`,
+      'MULTI',
+      `HSET ${key} f 1`,
+      `EXPIRE ${key} 600`,
+      'EXEC',
+      `EVAL return(redis.call('hget',KEYS[1],'f')) 1 ${key}`,
+      `RPUSH {${key}}queue job`,
+    ]);
+    expect(replies.slice(-3)).to.deep.equal([[1, 1], '1', 1]);
+    expect(await blocked).to.deep.equal([`{${key}}queue`, 'job']);
+    expect(await redis.ask(`TTL ${key}`)).to.be.within(540, 600);
+    expect(await redis.askAll([`SET ${key} cached EX 300`, `GET ${key}`])).to.deep.equal([
+      'OK',
+      'cached',
+    ]);
+    expect(await redis.ask(`TTL ${key}`)).to.be.within(240, 300);
+    const sha = String(await redis.ask('SCRIPT LOAD return(KEYS[1])'));
+    expect(await redis.ask(`EVALSHA ${sha} 1 ${key}`)).to.equal(key);
+  } finally {
+    redis.close();
+    worker.close();
   }
 }
 
@@ -144,7 +156,9 @@ async function whileCoordinating(
     expect(seen).to.equal('done');
     await lock.release();
     await (await waiting).release();
-    expect((await today.tryLock('upgrade'))?.fence).to.be.above(lock.fence);
+    const next = await today.tryLock('upgrade');
+    expect(next?.fence).to.be.above(lock.fence);
+    await next?.release();
   } finally {
     released.close();
     today.close();
@@ -210,69 +224,82 @@ for (const version of testedVersions)
       releasedClient = (await import(pathToFileURL(found.client).href)) as typeof client;
     });
 
-    /**
-     * Runs a test on a cluster of the release, while the release's client and the current client
-     * increment counters.
-     */
-    const whileCounting = (
-      run: (cluster: LocalCluster, counting: Counting) => Promise<void>,
-    ): Promise<void> =>
-      withCluster({ shards: 4, program: released.server, redis: true }, async ({ cluster }) => {
+    // Each test starts on nodes that have just been upgraded. The rollbacks leave the release running,
+    // so they share a cluster with the last test, which raises the cluster level.
+    describe('while old and new clients increment counters', () => {
+      let running: RunningCluster;
+      let cluster: LocalCluster;
+      let clients: Readonly<Record<string, client.QuorateClient>>;
+      let counting: Counting;
+
+      before(async () => {
+        running = await startCluster({ shards: 4, program: released.server, redis: true });
+        ({ cluster } = running);
         const options = { endpoints: cluster.endpoints, timeoutMs: 20_000 };
-        const clients = {
+        clients = {
           today: new client.QuorateClient(options),
           released: new releasedClient.QuorateClient(options),
         };
-        const counting = new Counting(clients);
-        try {
-          await counting.goesOn(cluster);
-          if (level < 5) await run(cluster, counting);
-          else await whileCoordinating(releasedClient, cluster, () => run(cluster, counting));
-          await new QuorateCommand(cluster.endpoints).expect('cluster check', 0, /ok/);
-        } finally {
-          await counting.stop();
-          for (const client of Object.values(clients)) client.close();
-        }
+        counting = new Counting(clients);
+        await counting.goesOn(cluster);
+      });
+
+      after(async () => {
+        await counting.stop();
+        for (const each of Object.values(clients)) each.close();
+        await running.stop();
         expect(counting.failures).to.deep.equal([]);
       });
 
-    const restartAll = async (
-      cluster: LocalCluster,
-      counting: Counting,
-      program: string,
-      stop: 'terminate' | 'kill' = 'terminate',
-    ): Promise<void> => {
-      cluster.program = program;
-      for (const { node } of cluster.nodes) {
-        await cluster[stop](node);
-        cluster.startNode(node);
-        await cluster.waitUntilReady(30_000);
-        await counting.goesOn(cluster);
-        if (version !== '0.1.0') await expectRedisServes(cluster);
-        if (level >= 5) await expectTransactionsServe(cluster);
-        else
-          for (const outcome of await addAcrossShards(cluster))
-            expect(outcome).to.match(
-              /KV_INVALID.*more than one slot|KV_UNIMPLEMENTED.*cluster upgrade/,
-            );
-      }
-    };
+      /** Runs one step of an upgrade, and checks that no request failed and that the replicas agree. */
+      const runStep = async (step: () => Promise<void>): Promise<void> => {
+        await (level < 5 ? step() : whileCoordinating(releasedClient, cluster, step));
+        await new QuorateCommand(cluster.endpoints).expect('cluster check', 0, /ok/);
+        expect(counting.failures).to.deep.equal([]);
+      };
 
-    it('fails no request of old or new clients, and neither loses nor duplicates a write', () =>
-      whileCounting(async (cluster, counting) => {
-        await restartAll(cluster, counting, defaultServerEntryPoint);
-        if (level === 4) await expectRedisNamesUpgrade(cluster);
-        await new QuorateCommand(cluster.endpoints).expect('cluster upgrade', 0, /ok/);
-        await counting.goesOn(cluster);
-        await expectRedisServes(cluster);
-        await expectTransactionsServe(cluster);
-        if (level >= 5) await expectLockClientsExcludeEachOther(releasedClient, cluster);
-        for (const { redisAddress } of cluster.nodes) {
-          const redis = new RedisClient(Number(redisAddress?.split(':').at(-1)));
-          expect(await redis.ask('PING')).to.equal('PONG');
-          redis.close();
+      const restartAll = async (program: string, stop: 'terminate' | 'kill'): Promise<void> => {
+        cluster.program = program;
+        for (const { node } of cluster.nodes) {
+          await cluster[stop](node);
+          cluster.startNode(node);
+          await cluster.waitUntilReady(30_000);
+          await counting.goesOn(cluster);
+          if (version !== '0.1.0') await expectRedisServes(cluster);
+          if (level >= 5) await expectTransactionsServe(cluster);
+          else
+            for (const outcome of await addAcrossShards(cluster))
+              expect(outcome).to.match(
+                /KV_INVALID.*more than one slot|KV_UNIMPLEMENTED.*cluster upgrade/,
+              );
         }
-      }));
+      };
+
+      beforeEach('upgrades node by node', () =>
+        runStep(() => restartAll(defaultServerEntryPoint, 'terminate')),
+      );
+
+      it('can be rolled back node by node without data loss', () =>
+        runStep(() => restartAll(released.server, 'terminate')));
+
+      it('can be rolled back after kill -9, which leaves zero padding at the end of the Raft log', () =>
+        runStep(() => restartAll(released.server, 'kill')));
+
+      it('fails no request of old or new clients, and neither loses nor duplicates a write', () =>
+        runStep(async () => {
+          if (level === 4) await expectRedisNamesUpgrade(cluster);
+          await new QuorateCommand(cluster.endpoints).expect('cluster upgrade', 0, /ok/);
+          await counting.goesOn(cluster);
+          await expectRedisServes(cluster);
+          await expectTransactionsServe(cluster);
+          if (level >= 5) await expectLockClientsExcludeEachOther(releasedClient, cluster);
+          for (const { redisAddress } of cluster.nodes) {
+            const redis = new RedisClient(Number(redisAddress?.split(':').at(-1)));
+            expect(await redis.ask('PING')).to.equal('PONG');
+            redis.close();
+          }
+        }));
+    });
 
     if (level === 5)
       it('counts each transaction once meanwhile, and allows large commits at the new level', () =>
@@ -367,16 +394,4 @@ for (const version of testedVersions)
         const loading = new ShardMachine(replica.engine, replica.prefix).load();
         expect(await loading.catch(String)).to.equal('RangeError: shard summary of version 4');
       });
-
-    it('can be rolled back node by node without data loss', () =>
-      whileCounting(async (cluster, counting) => {
-        await restartAll(cluster, counting, defaultServerEntryPoint);
-        await restartAll(cluster, counting, released.server);
-      }));
-
-    it('can be rolled back after kill -9, which leaves zero padding at the end of the Raft log', () =>
-      whileCounting(async (cluster, counting) => {
-        await restartAll(cluster, counting, defaultServerEntryPoint);
-        await restartAll(cluster, counting, released.server, 'kill');
-      }));
   });

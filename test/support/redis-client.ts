@@ -7,7 +7,7 @@ export type RedisValue = string | number | null | readonly RedisValue[];
 export class RedisClient {
   readonly socket: Socket;
   private text = '';
-  /** After a socket error, every unanswered command gets this reply. */
+  /** After the connection has failed or the server has closed it, every unanswered command gets this reply. */
   private failure: string | undefined;
   private readonly waiting: ((value: RedisValue) => void)[] = [];
 
@@ -19,10 +19,12 @@ export class RedisClient {
       this.text += piece.toString('latin1');
       this.take();
     });
-    this.socket.on('error', (error) => {
-      this.failure = `-the connection failed: ${error.message}`;
-      for (const resolve of this.waiting.splice(0)) resolve(this.failure);
-    });
+    const fail = (cause: string): void => {
+      this.failure ??= `-the connection failed: ${cause}`;
+      this.take();
+    };
+    this.socket.on('error', ({ message }) => fail(message));
+    this.socket.on('end', () => fail('the server closed it'));
   }
 
   static encode(words: readonly string[]): string {
@@ -47,8 +49,7 @@ export class RedisClient {
 
   reply(): Promise<RedisValue> {
     return new Promise((resolve) => {
-      if (this.failure === undefined) this.waiting.push(resolve);
-      else resolve(this.failure);
+      this.waiting.push(resolve);
       this.take();
     });
   }
@@ -79,6 +80,8 @@ export class RedisClient {
       this.text = this.text.slice(parsed.end);
       this.waiting.shift()?.(parsed.value);
     }
+    if (this.failure !== undefined)
+      for (const resolve of this.waiting.splice(0)) resolve(this.failure);
   }
 }
 
