@@ -2,6 +2,7 @@
 import { tests, type Mutant } from './mutant.js';
 
 const stringTests = tests('resp/commands/expanded-strings');
+const eventTests = tests('watch/string-versions');
 
 export const largeValueMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -47,10 +48,34 @@ export const largeValueMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'event-with-later-value',
     breaks: 'An event has the value of a later revision (D435)',
-    file: 'src/shard/values/string/undo-log.ts',
-    find: 'if (count === 0)',
-    replace: 'if (count >= 0)',
-    checks: [stringTests],
+    file: 'src/watch/string-rebuild.ts',
+    find: 'applyRanges(content, delta.ranges)',
+    replace: 'applyRanges(content, [])',
+    checks: [eventTests],
+  },
+  {
+    name: 'missing-delta-skipped',
+    breaks: 'An event has the value of a later change that has no delta (D435)',
+    file: 'src/watch/string-rebuild.ts',
+    find: 'if (delta?.previousVersion !== version) return undefined',
+    replace: 'if (delta?.previousVersion !== version) return content',
+    checks: [eventTests],
+  },
+  {
+    name: 'final-value-omitted',
+    breaks: 'A watcher is reset because a string was deleted long before it resumed (D437)',
+    file: 'src/shard/apply/shard-machine.ts',
+    find: 'state.events?.hasRemovedStrings === true',
+    replace: 'state.events?.hasRemovedStrings === false',
+    checks: [eventTests],
+  },
+  {
+    name: 'renamed-string-keeps-chunks',
+    breaks: 'A watcher is reset because a string was changed under its new name (D437)',
+    file: 'src/resp/commands/generic/transfer.ts',
+    find: 'found.byteLength > finalValueBytesMax',
+    replace: 'found.byteLength > 0 * finalValueBytesMax',
+    checks: [eventTests],
   },
   {
     name: 'lost-string-version-unreported',
@@ -66,6 +91,6 @@ export const largeValueMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/reads/joined-reads.ts',
     find: 'missingChunks === 0',
     replace: 'missingChunks >= 0',
-    checks: [stringTests],
+    checks: [eventTests],
   },
 ];

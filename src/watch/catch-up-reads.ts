@@ -152,7 +152,11 @@ export class CatchUpReads {
 
   private deliverPage({ queue, rounds, watches }: SharedRead, page: ReplicaPage): Promise<void> {
     const { retainedPrefix, through, isAtHead } = page;
-    const shares = new PageShares<Subscriber>(page, this.options.subscriptions.tree);
+    const shares = new PageShares<Subscriber>(
+      this.options.shard,
+      page,
+      this.options.subscriptions.tree,
+    );
     // A page from disk has events only for the requested watches, and only within the prefix of one
     // retention rule (H3).
     const isCovered = (watch: WatchedKeys): boolean =>

@@ -15,16 +15,37 @@ const eventKinds = {
   expired: KeyEventKind.EXPIRED,
 } as const;
 
-export function toKeyEvent(change: KeyChange, keysOnly: boolean): KeyEvent {
-  const { kind, key, revision, expiresAtMs, type } = change;
-  const kv = { key, value: keysOnly ? noBytes : change.value, revision, expiresAtMs };
-  const isCompleteString = type === undefined || (type === 'string' && kv.value.length === 0);
-  return { kind: eventKinds[kind], kv: isCompleteString ? kv : { ...kv, type } };
+/** The log entry that an event comes from. */
+interface EventOrigin {
+  readonly shard: number;
+  readonly generation: number;
+  readonly index: number;
 }
 
-/** Returns true if an event still holds the version id of an expanded string instead of its value. */
-export function lacksValue({ kv }: KeyEvent): boolean {
-  return kv?.type === 'string';
+/** A put of an expanded string. Its value is the string's metadata and delta. */
+export type StringChange = KeyChange & EventOrigin;
+
+/** An event that cannot be sent until `StringVersions` has supplied its value. */
+interface IncompleteEvent extends KeyEvent {
+  readonly change: StringChange;
+}
+
+export function toKeyEvent(
+  change: KeyChange,
+  keysOnly: boolean,
+  origin: EventOrigin,
+): KeyEvent | IncompleteEvent {
+  const { key, revision, expiresAtMs, type } = change;
+  const kind = eventKinds[change.kind];
+  const kv = { key, value: keysOnly ? noBytes : change.value, revision, expiresAtMs };
+  if (type === undefined || (type === 'string' && kv.value.length === 0)) return { kind, kv };
+  const event = { kind, kv: { ...kv, type } };
+  return type === 'string' ? { ...event, change: { ...change, ...origin } } : event;
+}
+
+/** Returns true if an event still holds the delta of an expanded string instead of its value. */
+export function lacksValue(event: KeyEvent): event is IncompleteEvent {
+  return event.kv?.type === 'string';
 }
 
 /** Returns the size of an event as it will be sent. An expanded string counts with its whole length. */

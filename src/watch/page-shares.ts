@@ -3,7 +3,7 @@
  * number of events, and not on the number of watchers.
  */
 import type { KeyEvent } from '../../proto/messages.js';
-import { isKeyChange, type Mark, type PieceMark } from '../shard/watch/shard-event.js';
+import { isKeyChange, isMark, type Mark, type PieceMark } from '../shard/watch/shard-event.js';
 import type { EventPage } from './event-source.js';
 import { measureEvent, toKeyEvent } from './key-events.js';
 import type { PrefixTree } from '../shard/watch/prefix-tree.js';
@@ -35,19 +35,22 @@ export class PageShares<T> {
   private readonly marked: TrackEntry[] = [];
   private readonly shares = new Map<Subscription<T>, TrackEntry[]>();
 
-  constructor({ entries, through }: EventPage, tree: PrefixTree<Subscription<T>>) {
+  constructor(
+    shard: number,
+    { generation, entries, through }: EventPage,
+    tree: PrefixTree<Subscription<T>>,
+  ) {
     this.through = through;
     for (const { index, events } of entries) {
-      const marks = events.filter(
-        (event): event is Mark => !isKeyChange(event) && event.kind !== 'piece',
-      );
+      const origin = { shard, generation, index };
+      const marks = events.filter(isMark);
       const piece = events.find((event) => event.kind === 'piece');
       for (const change of events.filter(isKeyChange)) {
         // All watchers share one event object with the value and one without, so each is encoded only once.
         const variants: KeyEvent[] = [];
         tree.some(change.key, (subscription) => {
           const { keysOnly } = subscription;
-          const event = (variants[Number(keysOnly)] ??= toKeyEvent(change, keysOnly));
+          const event = (variants[Number(keysOnly)] ??= toKeyEvent(change, keysOnly, origin));
           const entry = this.getEntry(subscription, index, marks, piece);
           entry.events.push(event);
           entry.bytes += measureEvent(event);

@@ -103,7 +103,7 @@ export class ShardFeed {
   }
 
   private deliverToLiveTracks(page: EventPage): Promise<void> {
-    const shares = new PageShares<Subscriber>(page, this.options.subscriptions.tree);
+    const shares = new PageShares<Subscriber>(this.shard, page, this.options.subscriptions.tree);
     const affected = shares.hasMarks
       ? [...this.tracks.values()]
       : shares.subscriptions.flatMap(({ members }) =>

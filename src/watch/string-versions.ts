@@ -1,99 +1,127 @@
 /**
- * Supplies the values of expanded strings to the watchers of a node. The history holds only their
- * version ids, because a SETBIT must not cost a copy of its bitmap. The node reads the present string
- * once for all watchers, and rebuilds the version of each event from the string's undo log.
+ * Supplies the values of expanded strings to the watchers of a node. Their events hold only deltas,
+ * because a SETBIT must not cost a copy of its bitmap.
  *
- * Invariant (D435): an event has exactly the value of its revision. If that version is gone, the
- * watcher is reset. For example, that happens to a watcher that is 1,000 SETBITs behind.
+ * The node caches the versions that it has recently sent. An event's value is normally the cached
+ * previous version plus the event's delta. Without that version, string-rebuild.ts rebuilds the value.
+ *
+ * Invariant (D435): an event has exactly the value of its revision, or else its watcher is reset.
  */
 import type { KeyEvent } from '../../proto/messages.js';
-import type { KeyValue } from '../shard/apply/command.js';
 import { collectionIdBytes } from '../shard/values/element-codec.js';
 import { toMapKey } from '../shard/values/packed.js';
 import { readStringLength } from '../shard/values/string/chunk-codec.js';
-import { rebuildVersion } from '../shard/values/string/undo-log.js';
-import type { WatchStarts } from './watch-starts.js';
+import {
+  applyRanges,
+  decodeDelta,
+  readStringVersion,
+} from '../shard/values/string/string-delta.js';
+import { lacksValue, type StringChange } from './key-events.js';
+import { rebuildString, type StringSources } from './string-rebuild.js';
 
-interface CachedString {
-  readonly reading: Promise<KeyValue | undefined>;
-  /** The read began after this revision was committed. */
-  readonly afterRevision: number;
+/** Each rebuild holds up to two copies of its string, so only this many run at once. */
+const rebuildsMax = 4;
+
+interface CachedVersion {
+  /** Resolves to undefined if the version is lost. */
+  readonly content: Promise<Buffer | undefined>;
   readonly bytes: number;
   wasUsed: boolean;
-  /** The latest completed event. Watchers share it, so that it is built and encoded only once. */
-  latest?: KeyEvent;
+  /** The latest event with this version. Watchers share it, so that it is encoded only once. */
+  event?: KeyEvent;
 }
 
-function buildCacheKey(key: Uint8Array, versionId: Uint8Array): string {
-  return toMapKey(versionId.subarray(0, collectionIdBytes)) + toMapKey(key);
+function nameVersion({ key, value }: StringChange, version: number): string {
+  return `${version} ${toMapKey(value.subarray(0, collectionIdBytes))}${toMapKey(key)}`;
 }
 
 export class StringVersions {
-  private readonly reader: Pick<WatchStarts, 'readWithMetadata'>;
+  private readonly sources: StringSources;
   private readonly bytesMax: number;
-  /** The strings by collection id and key, in the order in which they were read. */
-  private readonly cache = new Map<string, CachedString>();
+  /** The oldest version comes first. The newest is kept even if it exceeds `bytesMax`. */
+  private readonly cache = new Map<string, CachedVersion>();
+  private cachedBytes = 0;
+  private runningRebuilds = 0;
+  /** Starts each waiting rebuild. A watcher waits for at most one. */
+  private readonly waitingRebuilds: (() => void)[] = [];
 
-  constructor(reader: StringVersions['reader'], bytesMax: number) {
-    this.reader = reader;
+  constructor(sources: StringSources, bytesMax: number) {
+    this.sources = sources;
     this.bytesMax = bytesMax;
   }
 
-  /** Returns the event with its value, or undefined if that version is gone. Rejects with KvError. */
+  /** Returns the event with its value, or undefined if that value is lost. Rejects with KvError. */
   async completeEvent(event: KeyEvent): Promise<KeyEvent | undefined> {
-    if (event.kv?.type !== 'string') return event;
-    const { key, revision, expiresAtMs, value: versionId } = event.kv;
-    const [cached, present] = await this.readStringSince(key, revision, versionId);
-    if (cached.latest?.kv?.revision === revision) return cached.latest;
-    const value = present && rebuildVersion(present.value, versionId);
+    if (!lacksValue(event)) return event;
+    const { change } = event;
+    const name = nameVersion(change, readStringVersion(change.value));
+    const shared = this.cache.get(name);
+    let cached = shared ?? this.addVersion(name, change);
+    let value = await cached.content;
+    if (value === undefined && shared !== undefined) {
+      // Another watcher began that attempt, perhaps from an earlier event that has left the history.
+      cached = this.cache.get(name) ?? this.addVersion(name, change);
+      value = await cached.content;
+    }
     if (value === undefined) return undefined;
-    cached.latest = { kind: event.kind, kv: { key, value, revision, expiresAtMs } };
-    return cached.latest;
+    cached.wasUsed = true;
+    const { key, revision, expiresAtMs } = change;
+    if (cached.event?.kv?.revision !== revision || cached.event.kv.expiresAtMs !== expiresAtMs)
+      cached.event = { kind: event.kind, kv: { key, value, revision, expiresAtMs } };
+    return cached.event;
   }
 
-  /** Drops the strings that no event has needed since the previous call. */
+  /** Drops the versions that no event has needed since the previous call. */
   dropUnused(): void {
     for (const [name, cached] of this.cache)
       if (cached.wasUsed) cached.wasUsed = false;
-      else this.cache.delete(name);
+      else this.drop(name, cached);
   }
 
   clear(): void {
     this.cache.clear();
+    this.cachedBytes = 0;
   }
 
-  /** Returns the string as of `revision` or later. If the cached copy is older, it reads the string again. */
-  private async readStringSince(
-    key: Uint8Array,
-    revision: number,
-    versionId: Uint8Array,
-  ): Promise<readonly [CachedString, KeyValue | undefined]> {
-    const name = buildCacheKey(key, versionId);
-    for (let isFresh = false; ; isFresh = true) {
-      const cached = this.cache.get(name) ?? this.startRead(key, revision, versionId);
-      const present = await cached.reading.catch((error: unknown) => {
-        this.cache.delete(name);
-        throw error;
-      });
-      cached.wasUsed = true;
-      if (isFresh || Math.max(cached.afterRevision, present?.revision ?? 0) >= revision)
-        return [cached, present];
-      if (this.cache.get(name) === cached) this.cache.delete(name);
+  private addVersion(name: string, change: StringChange): CachedVersion {
+    const bytes = readStringLength(change.value);
+    const cached = { content: this.buildContent(change), bytes, wasUsed: true };
+    this.cachedBytes += bytes;
+    for (const [oldest, other] of this.cache) {
+      if (this.cachedBytes <= this.bytesMax) break;
+      this.drop(oldest, other);
     }
+    this.cache.set(name, cached);
+    const drop = (): void => this.drop(name, cached);
+    cached.content.then((content) => content ?? drop(), drop);
+    return cached;
   }
 
-  private startRead(key: Uint8Array, afterRevision: number, versionId: Uint8Array): CachedString {
-    const bytes = readStringLength(versionId);
-    let total = bytes;
-    for (const [name, other] of [...this.cache].reverse())
-      if ((total += other.bytes) > this.bytesMax) this.cache.delete(name);
-    const cached = {
-      reading: this.reader.readWithMetadata(key, versionId.subarray(0, collectionIdBytes)),
-      afterRevision,
-      bytes,
-      wasUsed: true,
-    };
-    this.cache.set(buildCacheKey(key, versionId), cached);
-    return cached;
+  private drop(name: string, cached: CachedVersion): void {
+    if (this.cache.get(name) !== cached) return;
+    this.cache.delete(name);
+    this.cachedBytes -= cached.bytes;
+  }
+
+  private async buildContent(change: StringChange): Promise<Buffer | undefined> {
+    const delta = decodeDelta(change.value);
+    const previous =
+      delta && (await this.cache.get(nameVersion(change, delta.previousVersion))?.content);
+    if (delta === undefined || previous === undefined) return this.rebuild(change);
+    const content = Buffer.concat([previous], readStringLength(change.value));
+    applyRanges(content, delta.ranges);
+    return content;
+  }
+
+  private async rebuild(change: StringChange): Promise<Buffer | undefined> {
+    if (this.runningRebuilds < rebuildsMax) this.runningRebuilds++;
+    else await new Promise<void>((resolve) => this.waitingRebuilds.push(resolve));
+    try {
+      return await rebuildString(this.sources, change);
+    } finally {
+      const startNext = this.waitingRebuilds.shift();
+      if (startNext === undefined) this.runningRebuilds--;
+      else startNext();
+    }
   }
 }

@@ -65,7 +65,10 @@ export class WatchService {
     this.host = {
       clock,
       starts,
-      strings: new StringVersions(starts, options.limits.unreadWatchBytesMax),
+      strings: new StringVersions(
+        { clock, starts, reader: this.reader },
+        options.limits.unreadWatchBytesMax,
+      ),
       reader: this.reader,
       counts: this.counts,
       canResumeListings: () =>

@@ -167,14 +167,8 @@ export class Watcher implements Watch, ListingOwner {
     return !this.ended;
   }
 
-  reset(reason: string): void {
-    // After a forced recovery, a cached string may have a revision that the key will get again.
-    this.host.strings.clear();
-    this.reportGap(reason);
-  }
-
   /** Fails a strict watch. Any other watch gets RESET and starts again with the existing keys. */
-  private reportGap(reason: string): void {
+  reset(reason: string): void {
     this.host.counts.resets++;
     this.stopFollowing();
     if (this.options.strict) {
@@ -231,8 +225,7 @@ export class Watcher implements Watch, ListingOwner {
       this.writeToSink({ ...reply, events });
     }
     this.delayedReplies.length = 0;
-    if (hasGap && !this.ended)
-      this.reportGap('an earlier value of a large string is no longer stored');
+    if (hasGap && !this.ended) this.reset('an earlier value of a large string is no longer stored');
     if (!this.isStalled) this.resume();
   }
 

@@ -52,7 +52,7 @@ import {
 import { encodeIndexId } from '../../src/shard/values/field-expiry/field-index.js';
 import { packScanParts } from '../shard/support/pack-scan-parts.js';
 import { encodeChunkId } from '../../src/shard/values/string/chunk-codec.js';
-import { prependUndoEntry } from '../../src/shard/values/string/undo-log.js';
+import { encodeDelta } from '../../src/shard/values/string/string-delta.js';
 
 /**
  * Maps names to encodings: constants as numbers, bytes as hexadecimal, and metadata commands as
@@ -551,12 +551,8 @@ export function codesNow(): Codes {
         ],
       }),
     ),
-    'undo log of an expanded string': hex(
-      prependUndoEntry(Buffer.alloc(0), {
-        previousLength: 9,
-        offset: 2,
-        overwritten: Buffer.from(value),
-      }),
+    'delta of an expanded string': hex(
+      encodeDelta({ previousVersion: 9, ranges: [{ offset: 2, bytes: value }] }),
     ),
     'mutation leasedStore': hex(
       encodeCommit({

@@ -431,6 +431,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
         isLoaded = false;
       }
       this.journal.add(state.takeEditedSlots(), state, batch);
+      if (state.events?.hasRemovedStrings === true) await state.events.addFinalValues(state);
       state.events?.endEntry(entry);
       this.lastCommandIndex = entry.index;
     }

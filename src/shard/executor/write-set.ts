@@ -158,6 +158,7 @@ export class WriteSetBuilder {
     }
     if (type === 'zset') await collection.loadScoreBounds();
     if (type === 'hash') await collection.prepareCommit(scale);
+    if (type === 'string') await collection.prepareCommit(keyspace.random);
     const collectionId = collection.stored?.collectionId ?? createCollectionId(keyspace);
     const value = encodeMetadata(collectionId, collection, level);
     this.add(writeSet, { kind: 'store', key, type, value, expiresAtMs, isExpanded: true });

@@ -17,7 +17,6 @@ import type { Pause } from '../../observe/time-slice.js';
 import type { KeyValue } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { readElementCount } from '../values/collections.js';
-import { packWithMetadata } from '../values/string/undo-log.js';
 import { joinChunks, type ChunkReader } from '../values/string/chunk-codec.js';
 import { decodeVisibleValue, type VisibleValue } from './read-gate.js';
 
@@ -39,8 +38,8 @@ export async function joinKeyValue(
 }
 
 /**
- * Returns `kv` with its value in the format of `packWithMetadata`. The string may have been removed, so
- * the value is empty if the garbage collector has already deleted any of its chunks (D436).
+ * Returns `kv` with the string's metadata and then its content as the value. The string may have been
+ * removed, so the value is empty if the garbage collector has already deleted any of its chunks (D436).
  */
 export async function joinWithMetadata(
   machine: ShardMachine,
@@ -56,7 +55,7 @@ export async function joinWithMetadata(
     missingChunks -= records.filter((record) => record !== undefined).length;
     return records;
   });
-  return { ...kv, value: missingChunks === 0 ? packWithMetadata(unjoined, value) : noBytes };
+  return { ...kv, value: missingChunks === 0 ? Buffer.concat([unjoined, value]) : noBytes };
 }
 
 function createChunkReader(

@@ -80,11 +80,7 @@ export function openCollection(
         : undefined,
     streamHead: type === 'stream' ? readStreamHead(metadata) : undefined,
   };
-  if (type === 'string')
-    return ExpandedString.open(
-      { ...decoded, first: firstOrRemoved },
-      metadata.subarray(metadataBytes),
-    );
+  if (type === 'string') return ExpandedString.open({ ...decoded, first: firstOrRemoved });
   return summary === undefined
     ? classByType[type].open(decoded)
     : HashValue.openWithExpiries(decoded, summary, time);
@@ -154,7 +150,7 @@ export function encodeMetadata(
   const { size, byteLength, first, removedCount, expiredCount = 0 } = collection;
   for (const [n, number] of [size + expiredCount, byteLength, removedCount ?? first].entries())
     metadata.writeBigUInt64BE(BigInt(number), collectionIdBytes + 8 * n);
-  if (collection instanceof ExpandedString) return Buffer.concat([metadata, collection.undoLog]);
+  if (collection instanceof ExpandedString) return Buffer.concat([metadata, collection.delta]);
   if (collection.encodeStreamHead) return Buffer.concat([metadata, collection.encodeStreamHead()]);
   if (collection.encodeExpirySummary)
     return Buffer.concat([metadata, collection.encodeExpirySummary()]);

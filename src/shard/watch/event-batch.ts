@@ -4,7 +4,7 @@
  */
 import type { LogIndex, Term } from '../../../raft/index.js';
 import type { ByteWriter } from '../../bytes.js';
-import { noBytes } from '../../bytes.js';
+import { MiB, noBytes } from '../../bytes.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { StoredType } from '../values/collection-type.js';
 import {
@@ -16,7 +16,19 @@ import {
   type TransferMark,
 } from './shard-event.js';
 import type { StringStatusChange } from './recent-strings.js';
-import { extractVersionId } from '../values/string/undo-log.js';
+import { readStringLength } from '../values/string/chunk-codec.js';
+
+/**
+ * The final values of one log entry take at most this much, and those of one batch four times as much.
+ * A short DEL can name any number of large strings, and their values would displace the whole history.
+ */
+export const finalValueBytesMax = 4 * MiB;
+
+interface RemovedString {
+  readonly slot: Slot;
+  readonly key: Uint8Array;
+  readonly metadata: Uint8Array;
+}
 
 /** The part of the writer's bytes that holds one log entry's events. */
 interface EntryExtent {
@@ -38,6 +50,11 @@ export class EventBatch {
   readonly entries: EntryExtent[] = [];
   /** The expanded strings that the batch has stored or removed, in log order. */
   readonly stringChanges: StringStatusChange[] = [];
+  /** The strings that the current log entry has removed, and whose final values are still to be read. */
+  private readonly removedStrings: RemovedString[] = [];
+  private readonly entryFinalBytesMax: number;
+  private entryFinalBytes = 0;
+  private batchFinalBytes = 0;
   private activations: TransferMark[] = [];
   /** Every put reuses this object, so that a put allocates nothing for its event. */
   private readonly put: { -readonly [Field in keyof KeyChange]: KeyChange[Field] } = {
@@ -52,8 +69,10 @@ export class EventBatch {
     value: noBytes,
   };
 
-  constructor(writer: ByteWriter) {
+  constructor(writer: ByteWriter, ringBytes: number) {
     this.writer = writer;
+    // The ring rejects an entry that needs more than half of it.
+    this.entryFinalBytesMax = Math.min(finalValueBytesMax, ringBytes / 4);
   }
 
   addPut(slot: Slot, key: Uint8Array, value: PutValue, cause: ChangeCause, isNew: boolean): void {
@@ -67,8 +86,7 @@ export class EventBatch {
     put.type = value.type;
     put.revision = value.revision;
     put.expiresAtMs = value.expiresAtMs;
-    put.value = value.type === undefined ? value.bytes : noBytes;
-    if (value.type === 'string') put.value = extractVersionId(value.bytes);
+    put.value = value.type === undefined || value.type === 'string' ? value.bytes : noBytes;
     encodeEvent(this.writer, put);
   }
 
@@ -83,6 +101,34 @@ export class EventBatch {
     const kind = cause === 'expired' ? 'expired' : 'delete';
     const [isNew, expiresAtMs, value] = [false, 0, noBytes];
     encodeEvent(this.writer, { kind, cause, isNew, slot, key, type, revision, expiresAtMs, value });
+  }
+
+  /** Notes that an expanded string is gone, so that `addFinalValues` records its content if it fits. */
+  addRemovedString(removed: RemovedString): void {
+    const bytes = readStringLength(removed.metadata);
+    if (this.entryFinalBytes + bytes > this.entryFinalBytesMax) return;
+    if (this.batchFinalBytes + bytes > 4 * this.entryFinalBytesMax) return;
+    this.entryFinalBytes += bytes;
+    this.batchFinalBytes += bytes;
+    this.removedStrings.push(removed);
+  }
+
+  get hasRemovedStrings(): boolean {
+    return this.removedStrings.length > 0;
+  }
+
+  /**
+   * Called before `endEntry`. The chunks of a removed string never change, and only a later log entry
+   * collects them, so they still hold the content that the string had last (D437).
+   */
+  async addFinalValues(state: {
+    joinString(slot: Slot, metadata: Uint8Array): Promise<Uint8Array>;
+  }): Promise<void> {
+    for (const { slot, key, metadata } of this.removedStrings.splice(0)) {
+      const value = Buffer.concat([metadata, await state.joinString(slot, metadata)]);
+      encodeEvent(this.writer, { kind: 'finalValue', key, value });
+    }
+    this.entryFinalBytes = 0;
   }
 
   addMark(mark: Mark | PieceMark): void {

@@ -10,6 +10,7 @@
  *   rule     = slot u16, is prefix u8, key
  *   flush    = kind u8, database u8, count u32, then each: first u16, last u16
  *   piece    = kind u8, is last u8, round
+ *   final    = kind u8, key, value
  */
 import type { GroupId, LogIndex } from '../../../raft/index.js';
 import { ByteReader, ByteWriter, noBytes, startsWith } from '../../bytes.js';
@@ -44,7 +45,7 @@ export interface KeyChange {
   readonly revision: number;
   /** The expiry of a put in log time, or 0. */
   readonly expiresAtMs: number;
-  /** The string that was put, or its version id (undo-log.ts) if it is expanded. Empty for collections and removals. */
+  /** The string that was put, or its metadata and delta (string-delta.ts) if it is expanded. Empty for collections and removals. */
   readonly value: Uint8Array;
 }
 
@@ -89,9 +90,21 @@ export interface PieceMark {
   readonly isLast: boolean;
 }
 
+/**
+ * The content of an expanded string that the entry has removed or replaced. It follows the entry's
+ * other events, and watches use it only to rebuild the string's earlier values (D437). It occurs only
+ * from cluster level 6. Unlike all other events, it may be missing on some replicas.
+ */
+export interface FinalValue {
+  readonly kind: 'finalValue';
+  readonly key: Uint8Array;
+  /** The string's metadata, followed by its content. */
+  readonly value: Uint8Array;
+}
+
 /** The marks that concern every watcher of a shard. */
 export type Mark = TransferMark | PinMark | FlushMark;
-export type ShardEvent = KeyChange | Mark | PieceMark;
+export type ShardEvent = KeyChange | Mark | PieceMark | FinalValue;
 
 /** The events of one log entry, in the order of their effects. There is at least one. */
 export interface EntryEvents {
@@ -109,6 +122,7 @@ const kinds = [
   'unpin',
   'flush',
   'piece',
+  'finalValue',
 ] as const;
 
 /**
@@ -119,6 +133,10 @@ const [changeKindCount, changeHeaderBytes] = [3, 22];
 
 export function isKeyChange(event: ShardEvent): event is KeyChange {
   return event.kind === 'put' || event.kind === 'delete' || event.kind === 'expired';
+}
+
+export function isMark(event: ShardEvent): event is Mark {
+  return !isKeyChange(event) && event.kind !== 'piece' && event.kind !== 'finalValue';
 }
 
 export function encodeEvent(writer: ByteWriter, event: ShardEvent): void {
@@ -153,6 +171,10 @@ export function encodeEvent(writer: ByteWriter, event: ShardEvent): void {
     case 'piece':
       writer.bool(event.isLast);
       writer.lengthPrefixed(Buffer.from(event.round));
+      break;
+    case 'finalValue':
+      writer.lengthPrefixed(event.key);
+      writer.lengthPrefixed(event.value);
       break;
     case 'flush':
       writer.u8(event.database);
@@ -220,6 +242,8 @@ function decodeEvent(reader: ByteReader): ShardEvent {
         isLast: reader.bool(),
         round: Buffer.from(reader.lengthPrefixed()).toString(),
       };
+    case 'finalValue':
+      return { kind, key: reader.lengthPrefixed(), value: reader.lengthPrefixed() };
     case 'flush':
       return {
         kind,
@@ -251,6 +275,7 @@ export function copyWantedEvents(
   let writer: ByteWriter | undefined;
   for (const event of events) {
     if (isKeyChange(event) && !matches(event.key)) continue;
+    if (event.kind === 'finalValue' && !(matches(event.key) && needsValue(event.key))) continue;
     const isWhole = !isKeyChange(event) || needsValue(event.key);
     encodeEvent((writer ??= new ByteWriter()), isWhole ? event : { ...event, value: noBytes });
   }
@@ -258,8 +283,8 @@ export function copyWantedEvents(
 }
 
 /**
- * Returns the encoded events without the changes of keys outside a prefix. All other events, such
- * as flushes, are kept. It runs for every write and retention rule, so it does not decode the
+ * Returns the encoded events without those of keys outside a prefix. Marks, such as flushes, are
+ * kept. It runs for every write and retention rule, so it does not decode the
  * changes.
  */
 export function selectEventsByPrefix(bytes: Buffer, prefix: Uint8Array): Uint8Array {
@@ -273,8 +298,9 @@ export function selectEventsByPrefix(bytes: Buffer, prefix: Uint8Array): Uint8Ar
       if (keyLength < prefix.length || !startsWith(bytes, prefix, keyAt)) continue;
     } else {
       const reader = new ByteReader(bytes.subarray(at));
-      decodeEvent(reader);
+      const event = decodeEvent(reader);
       end = at + reader.position;
+      if (event.kind === 'finalValue' && !startsWith(event.key, prefix)) continue;
     }
     selected.raw(bytes.subarray(at, end));
   }

@@ -1,21 +1,16 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { KeyEventKind, type KeyEvent } from '../../../proto/messages.js';
 import { MiB } from '../../../src/bytes.js';
 import type { KeyValue, Write } from '../../../src/shard/apply/command.js';
 import { decodeValue, type StoredValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import type { ViewQuery } from '../../../src/shard/reads/views/shard-view.js';
 import { writeInRound } from '../../../src/shard/transactions/grpc/txn-executor.js';
 import { chunkBytes } from '../../../src/shard/values/string/chunk-codec.js';
-import { chunkRetentionMs } from '../../../src/shard/watch/recent-strings.js';
 import { ExpandedString } from '../../../src/shard/values/string/expanded-string.js';
 import { WorkMeter } from '../../../src/shard/values/work-meter.js';
-import { isKeyChange } from '../../../src/shard/watch/shard-event.js';
 import { RangeView } from '../../../src/router/views/range-view.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { toKeyEvent } from '../../../src/watch/key-events.js';
-import { StringVersions } from '../../../src/watch/string-versions.js';
 import {
   bytes,
   get,
@@ -248,88 +243,5 @@ describe('gRPC calls on an expanded string', () => {
     expect(await applyWrite(attempt)).to.deep.nested.include({ 'previous.value': bytes(initial) });
     expect(await applyWrite(attempt)).to.include({ refusal: 'resultForgotten' });
     expect(await applyWrite(write(increment('k', 1)))).to.include({ refusal: 'notInteger' });
-  });
-});
-
-describe('the events of an expanded string', () => {
-  useExpandedString();
-
-  /** Runs all commands first. Then it returns the value after each command, and that of each event. */
-  async function watchLate(
-    commands: readonly string[],
-    beforeReading?: () => Promise<void>,
-  ): Promise<{ stored: unknown[]; watched: unknown[] }> {
-    const events: KeyEvent[] = [];
-    served.shard.history.observe((entries) => {
-      const changes = entries.flatMap((entry) => entry.events).filter(isKeyChange);
-      events.push(...changes.map((change) => toKeyEvent(change, false)));
-    });
-    const [stored, watched]: [unknown[], unknown[]] = [[], []];
-    for (const command of commands) stored.push((await client.askAll([command, 'GET k']))[1]);
-    const readWithMetadata = async (
-      key: Uint8Array,
-      stringId: Uint8Array,
-    ): Promise<KeyValue | undefined> => (await readRange(key, { stringId }))[0];
-    await beforeReading?.();
-    const versions = new StringVersions({ readWithMetadata }, MiB);
-    for (const event of events) {
-      const { kind, kv } = (await versions.completeEvent(event)) ?? {};
-      expect(kv?.type).to.equal(undefined);
-      if (kv) watched.push(kind === KeyEventKind.PUT ? text(kv.value) : null);
-      else watched.push('lost');
-    }
-    return { stored, watched };
-  }
-
-  it('D435: have the value of their own revision', async () => {
-    const { stored, watched } = await watchLate([
-      'SETBIT k 0 1',
-      'APPEND k tail',
-      'EXPIRE k 100',
-      'SETRANGE k 8190 across',
-      'BITFIELD k SET u8 0 7 SET u8 900000 9',
-      'SETBIT k 0 1',
-    ]);
-    expect(watched).to.deep.equal(stored);
-  });
-
-  it('D435: are reported as lost if the undo log no longer reaches their version', async () => {
-    const { stored, watched } = await watchLate([
-      'SETBIT k 0 1',
-      `SETRANGE k 0 ${'v'.repeat(5000)}`,
-      'APPEND k x',
-    ]);
-    expect(watched).to.deep.equal(['lost', ...stored.slice(1)]);
-  });
-
-  for (const command of ['DEL k', 'SET k short', 'RENAME k {k}2', 'RENAME k elsewhere'])
-    it(`D436: keep their values after ${command}`, async () => {
-      const append = `APPEND k ${'v'.repeat(10_000)}`;
-      const { stored, watched } = await watchLate([append, append, command], () =>
-        served.pass(1000),
-      );
-      expect(watched.slice(0, 2)).to.deep.equal(stored.slice(0, 2));
-      expect(watched).not.to.include('lost');
-    });
-
-  it('D436: are reported as lost once the chunks have been collected', async () => {
-    const { watched } = await watchLate(['APPEND k x', 'DEL k'], async () => {
-      await served.pass(2 * chunkRetentionMs);
-      await served.until(
-        'the collection',
-        () => served.shard.slotState(slotOf(bytes('k'))).bytes < 500,
-      );
-    });
-    expect(watched).to.deep.equal(['lost', null]);
-  });
-
-  it('D435: are never rebuilt from a later string of the same key', async () => {
-    const { stored, watched } = await watchLate([
-      'SETBIT k 0 1',
-      'DEL k',
-      'SETBIT k 900000 1',
-      'APPEND k x',
-    ]);
-    expect(watched).to.deep.equal(stored);
   });
 });

@@ -50,8 +50,8 @@ export class ShardRedis {
     context: Partial<Omit<DispatchContext, 'client'>> = {},
     routing: Partial<DispatchOptions> = {},
     connectionLimits: Partial<typeof limits> = {},
+    served = ServedShard.leading(),
   ): Promise<ShardRedis> {
-    const served = ServedShard.leading();
     const { clock, shard, link } = served;
     const dispatch = new Dispatch({
       clock,

@@ -111,7 +111,9 @@ export class ChangeLog {
 
   private add(shard: number, { index, events }: EntryEvents): void {
     const id = `shard ${shard} index ${index}`;
+    // Final values depend on a replica's batches, so they may differ.
     const text = events
+      .filter(({ kind }) => kind !== 'finalValue')
       .map((event) => (isKeyChange(event) ? describeChange(event) : event.kind))
       .join(', ');
     const known = this.entries.get(id);

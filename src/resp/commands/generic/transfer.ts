@@ -6,6 +6,7 @@ import { copyCollection } from '../../../shard/values/collections.js';
 import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { Value } from '../../../shard/values/value.js';
+import { finalValueBytesMax } from '../../../shard/watch/event-batch.js';
 import { toStoredKey } from '../../../slots/databases.js';
 import {
   CommandError,
@@ -80,7 +81,8 @@ function loadElements(value: Exclude<Value, Buffer>): Promise<Value> {
 
 /**
  * Moves a value to the target and reports both events. The elements of a large collection belong to
- * its slot, so they are copied if the target is in another (rule D176).
+ * its slot, so they are copied if the target is in another (rule D176). A string in chunks is also
+ * copied if the watch history can keep its final value, which needs the old chunks unchanged (D437).
  */
 async function moveValue(
   keyspace: TransactionKeyspace,
@@ -91,7 +93,8 @@ async function moveValue(
   const keepsElements =
     Buffer.isBuffer(found) ||
     found.stored === undefined ||
-    keyspace.sharesSlot(keyspace.toStoredKey(from), toStoredKey(target.database, target.key));
+    ((found.type !== 'string' || found.byteLength > finalValueBytesMax) &&
+      keyspace.sharesSlot(keyspace.toStoredKey(from), toStoredKey(target.database, target.key)));
   const value = keepsElements ? found : await loadElements(found);
   store(keyspace, target, { value, expiresAtMs: keyspace.getExpiry(from) });
   keyspace.delete(from);

@@ -9,7 +9,11 @@ import { KeyKind } from '../../../../storage/index.js';
 import { copyBytes } from '../../../bytes.js';
 import type { Slot } from '../../../slots/slot.js';
 import { toMapKey } from '../../values/packed.js';
-import { collectionIdBytes, encodeGarbageMarker } from '../../values/element-codec.js';
+import {
+  collectionIdBytes,
+  encodeGarbageMarker,
+  metadataBytes,
+} from '../../values/element-codec.js';
 import { chunkRetentionMs } from '../../watch/recent-strings.js';
 import type { ChangeCause } from '../../watch/shard-event.js';
 import { buildFieldsExpiry, buildGarbageExpiry, listValueExpiries } from './expiry-index.js';
@@ -86,7 +90,10 @@ export class StoredValues {
         ? liveCollections
         : new Set([...liveCollections, toMapKey(collectionId)]),
     );
-    this.state.put(slot, KeyKind.value, key, encodeValue(value));
+    // Only the event keeps the delta that follows the metadata of an expanded string.
+    const stored =
+      value.type === 'string' ? { ...value, bytes: value.bytes.subarray(0, metadataBytes) } : value;
+    this.state.put(slot, KeyKind.value, key, encodeValue(stored));
     if (value.type === 'string' && collectionId !== undefined) {
       const status = { kind: 'stored', key: copyBytes(key) } as const;
       this.state.events?.stringChanges.push({ slot, collectionId, status });
@@ -162,6 +169,7 @@ export class StoredValues {
       garbage.dueMs += chunkRetentionMs;
       const status = { kind: 'removed', record: copyBytes(encodeValue(old)) } as const;
       this.state.events?.stringChanges.push({ slot, collectionId, status });
+      this.state.events?.addRemovedString({ slot, key, metadata: old.bytes });
     }
     this.state.add(slot, KeyKind.garbage, collectionId, encodeGarbageMarker(garbage));
     this.state.scheduleExpiry(slot, buildGarbageExpiry(collectionId, garbage));

@@ -41,7 +41,7 @@ export interface ViewQuery {
   readonly collections?: boolean;
   /**
    * Asks only for the expanded string with this collection id, which the range's first key holds or
-   * recently held. Its value has the format of `packWithMetadata`, or is empty if chunks are missing.
+   * recently held. Its value is its metadata followed by its content, or is empty if chunks are missing.
    */
   readonly stringId?: Uint8Array;
   /** The maximum number of keys. With 0 the view has only its position, and holds nothing. */

@@ -1,7 +1,7 @@
 /**
  * The stored form of an *expanded* string, which needs cluster level 6. Its value record has the
  * metadata of an expanded collection (collections.ts), with the number of stored chunks, the
- * string's length and an undo log (undo-log.ts).
+ * string's length and its version (string-delta.ts).
  *
  * Each chunk is an element record, so migrations, pins, backups and the garbage
  * collector treat the string like any large collection.

@@ -10,7 +10,13 @@ import type { CollectionMetadata, CollectionValue, ElementChange } from '../coll
 import { type StoredElements, ElementBudget } from '../stored-elements.js';
 import { bytesPerUnit, nonYieldingMeter, type WorkMeter } from '../work-meter.js';
 import { chunkBytes, chunksPerRead, decodeChunkId, encodeChunkId } from './chunk-codec.js';
-import { prependUndoEntry, undoLogBytesMax } from './undo-log.js';
+import {
+  deltaBytesMax,
+  diffChunk,
+  encodeDelta,
+  measureRanges,
+  type XorRange,
+} from './string-delta.js';
 
 /** A command that changes part of a string rewrites the whole string up to this size, and expands a longer one. */
 export const rewrittenStringBytesMax = 64 * KiB;
@@ -20,9 +26,10 @@ const chunkUnits = chunkBytes / bytesPerUnit;
 
 export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> {
   readonly type = 'string';
-  /** The string's version (undo-log.ts). It is stored in the metadata field that holds a list's first sequence number. */
+  /** The string's version (string-delta.ts). It is stored in the metadata field that holds a list's first sequence number. */
   first = 0;
-  undoLog: Buffer = noBytes;
+  /** The encoded delta of the buffered changes, if `prepareCommit` has built one. */
+  delta: Uint8Array = noBytes;
   work = nonYieldingMeter;
   changes = 0;
   /** The number of chunks that have a record, or will get one. */
@@ -32,20 +39,15 @@ export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> 
   stored: StoredElements | undefined;
   /** The new contents by chunk number. They may alias other values, so they are never modified. */
   private readonly changedChunks = new Map<number, Buffer>();
+  /** The stored contents of the changed chunks, for the delta. */
+  private readonly storedChunks = new Map<number, Buffer>();
+  /** The version before the changes. It is set by the first call of `prepareCommit`. */
+  private storedVersion: number | undefined;
   /** Caches the chunk that was last read alone, because a command reads a chunk before it writes it. */
   private lastRead: { readonly chunk: number; readonly content: Buffer | undefined } | undefined;
 
-  static open(
-    { elements, size, byteLength, first }: CollectionMetadata,
-    undoLog: Buffer,
-  ): ExpandedString {
-    return Object.assign(new ExpandedString(), {
-      stored: elements,
-      size,
-      byteLength,
-      first,
-      undoLog,
-    });
+  static open({ elements, size, byteLength, first }: CollectionMetadata): ExpandedString {
+    return Object.assign(new ExpandedString(), { stored: elements, size, byteLength, first });
   }
 
   static async expand(bytes: Buffer, work: WorkMeter): Promise<ExpandedString> {
@@ -56,7 +58,29 @@ export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> 
 
   /** An upper bound on the memory of the buffered changes. */
   get changedBytes(): number {
-    return this.changedChunks.size * chunkBytes;
+    return (this.changedChunks.size + this.storedChunks.size) * chunkBytes;
+  }
+
+  /**
+   * Gives the changed string a new version, and builds its delta. The version is random, because a
+   * counter would repeat with other contents after a restore or a forced recovery.
+   */
+  async prepareCommit(random: () => number): Promise<void> {
+    if (this.changes === 0) return;
+    const previousVersion = (this.storedVersion ??= this.first);
+    this.first = Math.floor(random() * 2 ** 48);
+    this.delta = noBytes;
+    if (this.stored === undefined) return;
+    const ranges: XorRange[] = [];
+    let bytes = 0;
+    for (const [chunk, content] of this.changedChunks) {
+      const added = diffChunk(chunk * chunkBytes, this.storedChunks.get(chunk) ?? noBytes, content);
+      bytes += measureRanges(added);
+      if (bytes > deltaBytesMax) return;
+      ranges.push(...added);
+      if (this.work.charge(chunkUnits)) await this.work.pause();
+    }
+    this.delta = encodeDelta({ previousVersion, ranges });
   }
 
   *elementChanges(): Generator<ElementChange> {
@@ -85,13 +109,6 @@ export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> 
 
   /** Overwrites the bytes at `offset`. A string that is too short is first padded with zeros. */
   async write(offset: number, bytes: Buffer): Promise<void> {
-    const overwritten = await this.skim(offset, offset + Math.min(bytes.length, undoLogBytesMax));
-    this.undoLog = prependUndoEntry(this.undoLog, {
-      previousLength: this.byteLength,
-      offset,
-      overwritten,
-    });
-    this.first++;
     // The change counts from now on, because a job that fails between two chunks must be rolled back.
     this.changes++;
     const end = bytes.length === 0 ? 0 : Math.ceil((offset + bytes.length) / chunkBytes);
@@ -102,6 +119,7 @@ export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> 
         const part = bytes.subarray(Math.max(0, start), start + chunkBytes);
         if (old === undefined && part.equals(zeroChunk.subarray(0, part.length))) continue;
         if (old === undefined) this.size++;
+        else if (!this.changedChunks.has(first + n)) this.storedChunks.set(first + n, old);
         this.changedChunks.set(first + n, overwriteCopy(old ?? noBytes, Math.max(0, -start), part));
       }
     }

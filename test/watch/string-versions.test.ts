@@ -1,0 +1,258 @@
+import { expect } from 'chai';
+import fc from 'fast-check';
+import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
+import { ByteWriter, KiB, MiB } from '../../src/bytes.js';
+import { RangeView } from '../../src/router/views/range-view.js';
+import { metadataBytes } from '../../src/shard/values/element-codec.js';
+import { HistoryRing } from '../../src/shard/watch/history-ring.js';
+import { chunkRetentionMs } from '../../src/shard/watch/recent-strings.js';
+import {
+  copyWantedEvents,
+  encodeEvent,
+  isKeyChange,
+  selectEventsByPrefix,
+} from '../../src/shard/watch/shard-event.js';
+import { singleKeyInterval } from '../../src/slots/key-interval.js';
+import { slotOf } from '../../src/slots/slot.js';
+import { totalGap } from '../../src/watch/event-source.js';
+import { toKeyEvent } from '../../src/watch/key-events.js';
+import type { StringSources } from '../../src/watch/string-rebuild.js';
+import { StringVersions } from '../../src/watch/string-versions.js';
+import { ShardRedis } from '../resp/support/shard-redis.js';
+import { bytes, text } from '../shard/support/command-texts.js';
+import { Replica, WholeShard } from '../shard/support/replica.js';
+import { ServedShard } from '../shard/support/served-shard.js';
+import type { RedisClient } from '../support/redis-client.js';
+
+describe('the events of an expanded string', function () {
+  this.timeout(60_000);
+  let redis: ShardRedis;
+  let served: ServedShard;
+  let client: RedisClient;
+  /** The number of times that a whole string was read for an event. */
+  let reads: number;
+
+  beforeEach(async () => {
+    const ring = new HistoryRing(16 * MiB);
+    served = new ServedShard(
+      Replica.fresh(
+        undefined,
+        1,
+        (engine, prefix) => new WholeShard(engine, prefix, undefined, ring),
+      ),
+    );
+    served.group.lead();
+    const limits = { argumentBytesMax: 32 * MiB, commandBytesMax: 64 * MiB };
+    redis = await ShardRedis.open({}, {}, limits, served);
+    client = redis.client();
+    reads = 0;
+    await client.ask('SETRANGE k 100000 z');
+  });
+  afterEach(() => redis.close());
+
+  const sources: StringSources = {
+    get clock() {
+      return Object.assign(Object.create(served.clock) as typeof served.clock, {
+        atEndOfTick: setImmediate,
+      });
+    },
+    starts: {
+      readWithMetadata: async (key, stringId) => {
+        reads++;
+        const query = { range: singleKeyInterval(key), stringId };
+        const view = new RangeView([await served.shard.views.open(query)], query, served.clock);
+        try {
+          for (;;) {
+            const { kvs, done } = await view.read();
+            if (done || kvs.length > 0) return kvs[0];
+          }
+        } finally {
+          view.close();
+        }
+      },
+    },
+    reader: {
+      isRetained: () => false,
+      readOrWait: ({ after }) => {
+        const { history } = served.shard;
+        const page = history.read(after, 64 * KiB);
+        if (page.kind === 'gap') return Promise.resolve(totalGap);
+        const isAtHead = page.through >= history.lastIndex;
+        return Promise.resolve({ ...page, kind: 'page', generation: 0, node: 1, isAtHead });
+      },
+    },
+  };
+
+  function listEvents(after: number): readonly KeyEvent[] {
+    const page = served.shard.history.read(after, Infinity, (key) => text(key) === 'k');
+    return (page.kind === 'gap' ? [] : page.entries).flatMap(({ index, events }) =>
+      events
+        .filter(isKeyChange)
+        .map((change) => toKeyEvent(change, false, { shard: 1, generation: 0, index })),
+    );
+  }
+
+  async function readValue(versions: StringVersions, event: KeyEvent): Promise<unknown> {
+    const { kind, kv } = (await versions.completeEvent(event)) ?? {};
+    expect(kv?.type).to.equal(undefined);
+    if (!kv) return 'lost';
+    return kind === KeyEventKind.PUT ? text(kv.value) : null;
+  }
+
+  /**
+   * Runs all commands first, each of which must change `k`. Then it tells for each event whether it
+   * has the value that its command left. A watch may start at any event, so each must give the
+   * same result with and without the earlier ones.
+   */
+  async function watchLate(
+    commands: readonly string[],
+    beforeReading?: () => Promise<unknown>,
+  ): Promise<readonly unknown[]> {
+    const after = served.shard.history.lastIndex;
+    const stored: unknown[] = [];
+    for (const command of commands) {
+      await client.askAll(command.split('; '));
+      stored.push(await client.ask('GET k'));
+    }
+    const events = listEvents(after);
+    expect(events).to.have.length(commands.length);
+    await beforeReading?.();
+    const shared = new StringVersions(sources, 16 * MiB);
+    const results: unknown[] = [];
+    for (const [n, event] of events.entries()) {
+      const value = await readValue(new StringVersions(sources, 0), event);
+      if (value !== 'lost') expect((await readValue(shared, event)) === value).to.equal(true);
+      results.push(value === 'lost' ? value : value === stored[n]);
+    }
+    return results;
+  }
+
+  /** Waits until the chunks of all removed strings are gone, and only `keptBytes` remain. */
+  async function collectChunks(keptBytes = 0): Promise<void> {
+    await served.pass(2 * chunkRetentionMs);
+    await served.until(
+      'the garbage collection',
+      () => served.shard.slotState(slotOf(bytes('k'))).bytes < keptBytes + 1000,
+    );
+  }
+
+  it('D435: have the value of their own revision', async () => {
+    const results = await watchLate([
+      'SETBIT k 1 1',
+      'APPEND k tail',
+      'EXPIRE k 100',
+      'SETRANGE k 8190 across',
+      'BITFIELD k SET u8 0 7 SET u8 900000 9',
+      `SETRANGE k 0 ${'v'.repeat(100_000)}`,
+      `SETRANGE k 5000 ${'w'.repeat(1_000_000)}`,
+      `MULTI; SETRANGE k 0 ${'\0'.repeat(20_000)}; SETRANGE k 9000 x; APPEND k y; EXEC`,
+      'SETBIT k 1 1',
+    ]);
+    expect(results).to.deep.equal(Array(9).fill(true));
+  });
+
+  it('D435: have the value of their own revision after random commands', async () => {
+    const command = fc
+      .tuple(fc.nat(150_000), fc.constantFrom(1, 9000, 70_000), fc.constantFrom('a', 'b', '\0'))
+      .chain(([offset, length, letter]) =>
+        fc.constantFrom(
+          `SETRANGE k ${offset} ${letter.repeat(length)}`,
+          `APPEND k ${letter.repeat(length)}`,
+          `MULTI; SETRANGE k ${offset} x; APPEND k ${letter}; EXEC`,
+          `MULTI; APPEND k x; DEL k; SETRANGE k ${offset} x; EXEC`,
+        ),
+      );
+    const commands = [...fc.sample(command, { numRuns: 60, seed: 1 }), 'DEL k'];
+    expect(await watchLate(commands, collectChunks)).to.deep.equal(commands.map(() => true));
+  });
+
+  it('D435: cost a few bytes for a SETBIT, and one read for a watcher that is 400 behind', async () => {
+    const after = served.shard.history.lastIndex;
+    for (let n = 0; n < 400; n++) await client.ask(`SETBIT k ${8 * n + 1} 1`);
+    const versions = new StringVersions(sources, MiB);
+    const events = listEvents(after);
+    for (const [n, event] of events.entries()) {
+      expect(event.kv?.value.length).to.be.below(64);
+      const value = `${'@'.repeat(n + 1).padEnd(100_000, '\0')}z`;
+      expect((await readValue(versions, event)) === value).to.equal(true);
+    }
+    expect([events.length, reads]).to.deep.equal([400, 1]);
+  });
+
+  it('D435: keep their values across a commit that sets bits in hundreds of chunks', async () => {
+    const bits = Array.from({ length: 900 }, (_, n) => `SETBIT k ${8 * 4000 * n + 1} 1`);
+    const results = await watchLate(['APPEND k x', `MULTI; ${bits.join('; ')}; EXEC`]);
+    expect(results).to.deep.equal([true, true]);
+  });
+
+  it('keep their deltas out of the value record', async () => {
+    await client.ask(`SETRANGE k 0 ${'v'.repeat(5000)}`);
+    const { machine } = served.replica;
+    const key = machine.valueKey(slotOf(bytes('k')), bytes('k'));
+    expect((await machine.engine.getMany([key]))[0]?.length).to.be.below(metadataBytes + 32);
+  });
+
+  it('D435: are reported as lost before a change that is too large for a delta', async () => {
+    const large = `SETRANGE k 0 ${'v'.repeat(3 * MiB)}`;
+    const results = await watchLate(['SETBIT k 1 1', large, 'APPEND k x']);
+    expect(results).to.deep.equal(['lost', true, true]);
+  });
+
+  it('D435: are reported as lost if the history lacks the later changes', async () => {
+    const { history } = served.shard;
+    const forget = (): Promise<void> =>
+      Promise.resolve(history.reset(history.lastIndex, history.lastIndex));
+    expect(await watchLate(['APPEND k x', 'APPEND k y'], forget)).to.deep.equal(['lost', true]);
+  });
+
+  for (const [removal, keptBytes] of [
+    ['DEL k', 0],
+    ['SET k short', 0],
+    ['RENAME k elsewhere', 0],
+    ['MULTI; RENAME k {k}2; SETRANGE {k}2 0 other; EXEC', 25 * KiB],
+  ] as const)
+    it(`D437: keep their values long after ${removal}`, async () => {
+      const commands = ['SETRANGE k 0 one', 'SETRANGE k 0 two', removal];
+      const results = await watchLate(commands, () => collectChunks(keptBytes));
+      expect(results).to.deep.equal([true, true, true]);
+    });
+
+  it('D437: keep their values long after the key has expired', async () => {
+    const commands = ['APPEND k x', 'EXPIRE k 3', 'APPEND k y'];
+    const results = await watchLate(commands, () => served.pass(4000).then(() => collectChunks()));
+    expect(results).to.deep.equal([true, true, true]);
+  });
+
+  for (const removal of ['DEL k', 'SET k short', 'RENAME k {k}2'])
+    it(`D436: of a string over 4 MiB keep their values briefly after ${removal}`, async () => {
+      const commands = [`SETRANGE k ${4 * MiB} x`, 'SETRANGE k 0 two', removal];
+      expect(await watchLate(commands, () => served.pass(1000))).to.deep.equal([true, true, true]);
+    });
+
+  it('D436: of a string over 4 MiB are reported as lost once its chunks have been collected', async () => {
+    const commands = [`SETRANGE k ${4 * MiB} x`, 'DEL k'];
+    expect(await watchLate(commands, collectChunks)).to.deep.equal(['lost', true]);
+  });
+
+  it('include final values of at most 4 MiB in one log entry', async () => {
+    const keys = [1, 2, 3, 4, 5, 6].map((n) => `{k}${n}`);
+    for (const key of keys) await client.ask(`SETBIT ${key} ${8 * MiB - 1} 1`);
+    const { history } = served.shard;
+    const after = history.lastIndex;
+    await client.ask(`DEL ${keys.join(' ')}`);
+    const page = history.read(after, Infinity);
+    const events = page.kind === 'gap' ? [] : page.entries.flatMap((entry) => entry.events);
+    expect(events.filter(({ kind }) => kind === 'finalValue')).to.have.length(4);
+  });
+
+  it('pass a final value only to the watches and retention rules that need it', () => {
+    const event = { kind: 'finalValue', key: bytes('key'), value: bytes('value') } as const;
+    const [yes, no] = [(): boolean => true, (): boolean => false];
+    expect(copyWantedEvents([event], yes, no)).to.equal(undefined);
+    expect(copyWantedEvents([event], no, yes)).to.equal(undefined);
+    const writer = new ByteWriter();
+    encodeEvent(writer, event);
+    expect(selectEventsByPrefix(writer.view(), bytes('k'))).to.have.length(writer.size);
+    expect(selectEventsByPrefix(writer.view(), bytes('x'))).to.have.length(0);
+  });
+});
