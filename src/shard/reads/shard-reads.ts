@@ -140,7 +140,7 @@ export class ShardReads {
   private readonly pendingLocalReads: PendingRead[] = [];
   private keysAwaitingEngine = 0;
   private fetches = 0;
-  /** Settles when the queued reads have joined their strings. They take turns, which bounds their memory. */
+  /** Settles when the queued reads of expanded strings have ended. They run one at a time, which bounds their memory. */
   private joining = Promise.resolve();
 
   constructor(sources: ReadDependencies) {
@@ -413,8 +413,9 @@ function failRead({ done, lookups }: ActiveRead, error: KvError): void {
 }
 
 /**
- * Fails the keys whose expanded strings do not fit the reply, before any chunk is read. A merged read has
- * less room, so that its other callers do not wait. The caller of such a key reads it again alone.
+ * Fails the keys whose expanded strings do not fit the reply, before any chunk is read. A read that
+ * serves several requests has a lower size limit, so that one large string does not delay them all.
+ * The request whose key fails there repeats its read alone.
  */
 function omitLongStrings({ lookups, budget, isMerged }: ActiveRead): void {
   const bytesMax =

@@ -328,7 +328,7 @@ export class ShardScans {
           const { userKey } = decodeSlotKey(key);
           const { kv, expiredAtMs: hiddenMs } = decodeVisibleValue(userKey, stored, logTimeMs);
           if (kv?.unjoined !== undefined && !keysOnly) {
-            // The chunks need another snapshot, so the string is the only key of its slot in a page.
+            // The chunks are read from a new snapshot, so the page holds no other key of this slot.
             if (last !== undefined) return { kvs, leftOut, bytes, done: false, last, expiredAtMs };
             return await this.readExpandedString(slotInstance, userKey);
           }

@@ -1,13 +1,14 @@
 /**
- * Remembers what became of a replica's recently changed expanded strings. A watch reads the value of
- * an event only when it sends the event, and by then the string may have been renamed or deleted.
+ * Remembers the current key, or else the last value record, of a replica's recently changed expanded
+ * strings. A watch may have to read a string after it was renamed or deleted, because the history keeps
+ * no final value of a very large one (event-batch.ts).
  */
 import type { Slot } from '../../slots/slot.js';
 import { toMapKey } from '../values/packed.js';
 
 /** The chunks of a removed string are collected this much later, so that watches can still read them (D436). */
 export const chunkRetentionMs = 5000;
-/** An entry has up to 4 KiB, so a replica's entries take about 1 MiB at most. */
+/** A replica remembers this many strings. An entry holds one key or one short record. */
 const entriesMax = 256;
 
 export type StringStatus =

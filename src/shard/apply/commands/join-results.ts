@@ -1,5 +1,5 @@
 /**
- * Fills in the expanded strings that a gRPC write returns, such as the previous value of a put.
+ * Reads the chunks of the expanded (chunked) strings that a gRPC write returns, such as the previous value of a put.
  *
  * That happens after the write, and only for values that fit its reply, so a replica without a waiting
  * client reads no chunks. The chunks of a replaced string still exist, because only a later log entry collects

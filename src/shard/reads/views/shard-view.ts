@@ -64,8 +64,9 @@ export interface ShardView {
 }
 
 /**
- * Returns true for an entry that only announces the key of an expanded string. It ends its page, and the
- * next page starts with the string. A merge of many shards thus holds one such string at a time.
+ * Returns true for a placeholder, which has the key of an expanded string but not its value. It ends
+ * its page, and the next page starts with the whole string. A range that merges many shards can thus
+ * order the key without loading the value, and holds only one such string at a time.
  */
 export function isAnnouncement({ type }: KeyValue): boolean {
   return type === 'string';

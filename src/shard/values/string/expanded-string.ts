@@ -18,7 +18,7 @@ import {
   type XorRange,
 } from './string-delta.js';
 
-/** A command that changes part of a string rewrites the whole string up to this size, and expands a longer one. */
+/** A command that changes part of a string rewrites all of it up to this size. It divides a longer one into chunks. */
 export const rewrittenStringBytesMax = 64 * KiB;
 
 const zeroChunk = Buffer.alloc(chunkBytes);
@@ -43,7 +43,7 @@ export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> 
   private readonly storedChunks = new Map<number, Buffer>();
   /** The version before the changes. It is set by the first call of `prepareCommit`. */
   private storedVersion: number | undefined;
-  /** Caches the chunk that was last read alone, because a command reads a chunk before it writes it. */
+  /** Caches the result of the last one-chunk read, because a command such as SETBIT reads a chunk and then writes it. */
   private lastRead: { readonly chunk: number; readonly content: Buffer | undefined } | undefined;
 
   static open({ elements, size, byteLength, first }: CollectionMetadata): ExpandedString {
