@@ -28,7 +28,7 @@ interface SizeCase {
   readonly isCold?: boolean;
 }
 
-const [warmUpMs, measuredMs, idleSampleMs, idleTimeoutMs] = [1500, 600, 1000, 5000];
+const [warmUpMs, measuredMs, idleSampleMs, idleTimeoutMs] = [1500, 600, 1000, 60_000];
 const elementsPerPipeline = 1000;
 /** Multiplying by this prime spreads the runs over a collection. */
 const stride = 104_729;
@@ -138,7 +138,8 @@ async function measureCase(
   };
   try {
     for (const pipeline of setUp?.() ?? []) await sendPipeline(client, pipeline);
-    if (setUp !== undefined) await waitUntilIdle(pids, idleTimeoutMs);
+    // The compaction after an earlier case's writes must not count toward this one.
+    await waitUntilIdle(pids, idleTimeoutMs);
     if (!isCold) await repeatFor(startsWarm ? 0 : warmUpMs);
     return await repeatFor(isCold ? 0 : measuredMs);
   } finally {
