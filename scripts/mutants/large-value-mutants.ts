@@ -33,7 +33,7 @@ export const largeValueMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'chunks-from-later-state',
     breaks: 'A range joins chunks that were written after it began (D433)',
     file: 'src/shard/reads/joined-reads.ts',
-    find: 'keys.map((key) => snapshot.get(key))',
+    find: 'keys.map((key, n) => snapshot.get(key) ?? readMovedChunk?.(chunkKeys[n] ?? noBytes))',
     replace: 'engine.getMany(keys)',
     checks: [stringTests],
   },
@@ -75,6 +75,14 @@ export const largeValueMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/commands/generic/transfer.ts',
     find: 'found.byteLength > finalValueBytesMax',
     replace: 'found.byteLength > 0 * finalValueBytesMax',
+    checks: [eventTests],
+  },
+  {
+    name: 'moved-chunks-read-as-zeros',
+    breaks: 'A range has zeros in place of the chunks that have moved to a pin (D433)',
+    file: 'src/shard/reads/views/moving-chunks.ts',
+    find: 'if (target === undefined) return origin',
+    replace: 'if (target === undefined || key.length > 0) return origin',
     checks: [eventTests],
   },
   {

@@ -1,8 +1,12 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { KeyEventKind, type KeyEvent } from '../../proto/messages.js';
-import { ByteWriter, KiB, MiB } from '../../src/bytes.js';
+import { ByteWriter, KiB, MiB, noBytes } from '../../src/bytes.js';
+import type { KeyValue } from '../../src/shard/apply/command.js';
 import { RangeView } from '../../src/router/views/range-view.js';
+import { encodeMigrationStep } from '../../src/shard/apply/codecs/command-codec.js';
+import { toEmptyStepArgs } from '../../src/shard/migration/migration-step.js';
+import type { ViewQuery } from '../../src/shard/reads/views/shard-view.js';
 import { metadataBytes } from '../../src/shard/values/element-codec.js';
 import { HistoryRing } from '../../src/shard/watch/history-ring.js';
 import { chunkRetentionMs } from '../../src/shard/watch/recent-strings.js';
@@ -12,16 +16,18 @@ import {
   isKeyChange,
   selectEventsByPrefix,
 } from '../../src/shard/watch/shard-event.js';
-import { singleKeyInterval } from '../../src/slots/key-interval.js';
-import { slotOf } from '../../src/slots/slot.js';
+import { prefixInterval, singleKeyInterval } from '../../src/slots/key-interval.js';
+import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
 import { totalGap } from '../../src/watch/event-source.js';
 import { toKeyEvent } from '../../src/watch/key-events.js';
 import type { StringSources } from '../../src/watch/string-rebuild.js';
 import { StringVersions } from '../../src/watch/string-versions.js';
 import { ShardRedis } from '../resp/support/shard-redis.js';
 import { bytes, text } from '../shard/support/command-texts.js';
+import { carryOf, pinAt, sayOfPin } from '../shard/support/pinning.js';
 import { Replica, WholeShard } from '../shard/support/replica.js';
 import { ServedShard } from '../shard/support/served-shard.js';
+import { cases } from '../support/cases.js';
 import type { RedisClient } from '../support/redis-client.js';
 
 describe('the events of an expanded string', function () {
@@ -50,6 +56,18 @@ describe('the events of an expanded string', function () {
   });
   afterEach(() => redis.close());
 
+  async function readFirst(query: ViewQuery): Promise<KeyValue | undefined> {
+    const view = new RangeView([await served.shard.views.open(query)], query, served.clock);
+    try {
+      for (;;) {
+        const { kvs, done } = await view.read();
+        if (done || kvs.length > 0) return kvs[0];
+      }
+    } finally {
+      view.close();
+    }
+  }
+
   const sources: StringSources = {
     get clock() {
       return Object.assign(Object.create(served.clock) as typeof served.clock, {
@@ -57,18 +75,9 @@ describe('the events of an expanded string', function () {
       });
     },
     starts: {
-      readWithMetadata: async (key, stringId) => {
+      readWithMetadata: (key, stringId) => {
         reads++;
-        const query = { range: singleKeyInterval(key), stringId };
-        const view = new RangeView([await served.shard.views.open(query)], query, served.clock);
-        try {
-          for (;;) {
-            const { kvs, done } = await view.read();
-            if (done || kvs.length > 0) return kvs[0];
-          }
-        } finally {
-          view.close();
-        }
+        return readFirst({ range: singleKeyInterval(key), stringId });
       },
     },
     reader: {
@@ -166,6 +175,99 @@ describe('the events of an expanded string', function () {
     expect(await watchLate(commands, collectChunks)).to.deep.equal(commands.map(() => true));
   });
 
+  it('D435: follow a model when pipelined commands share commits, fail or are heavy', async () => {
+    let model = Buffer.from('z'.padStart(100_001, '\0'));
+    const overwrite = (offset: number, part: string): string => {
+      model = Buffer.concat([model], Math.max(model.length, offset + part.length));
+      model.write(part, offset);
+      return `SETRANGE k ${offset} ${part}`;
+    };
+    const clear = (command: string): string => {
+      model = Buffer.alloc(0);
+      return command;
+    };
+    const steps: readonly ((offset: number, part: string) => string)[] = [
+      overwrite,
+      overwrite,
+      (_, part) => overwrite(model.length, part),
+      (offset, part) => `MULTI; ${overwrite(offset, part)}; ${overwrite(offset + 1, 'x')}; EXEC`,
+      (offset, part) => `MULTI; APPEND k x; ${clear('DEL k')}; ${overwrite(offset, part)}; EXEC`,
+      (offset, part) => `MULTI; ${overwrite(offset, part)}; RENAME k {k}2; RENAME {k}2 k; EXEC`,
+      (offset) => `MULTI; COPY k {k}3 REPLACE; APPEND {k}3 x; ${overwrite(offset, 'y')}; EXEC`,
+      (offset) => `MULTI; ${overwrite(offset, 'w')}; SETRANGE other 0 ${'w'.repeat(9000)}; EXEC`,
+      // This job fails only after it has changed the string, and is rolled back.
+      () => `SETRANGE k ${40 * MiB} x`,
+      () => 'EXPIRE k 1000',
+    ];
+    const step = fc.record({
+      build: fc.constantFrom(...steps),
+      offset: fc.nat(150_000),
+      length: fc.constantFrom(1, 1, 100, 100, 9000, 9000, 70_000, 600_000),
+      letter: fc.constantFrom('a', 'b', '\0'),
+    });
+    const pipelines = fc.array(step, { minLength: 1, maxLength: 6 });
+    for (const pipeline of fc.sample(pipelines, { numRuns: cases(60), seed: 2 })) {
+      if (model.length > MiB) await client.askAll([clear('DEL k'), overwrite(100_000, 'z')]);
+      const after = served.shard.history.lastIndex;
+      const states = [model];
+      const commands = pipeline.flatMap(({ build, offset, length, letter }) => {
+        const command = build(offset, letter.repeat(length));
+        states.push(model);
+        return command.split('; ');
+      });
+      await client.askAll(commands);
+      const shared = new StringVersions(sources, 16 * MiB);
+      let position = 0;
+      for (const event of listEvents(after)) {
+        const value = await readValue(new StringVersions(sources, 0), event);
+        expect((await readValue(shared, event)) === value).to.equal(true);
+        position = states.findIndex((state, n) => n >= position && text(state) === value);
+        expect(position).to.be.at.least(0);
+      }
+      expect(states[position]?.equals(model)).to.equal(true);
+    }
+  });
+
+  it('D435: keep their values while a migration has frozen the slot', async () => {
+    const slots = toEmptyStepArgs([slotOf(bytes('k'))]);
+    const freeze = async (): Promise<void> => {
+      for (const kind of ['exportBegin', 'freeze'] as const)
+        await served.replica.apply([encodeMigrationStep({ kind, id: 1, peer: 2, slots }, 1000)]);
+    };
+    expect(await watchLate(['APPEND k x', 'APPEND k y'], freeze)).to.deep.equal([true, true]);
+  });
+
+  for (const direction of ['into', 'out of'])
+    it(`D433: agree with ranges at each step that moves the chunks ${direction} a pin`, async () => {
+      const { replica } = served;
+      const pin = { slot: toSlotOrPin(16_384), key: bytes('k'), isPrefix: false };
+      const after = served.shard.history.lastIndex;
+      const expected: unknown[] = [];
+      for (const offset of [0, 20_000]) {
+        await client.ask(`SETRANGE k ${offset} x`);
+        expected.push(await client.ask('GET k'));
+      }
+      if (direction === 'into')
+        await sayOfPin(replica, { ...pin, kind: 'pin', pin: pin.slot, id: 7 });
+      else {
+        await pinAt(replica, pin, 7);
+        await sayOfPin(replica, { kind: 'unpin', pin: pin.slot, hashSlot: slotOf(pin.key) });
+      }
+      for (;;) {
+        for (const range of [singleKeyInterval(pin.key), prefixInterval(bytes(''))])
+          expect(text((await readFirst({ range }))?.value ?? noBytes) === expected[1]).to.equal(
+            true,
+          );
+        for (const [n, event] of listEvents(after).entries())
+          expect((await readValue(new StringVersions(sources, 0), event)) === expected[n]).to.equal(
+            true,
+          );
+        const state = replica.machine.slotState(pin.slot);
+        if (state.migration?.copied !== false) break;
+        await sayOfPin(replica, await carryOf(pin, replica, state, 1));
+      }
+    });
+
   it('D435: cost a few bytes for a SETBIT, and one read for a watcher that is 400 behind', async () => {
     const after = served.shard.history.lastIndex;
     for (let n = 0; n < 400; n++) await client.ask(`SETBIT k ${8 * n + 1} 1`);
@@ -243,6 +345,14 @@ describe('the events of an expanded string', function () {
     const page = history.read(after, Infinity);
     const events = page.kind === 'gap' ? [] : page.entries.flatMap((entry) => entry.events);
     expect(events.filter(({ kind }) => kind === 'finalValue')).to.have.length(4);
+  });
+
+  it('omit a final value that would make its log entry too large for the history', async () => {
+    await client.ask(`SETRANGE k ${4 * MiB - 1} x`);
+    const { history } = served.shard;
+    const after = history.lastIndex;
+    await client.ask(`SET k ${'v'.repeat(4 * MiB)}`);
+    expect(listEvents(after)).to.have.length(1);
   });
 
   it('pass a final value only to the watches and retention rules that need it', () => {

@@ -24,6 +24,8 @@ import { decodeVisibleValue, type VisibleValue } from './read-gate.js';
 export interface RecordOrigin {
   readonly snapshot: EngineSnapshot;
   readonly slotInstance: SlotInstance;
+  /** Set if some chunks may already be in another slot (moving-chunks.ts). */
+  readonly readMovedChunk?: (chunkKey: Uint8Array) => Uint8Array | undefined;
 }
 
 /** Returns `kv` with its whole value. */
@@ -60,7 +62,7 @@ export async function joinWithMetadata(
 
 function createChunkReader(
   { engine, prefix }: ShardMachine,
-  { snapshot, slotInstance }: RecordOrigin,
+  { snapshot, slotInstance, readMovedChunk }: RecordOrigin,
   pause: Pause,
 ): ChunkReader {
   return async (chunkKeys) => {
@@ -68,7 +70,7 @@ function createChunkReader(
     const [start = noBytes, last = noBytes] = [keys[0], keys.at(-1)];
     await pause();
     await engine.prefetchPage?.(() => ({ start, end: getNextKey(last), lengthMax: keys.length }));
-    return keys.map((key) => snapshot.get(key));
+    return keys.map((key, n) => snapshot.get(key) ?? readMovedChunk?.(chunkKeys[n] ?? noBytes));
   };
 }
 

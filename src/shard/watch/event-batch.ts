@@ -23,6 +23,8 @@ import { readStringLength } from '../values/string/chunk-codec.js';
  * A short DEL can name any number of large strings, and their values would displace the whole history.
  */
 export const finalValueBytesMax = 4 * MiB;
+/** The event of a final value has a kind and two lengths. */
+const finalValueHeaderBytes = 9;
 
 interface RemovedString {
   readonly slot: Slot;
@@ -53,6 +55,8 @@ export class EventBatch {
   /** The strings that the current log entry has removed, and whose final values are still to be read. */
   private readonly removedStrings: RemovedString[] = [];
   private readonly entryFinalBytesMax: number;
+  /** The history drops all events of a log entry that is larger than this. */
+  private readonly entryBytesMax: number;
   private entryFinalBytes = 0;
   private batchFinalBytes = 0;
   private activations: TransferMark[] = [];
@@ -69,10 +73,10 @@ export class EventBatch {
     value: noBytes,
   };
 
-  constructor(writer: ByteWriter, ringBytes: number) {
+  constructor(writer: ByteWriter, entryBytesMax: number) {
     this.writer = writer;
-    // The ring rejects an entry that needs more than half of it.
-    this.entryFinalBytesMax = Math.min(finalValueBytesMax, ringBytes / 4);
+    this.entryBytesMax = entryBytesMax;
+    this.entryFinalBytesMax = Math.min(finalValueBytesMax, entryBytesMax / 2);
   }
 
   addPut(slot: Slot, key: Uint8Array, value: PutValue, cause: ChangeCause, isNew: boolean): void {
@@ -124,7 +128,12 @@ export class EventBatch {
   async addFinalValues(state: {
     joinString(slot: Slot, metadata: Uint8Array): Promise<Uint8Array>;
   }): Promise<void> {
+    const entryStart = this.entries.at(-1)?.to ?? 0;
     for (const { slot, key, metadata } of this.removedStrings.splice(0)) {
+      const bytes =
+        finalValueHeaderBytes + key.length + metadata.length + readStringLength(metadata);
+      // A lost entry would be a gap for every watcher of the shard, and not only for those of this key.
+      if (this.writer.size - entryStart + bytes > this.entryBytesMax) continue;
       const value = Buffer.concat([metadata, await state.joinString(slot, metadata)]);
       encodeEvent(this.writer, { kind: 'finalValue', key, value });
     }

@@ -133,7 +133,8 @@ export class EventHistory implements RingUser {
   /** Returns the collector for an apply batch, or undefined without a ring and observers. */
   beginBatch(): EventBatch | undefined {
     const isNeeded = this.isEnabled || this.observers.size > 0;
-    return isNeeded ? new EventBatch(this.ring.borrowWriter(), this.ring.capacity) : undefined;
+    const entryBytesMax = Math.min(this.ring.entryBytesMax, this.stored?.entryBytesMax ?? Infinity);
+    return isNeeded ? new EventBatch(this.ring.borrowWriter(), entryBytesMax) : undefined;
   }
 
   /** Publishes the events of a batch that ends at `lastIndex`, once it is in the engine (W1). */

@@ -37,6 +37,11 @@ export class HistoryRing {
     this.buffer = Buffer.allocUnsafeSlow(capacity);
   }
 
+  /** `append` rejects the events of a log entry that are larger than this. */
+  get entryBytesMax(): number {
+    return this.capacity / 2;
+  }
+
   /** The oldest readable offset. */
   get start(): number {
     return Math.max(0, this.end - this.capacity);
@@ -47,7 +52,7 @@ export class HistoryRing {
    * half of the ring, because they would then cost the other replicas their history.
    */
   append(user: RingUser, bytes: Buffer, from: number, to: number): number | undefined {
-    if (to - from > this.capacity / 2) {
+    if (to - from > this.entryBytesMax) {
       if (this.capacity > 0) this.oversizedEntries++;
       return undefined;
     }

@@ -28,6 +28,7 @@ import {
   type ViewPosition,
 } from './view-position.js';
 import { joinKeyValue, joinWithMetadata } from '../joined-reads.js';
+import { MovingChunks } from './moving-chunks.js';
 import { openStringCursor } from './string-cursor.js';
 
 /** The bytes that a key counts toward a page besides itself and its value. */
@@ -132,7 +133,10 @@ export class ShardViews {
       ...describeOwnership(machine.live, survey, range),
     };
     const records = this.openRecords(query, position, survey);
-    return new LocalView({ ...this.options, pause: this.pause, query, position, records });
+    const needsValues = query.limit !== 0 && query.keysOnly !== true;
+    const movingChunks = new MovingChunks(machine, needsValues ? survey.ownedPins : []);
+    const { options, pause } = this;
+    return new LocalView({ ...options, pause, query, position, records, movingChunks });
   }
 
   private openRecords(
@@ -142,7 +146,7 @@ export class ShardViews {
   ): RecordSource {
     const { machine, gate } = this.options;
     if (limit === 0) return noRecords;
-    if (stringId !== undefined) return openStringCursor(machine, range.start, stringId);
+    if (stringId !== undefined) return openStringCursor(machine, range.start, stringId, instances);
     // The values of one hash tag are stored in key order, so the index would only add a lookup for each.
     return machine.keyIndex.phase === 'complete' && findIntervalSlot(range) === undefined
       ? openIndexCursor({ machine, range, reverse, spans, instances })
@@ -162,6 +166,7 @@ interface LocalViewOptions extends ShardViewsOptions {
   readonly query: ViewQuery;
   readonly position: ViewPosition;
   readonly records: RecordSource;
+  readonly movingChunks: MovingChunks;
 }
 
 class LocalView implements ShardView {
@@ -192,6 +197,7 @@ class LocalView implements ShardView {
 
   close(): void {
     this.options.records.close();
+    this.options.movingChunks.close();
   }
 
   private get isDone(): boolean {
@@ -201,7 +207,7 @@ class LocalView implements ShardView {
   }
 
   private async readKeys(bytesMax: number): Promise<readonly KeyValue[]> {
-    const { machine, records, query, clock, pause } = this.options;
+    const { machine, records, movingChunks, query, clock, pause } = this.options;
     const join = query.stringId === undefined ? joinKeyValue : joinWithMetadata;
     const untilMs = clock.monotonicMs() + pageMsMax;
     const kvs: KeyValue[] = [];
@@ -212,7 +218,8 @@ class LocalView implements ShardView {
       const kv = record && decodeVisibleValue(record.key, record.stored, record.logTimeMs).kv;
       if (record && kv !== undefined && (query.collections === true || !kv.type)) {
         let returned = query.keysOnly === true ? { ...kv, value: noBytes } : kv;
-        if (announced !== undefined) returned = await join(machine, kv, announced, pause);
+        if (announced !== undefined)
+          returned = await join(machine, kv, movingChunks.extendOrigin(kv.key, announced), pause);
         else if (kv.unjoined !== undefined && query.keysOnly !== true) {
           this.announced = record;
           return [...kvs, { ...kv, type: 'string' }];

@@ -94,6 +94,11 @@ export class StoredHistory {
     );
   }
 
+  /** A log entry with more events than this, in bytes, cuts off the chains that it concerns. */
+  get entryBytesMax(): number {
+    return this.host.prefixes.length > 0 ? this.host.entryBytesMax : Infinity;
+  }
+
   get bytes(): number {
     return this.chains.reduce((sum, { bytes }) => sum + bytes, 0);
   }
