@@ -1,6 +1,14 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
-import { chmodSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  chmodSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  realpathSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { DumpFile } from '../../src/cli/kv/dump-file.js';
@@ -13,14 +21,37 @@ async function writeDump(path: string, text: string, resume = false): Promise<vo
   if (isRoot) process.seteuid?.(nobodyUid);
   try {
     const file = new DumpFile(path);
-    const output = await file.open(resume ? file.findInterruptedDump() : undefined);
-    await output.appendFile(text);
-    await file.commit(output);
-    await output.close();
+    const interrupted = resume ? file.findInterruptedDump() : undefined;
+    await file.write({ interrupted, describeIncomplete: String }, (output) =>
+      output.appendFile(text),
+    );
   } finally {
     if (isRoot) process.seteuid?.(0);
   }
 }
+
+describe('a dump that fails', () => {
+  it('keeps the older dump, and names the partial file', async () => {
+    const directory = realpathSync(mkdtempSync(join(tmpdir(), 'quorate-test-')));
+    const [path, printError] = [join(directory, 'dump'), console.error];
+    const printed: string[] = [];
+    console.error = (line: string) => void printed.push(line);
+    try {
+      writeFileSync(path, 'older');
+      const written = new DumpFile(path).write({ describeIncomplete: String }, async (output) => {
+        await output.appendFile('new');
+        throw new Error('lost');
+      });
+      await rejects(written, /lost/);
+      expect(printed).to.deep.equal([`${path}.partial`]);
+      expect(readFileSync(path, 'utf8')).to.equal('older');
+      expect(readFileSync(`${path}.partial`, 'utf8')).to.equal('new');
+    } finally {
+      console.error = printError;
+      rmSync(directory, { recursive: true });
+    }
+  });
+});
 
 describe('writing a dump file in a read-only directory', () => {
   let directory = '';

@@ -1,18 +1,29 @@
 /**
- * The output file of `kv dump` and `redis export`. The dump is written to FILE.partial and renamed at the end, so FILE is always
- * complete. Devices, named pipes, and files in a read-only directory are written in place instead.
+ * The output file of `kv dump` and `redis export`. The dump is written to FILE.partial and renamed at
+ * the end, so FILE is always complete. Devices, named pipes, and files in a read-only directory are
+ * written in place instead.
  */
 import { existsSync, realpathSync, statSync } from 'node:fs';
 import { open, rename, type FileHandle } from 'node:fs/promises';
+import { onInterrupt } from '../terminal.js';
 
 /** Error codes that mean that a file cannot be created or renamed in a directory. */
 const readOnlyErrorCodes = new Set(['EACCES', 'EPERM', 'EROFS']);
 
+export interface DumpOptions {
+  /** The file to append to, as `findInterruptedDump` has returned it. By default, the dump starts empty. */
+  readonly interrupted?: string | undefined;
+  /** True if the writer also reads the file, for example to compute a checksum. */
+  readonly isReadable?: boolean;
+  /** Returns the message that is printed if the dump fails or is interrupted. */
+  readonly describeIncomplete: (partialPath: string) => string;
+}
+
 export class DumpFile {
   /** False for devices and named pipes, which cannot be read back. */
   readonly isResumable: boolean;
-  /** The file that receives the lines until `commit`. */
-  partialPath: string;
+  /** The file that is written until the dump is complete. */
+  private partialPath: string;
   private readonly path: string;
 
   constructor(path: string) {
@@ -32,11 +43,40 @@ export class DumpFile {
     return [this.partialPath, this.path].find((path) => existsSync(path));
   }
 
-  /** Opens the output: an empty file, or the `interrupted` dump for appending. */
-  async open(
-    interrupted: string | undefined,
-    flags = interrupted === undefined ? 'w' : 'a',
-  ): Promise<FileHandle> {
+  /**
+   * Opens the file, lets `fill` write it, and then gives it its final name. If `fill` fails or a signal
+   * interrupts it, the partial file remains and the user is told. `showProgress` replaces the status
+   * line of a terminal.
+   */
+  async write<T>(
+    options: DumpOptions,
+    fill: (output: FileHandle, showProgress: (status: string) => void) => Promise<T>,
+  ): Promise<T> {
+    const output = await this.open(options);
+    const showProgress = (status: string): void => {
+      if (process.stderr.isTTY) process.stderr.write(`\r\x1b[K${status}`);
+    };
+    const printIncomplete = (): void => {
+      showProgress('');
+      console.error(options.describeIncomplete(this.partialPath));
+    };
+    const release = onInterrupt(printIncomplete);
+    try {
+      const result = await fill(output, showProgress);
+      await this.commit(output);
+      showProgress('');
+      return result;
+    } catch (error) {
+      printIncomplete();
+      throw error;
+    } finally {
+      release();
+      await output.close();
+    }
+  }
+
+  private async open({ interrupted, isReadable = false }: DumpOptions): Promise<FileHandle> {
+    const flags = (interrupted === undefined ? 'w' : 'a') + (isReadable ? '+' : '');
     // The dump must not be readable by more users than the file that it replaces.
     const mode = statSync(this.path, { throwIfNoEntry: false })?.mode;
     try {
@@ -53,7 +93,7 @@ export class DumpFile {
   }
 
   /** Makes the dump durable and gives it its final name. */
-  async commit(output: FileHandle): Promise<void> {
+  private async commit(output: FileHandle): Promise<void> {
     if (!this.isResumable) return;
     await output.sync();
     if (this.partialPath !== this.path) await rename(this.partialPath, this.path);

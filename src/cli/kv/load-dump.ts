@@ -556,30 +556,15 @@ async function runDump(
   const interrupted = flags.resume === true ? target.findInterruptedDump() : undefined;
   const afterKey =
     (interrupted === undefined ? undefined : truncateToLastCompleteKey(interrupted)) ?? after;
-  const output = await target.open(interrupted);
-  const showsProgress = process.stderr.isTTY;
-  const printIncomplete = (): void => {
-    const remedy = target.isResumable ? `: --resume continues ${target.partialPath}` : '';
-    console.error(`${showsProgress ? '\n' : ''}the dump is incomplete${remedy}`);
-  };
-  const release = onInterrupt(printIncomplete);
-  try {
-    const records = await writeDump(client, (text) => output.appendFile(text), {
+  const describeIncomplete = (partialPath: string): string =>
+    `the dump is incomplete${target.isResumable ? `: --resume continues ${partialPath}` : ''}`;
+  const records = await target.write({ interrupted, describeIncomplete }, (output, showProgress) =>
+    writeDump(client, (text) => output.appendFile(text), {
       prefix,
       afterKey,
       onLeasedKeys,
-      onProgress: (count) => {
-        if (showsProgress) process.stderr.write(`\r${count} records`);
-      },
-    });
-    await target.commit(output);
-    if (showsProgress) process.stderr.write('\r');
-    console.error(`${records} records dumped to ${file}`);
-  } catch (error) {
-    printIncomplete();
-    throw error;
-  } finally {
-    release();
-    await output.close();
-  }
+      onProgress: (count) => showProgress(`${count} records`),
+    }),
+  );
+  console.error(`${records} records dumped to ${file}`);
 }

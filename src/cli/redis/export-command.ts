@@ -6,7 +6,6 @@ import { createElementServer } from '../kv/collection-parts.js';
 import { DumpFile } from '../kv/dump-file.js';
 import { createLeasedKeyTest } from '../kv/leased-keys.js';
 import { printJson, UsageError } from '../output.js';
-import { onInterrupt } from '../terminal.js';
 import { KeyExporter } from './key-exporter.js';
 import { formatKeyCount } from './report.js';
 
@@ -22,38 +21,26 @@ export async function runExport(client: QuorateClient, request: ExportRequest): 
   if (!file.isResumable || path === '-') throw new UsageError(`${path} is not a regular file`);
   const isLeased = await createLeasedKeyTest(client, noBytes);
   const server = await createElementServer(client);
-  const output = await file.open(undefined, 'w+');
-  const showStatus = (text: string): boolean =>
-    process.stderr.isTTY && process.stderr.write(`\r\x1b[K${text}`);
-  const printIncomplete = (): void => {
-    showStatus('');
-    console.error(`the export is incomplete, and ${file.partialPath} is unusable`);
-  };
-  const release = onInterrupt(printIncomplete);
-  try {
-    const writer = new RdbFileWriter(output.fd, isForValkey);
-    const exporter = new KeyExporter(client, writer, server);
-    let leasedCount = 0;
-    for await (const { kvs = [] } of client.scan({ prefix: noBytes, collections: true })) {
-      const permanent = kvs.filter((kv) => !isLeased(kv));
-      leasedCount += kvs.length - permanent.length;
-      await exporter.writeKeys(permanent.filter(({ type }) => type !== 'lease'));
-      showStatus(`exporting: ${formatKeyCount(exporter.keyCount)}`);
-    }
-    const version = writer.finish();
-    await file.commit(output);
-    showStatus('');
-    const keys = exporter.keyCount;
-    if (isJson) return printJson({ keys, leased_keys: leasedCount, rdb_version: version.number });
-    console.log(
-      `${formatKeyCount(keys)} exported to ${path}, which needs at least ${version.servers}`,
-    );
-    if (leasedCount > 0) console.log(`${formatKeyCount(leasedCount)} omitted: Redis has no leases`);
-  } catch (error) {
-    printIncomplete();
-    throw error;
-  } finally {
-    release();
-    await output.close();
-  }
+  const describeIncomplete = (partialPath: string): string =>
+    `the export is incomplete, and ${partialPath} is unusable`;
+  let leasedCount = 0;
+  const { keys, version } = await file.write(
+    { isReadable: true, describeIncomplete },
+    async (output, showProgress) => {
+      const writer = new RdbFileWriter(output.fd, isForValkey);
+      const exporter = new KeyExporter(client, writer, server);
+      for await (const { kvs = [] } of client.scan({ prefix: noBytes, collections: true })) {
+        const permanent = kvs.filter((kv) => !isLeased(kv));
+        leasedCount += kvs.length - permanent.length;
+        await exporter.writeKeys(permanent.filter(({ type }) => type !== 'lease'));
+        showProgress(`exporting: ${formatKeyCount(exporter.keyCount)}`);
+      }
+      return { keys: exporter.keyCount, version: writer.finish() };
+    },
+  );
+  if (isJson) return printJson({ keys, leased_keys: leasedCount, rdb_version: version.number });
+  console.log(
+    `${formatKeyCount(keys)} exported to ${path}, which needs at least ${version.servers}`,
+  );
+  if (leasedCount > 0) console.log(`${formatKeyCount(leasedCount)} omitted: Redis has no leases`);
 }
