@@ -31,7 +31,10 @@ describe('the rounds of a following import, from one redis-server to another', f
     [from, to] = [await startServer(this), await startServer(this)];
     const open = async ({ url }: Source): Promise<RedisStore> =>
       new RedisStore(await RedisConnection.open(parseRedisUrl(url, 30_000)));
-    const [source, link] = [await open(from), new ReplicaLink(parseRedisUrl(from.url, 30_000))];
+    const [source, link] = [
+      await open(from),
+      new ReplicaLink(parseRedisUrl(from.url, 30_000), Infinity),
+    ];
     target = await open(to);
     close = () => [link, source.connection, target.connection].forEach((each) => each.close());
     const snapshot = openTemporaryFile();

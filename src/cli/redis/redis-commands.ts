@@ -6,6 +6,7 @@ import { readTlsFiles } from '../../client/tls.js';
 import { defaultPorts, formatAddress, parseAddress, type Address } from '../../config/address.js';
 import {
   readCredentials,
+  parseBytes,
   parseEndpoints,
   parseInteger,
   parseTimeoutMs,
@@ -33,11 +34,14 @@ interface ImportFlags extends ClientFlags {
   /** The only database of a file that is imported. */
   readonly fromDatabase?: string;
   readonly follow?: boolean;
+  /** With `--follow`, the limit on the writes that wait on disk. */
+  readonly queueSize?: string;
   readonly concurrency?: string;
 }
 
 /** By default, a node's Redis port is this much lower than its gRPC client port. */
 const redisPortOffset = 21;
+const defaultQueueSize = '16GiB';
 
 export function redisCommand(): Command {
   const redis = new Command('redis').addHelpText(
@@ -61,6 +65,10 @@ Each database keeps its number. If the URL names a database, only that one is co
       .description('copy all keys from an RDB file, or from a running server at a redis:// URL'),
   )
     .option('--follow', 'keep applying the writes of the server, until you press Enter')
+    .option(
+      '--queue-size <bytes>',
+      `with --follow, the limit on writes that wait in TMPDIR (default: ${defaultQueueSize})`,
+    )
     .option('--from-database <n>', 'copy only this database of a file')
     .option('--to <address>', 'Redis address of a node (default: port of --endpoints minus 21)')
     .option('--to-database <n>', 'copy only one database, to this database of Quorate (0 to 15)')
@@ -105,6 +113,7 @@ async function runImportCommand(location: string, flags: ImportFlags): Promise<v
   const isUrl = location.includes('://');
   if (follow && (verifyOnly || !isUrl))
     throw new UsageError('--follow needs the URL of a server, and excludes --verify-only');
+  if (!follow && flags.queueSize !== undefined) throw new UsageError('--queue-size needs --follow');
   if (isUrl && fromDatabase !== undefined)
     throw new UsageError('--from-database is for files: end the URL with the database instead');
   const timeoutMs = parseTimeoutMs(flags);
@@ -136,10 +145,13 @@ async function runImportCommand(location: string, flags: ImportFlags): Promise<v
     const { runFileImport } = await import('./file-command.js');
     return runFileImport({ ...request, source: { path: requireFile(location), database } });
   }
-  const run = follow
-    ? (await import('./follow/follow-command.js')).runFollowingImport
-    : (await import('./import-command.js')).runImport;
-  await run({ ...request, source: server });
+  if (follow) {
+    const queueBytesMax = parseBytes('--queue-size', flags.queueSize ?? defaultQueueSize);
+    const { runFollowingImport } = await import('./follow/follow-command.js');
+    return runFollowingImport({ ...request, source: server }, queueBytesMax);
+  }
+  const { runImport } = await import('./import-command.js');
+  await runImport({ ...request, source: server });
 }
 
 function requireFile(path: string): string {

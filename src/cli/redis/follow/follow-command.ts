@@ -20,7 +20,11 @@ import { UserConsole } from './user-console.js';
 const quietMs = 1000;
 const statusIntervalMs = 250;
 
-export function runFollowingImport(request: ImportRequest<ServerOptions>): Promise<void> {
+/** `queueBytesMax` limits the writes of each source server that wait on disk until Quorate takes them. */
+export function runFollowingImport(
+  request: ImportRequest<ServerOptions>,
+  queueBytesMax: number,
+): Promise<void> {
   const { source, concurrency } = request;
   return withImportSession('start it again with --replace --delete', async (session) => {
     const from = await session.open(source);
@@ -29,7 +33,7 @@ export function runFollowingImport(request: ImportRequest<ServerOptions>): Promi
     const run = new SnapshotImport(target, selection, { ...request, replaces: true });
     if (!request.replaces) await requireEmptyTarget(run, selection);
     const slotOwners = await readSlotOwners(from);
-    const options = { target, selection, concurrency, onOmission: run.noteOmission };
+    const options = { target, selection, concurrency, queueBytesMax, onOmission: run.noteOmission };
     const servers = (from.listPrimaryAddresses() ?? [source]).map(
       (address) => new FollowedServer({ ...source, ...address }, session, options),
     );

@@ -28,7 +28,7 @@ export class FollowedServer {
   constructor(
     server: ServerOptions,
     { open }: ImportSession,
-    options: Omit<FollowerOptions, 'openSource'>,
+    options: Omit<FollowerOptions, 'openSource'> & { readonly queueBytesMax: number },
   ) {
     const stores: Promise<RedisStore>[] = [];
     const openSource = (database: number): Promise<RedisStore> =>
@@ -36,7 +36,7 @@ export class FollowedServer {
         (each) => new RedisStore(each),
       ));
     this.options = { ...options, openSource };
-    this.link = new ReplicaLink(server);
+    this.link = new ReplicaLink(server, options.queueBytesMax);
     this.follower = new Follower(this.options);
     this.snapshot = { name: `the snapshot of ${this.link.name}`, descriptor: openTemporaryFile() };
   }

@@ -3,7 +3,6 @@
  * stream*: every later write, as a command. An *offset* counts the bytes of that stream, and the
  * *replication id* names the history to which offsets refer. A failover or a restart changes the id.
  */
-import { appendFileSync } from 'node:fs';
 import { connect, isIP, type Socket } from 'node:net';
 import { setTimeout } from 'node:timers/promises';
 import { connect as connectTls } from 'node:tls';
@@ -13,7 +12,7 @@ import { formatAddress } from '../../../config/address.js';
 import { messageOf } from '../../../errors.js';
 import { ByteInput } from '../../../rdb/byte-input.js';
 import type { ServerOptions } from '../connection.js';
-import { Spool } from './spool.js';
+import { appendToTemporaryFile, Spool, SpoolError } from './spool.js';
 
 /** Reports that the import has missed changes of the source, and must therefore start over. */
 export class HistoryLost extends Error {
@@ -36,7 +35,7 @@ const reconnectionsMax = 10;
 export class ReplicaLink {
   readonly name: string;
   /** The replication stream after the snapshot. It is closed with the reason if the link fails. */
-  readonly stream = new Spool();
+  readonly stream: Spool;
   replicationId = '?';
   receivedOffset = 0;
   /** The offset up to which Quorate has all writes. The source shows it in INFO, and WAIT relies on it. */
@@ -48,7 +47,8 @@ export class ReplicaLink {
   /** When the unapplied parts of the stream arrived, oldest first, and the offsets at which they end. */
   private arrivals: { readonly timeMs: number; endOffset: number }[] = [];
 
-  constructor(server: ServerOptions) {
+  constructor(server: ServerOptions, queueBytesMax: number) {
+    this.stream = new Spool(queueBytesMax);
     this.server = server;
     this.name = formatAddress(server);
   }
@@ -62,12 +62,13 @@ export class ReplicaLink {
         throw new Error(`${reply.slice(1)}: --follow needs PSYNC, so import without it`);
       [this.replicationId, this.receivedOffset] = [id, Number(offset)];
       for await (const chunk of readSnapshot(input)) {
-        appendFileSync(descriptor, chunk);
+        appendToTemporaryFile(descriptor, chunk);
         onProgress(input.position);
       }
       this.receiveStream(input).catch((error: unknown) => this.close(error as Error));
       return Number(offset);
     } catch (cause) {
+      if (cause instanceof SpoolError) throw cause;
       throw new Error(`no snapshot came from ${this.name}: ${messageOf(cause)}`, { cause });
     }
   }

@@ -7,32 +7,69 @@ import { appendFileSync, closeSync, openSync, readSync, unlinkSync } from 'node:
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { KiB, MiB } from '../../../bytes.js';
+import { messageOf } from '../../../errors.js';
+import { formatBytes } from '../../output.js';
 
-/** The queue consists of files of about this size, each of which is freed once it has been read. */
+/** The queue consists of files of up to about this size. Each is freed as soon as it has been read. */
 const segmentBytes = 64 * MiB;
 const chunkBytes = 64 * KiB;
+
+/** Reports that data from the source cannot be kept in the temporary directory. */
+export class SpoolError extends Error {
+  override readonly name = 'SpoolError';
+}
+
+function useTemporaryDirectory<T>(write: () => T): T {
+  try {
+    return write();
+  } catch (cause) {
+    throw new SpoolError(
+      `cannot store the source's data in ${tmpdir()} (${messageOf(cause)}): the import is incomplete, ` +
+        'so set TMPDIR to a directory with enough space, and start it again with --replace --delete',
+      { cause },
+    );
+  }
+}
 
 /** Opens a file without a name, whose space is freed however the process ends. */
 export function openTemporaryFile(): number {
   const path = join(tmpdir(), `quorate-import-${randomUUID()}`);
-  const descriptor = openSync(path, 'ax+', 0o600);
+  const descriptor = useTemporaryDirectory(() => openSync(path, 'ax+', 0o600));
   unlinkSync(path);
   return descriptor;
 }
 
+export function appendToTemporaryFile(descriptor: number, bytes: Buffer): void {
+  useTemporaryDirectory(() => appendFileSync(descriptor, bytes));
+}
+
 export class Spool implements AsyncIterator<Buffer> {
   private readonly segments: { readonly descriptor: number; written: number; read: number }[] = [];
+  private readonly bytesMax: number;
+  private unreadBytes = 0;
   private wakeReader: (() => void) | undefined;
   private closeReason: Error | undefined;
 
+  /** The queue holds at most `bytesMax` unread bytes. */
+  constructor(bytesMax: number) {
+    this.bytesMax = bytesMax;
+  }
+
+  /** Throws SpoolError if the queue or the disk is full. */
   append(bytes: Buffer): void {
     this.requireOpen();
+    if (this.unreadBytes + bytes.length > this.bytesMax)
+      throw new SpoolError(
+        `Quorate is more than ${formatBytes(this.bytesMax)} of writes behind the source: the import is incomplete, ` +
+          'so start it again with --replace --delete, and with a higher --queue-size or while the source has fewer writes',
+      );
     let last = this.segments.at(-1);
     if (last === undefined || last.written >= segmentBytes) {
       last = { descriptor: openTemporaryFile(), written: 0, read: 0 };
       this.segments.push(last);
     }
-    appendFileSync(last.descriptor, bytes);
+    appendToTemporaryFile(last.descriptor, bytes);
+    this.unreadBytes += bytes.length;
     last.written += bytes.length;
     this.wakeReader?.();
   }
@@ -44,15 +81,16 @@ export class Spool implements AsyncIterator<Buffer> {
     await new Promise(setImmediate);
     for (;;) {
       this.requireOpen();
-      const [first, second] = this.segments;
-      if (first !== undefined && first.read < first.written) {
+      const [first] = this.segments;
+      if (first !== undefined) {
         const chunk = Buffer.allocUnsafe(Math.min(chunkBytes, first.written - first.read));
         const length = readSync(first.descriptor, chunk, 0, chunk.length, first.read);
         first.read += length;
+        this.unreadBytes -= length;
+        if (first.read === first.written) this.freeSegments(1);
         return { value: chunk.subarray(0, length) };
       }
-      if (second !== undefined) this.freeSegments(1);
-      else await new Promise<void>((resolve) => (this.wakeReader = resolve));
+      await new Promise<void>((resolve) => (this.wakeReader = resolve));
     }
   }
 

@@ -180,6 +180,13 @@ describe('quorate redis import --follow', function () {
     await finishAndVerify(running, url);
   });
 
+  it('fails when more writes wait than --queue-size allows', async function () {
+    const { run, url } = await startServer(this);
+    const running = await startImport(url, '--queue-size', '1KiB');
+    await run(`SET a ${'x'.repeat(5000)}`);
+    await running.expectEnd(1, /more than 1(\.0)? KiB of writes behind the source: .*--queue-size/);
+  });
+
   it('says so if the source does not allow PSYNC', async function () {
     const { quorate, to } = getTarget();
     const { url } = await startServer(this, 'redis-7', ['--rename-command', 'PSYNC', '']);
