@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { once } from 'node:events';
 import { createServer, type AddressInfo } from 'node:net';
-import { parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
+import { buildTargetOptions, parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
 import { KeyRejected, RedisConnection, type RedisArgv } from '../../src/cli/redis/connection.js';
 import { runImport } from '../../src/cli/redis/import-command.js';
 import { RedisStore } from '../../src/cli/redis/store.js';
@@ -132,12 +132,19 @@ describe('quorate redis import', () => {
     withLedis(async (_, url) => {
       const source = parseRedisUrl(url, 5000);
       const terms = { pattern: undefined, concurrency: 1, copies: true, replaces: true };
-      const request = { ...terms, deletes: true, source, target: source, isJson: false };
+      const request = { ...terms, deletes: true, source, targets: [source], isJson: false };
       const problem = await runImport(request).catch((thrown: unknown) => thrown);
       expect(problem)
         .to.have.property('message')
         .that.matches(/^--to: .* is not a Quorate node$/);
     }));
+
+  it('refuses to send a token to another machine without TLS', () => {
+    const flags = { timeout: '1s', output: 'table', authToken: 'token' } as const;
+    const build = (endpoints: string): unknown => buildTargetOptions({ ...flags, endpoints }, 1);
+    expect(build('127.0.0.1:100,localhost:200')).to.have.length(2);
+    expect(() => build('127.0.0.1:100,db.invalid:200')).to.throw(/db.invalid:179 only with TLS/);
+  });
 
   it('parses the source server from a redis:// URL', () => {
     expect(parseRedisUrl('redis://me:p%40ss@[::1]/2', 1)).to.deep.equal({

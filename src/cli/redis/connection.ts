@@ -47,8 +47,8 @@ export const isCluster = (info: string): boolean => /^(redis|server)_mode:cluste
 export class RedisConnection {
   /** The server's reply to INFO at the time of connecting. */
   readonly info: string;
+  readonly displayAddress: string;
   private readonly client: Redis | Cluster;
-  private readonly displayAddress: string;
 
   private constructor(client: Redis | Cluster, name: string, info: string) {
     this.client = client;
@@ -77,8 +77,11 @@ export class RedisConnection {
       isOpen && times <= reconnectionsMax ? times * 100 : null;
     const single = new Redis({ ...options, host, port, db: database, retryStrategy: retry });
     await connect(single, name);
+    const info = await single.info().catch((cause: unknown) => {
+      single.disconnect();
+      throw new Error(`${name}: ${messageOf(cause)}`, { cause });
+    });
     isOpen = true;
-    const info = await single.info();
     if (isDirect || !isCluster(info)) {
       await checkDatabase(single, name, database);
       return new RedisConnection(single, name, info);
@@ -203,7 +206,8 @@ async function connect(client: Redis | Cluster, name: string): Promise<void> {
     await client.connect();
   } catch (error) {
     client.disconnect();
-    const { message } = reason ?? (error as Error);
-    throw new Error(`${name}: ${message}`, { cause: error });
+    // An error of OpenSSL has a short `reason`, whereas its message includes a position in C source.
+    const failure: Error & { readonly reason?: string } = reason ?? (error as Error);
+    throw new Error(`${name}: ${failure.reason ?? failure.message}`, { cause: error });
   }
 }

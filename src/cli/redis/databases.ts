@@ -1,5 +1,4 @@
 /** Decides which databases of the source an import copies, and to which databases of Quorate. */
-import { formatAddress } from '../../config/address.js';
 import { features, hasFeature } from '../../config/level.js';
 import { databaseCount } from '../../slots/databases.js';
 import { UsageError } from '../output.js';
@@ -13,7 +12,6 @@ export interface DatabasePair {
 
 export interface DatabaseChoice {
   readonly source: ServerOptions;
-  readonly target: ServerOptions;
   /**
    * The Quorate database that receives the source's selected database. If undefined, all databases are
    * imported and keep their numbers.
@@ -26,7 +24,7 @@ export interface DatabaseChoice {
  * UsageError if Quorate cannot store keys in the database that the user chose.
  */
 export async function pairDatabases(
-  { source, target, targetDatabase }: DatabaseChoice,
+  { source, targetDatabase }: DatabaseChoice,
   from: RedisConnection,
   to: RedisConnection,
 ): Promise<readonly DatabasePair[]> {
@@ -39,7 +37,7 @@ export async function pairDatabases(
   if (pairs.every((pair) => pair.to === 0)) return pairs;
   const obstacle = await explainMissingDatabaseSupport(to);
   if (obstacle === undefined) return pairs;
-  const message = `${formatAddress(target)} takes only database 0, because ${obstacle}`;
+  const message = `${to.displayAddress} takes only database 0, because ${obstacle}`;
   if (targetDatabase !== undefined) throw new UsageError(message);
   // Only database 0 is imported. The final report lists the other databases as not copied.
   console.error(message);

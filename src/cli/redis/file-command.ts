@@ -10,7 +10,7 @@ export async function runFileImport(request: ImportRequest<{ path: string }>): P
   const handle = await open(request.source.path);
   const file = { name: request.source.path, descriptor: handle.fd };
   await withImportSession('the same command continues it', async ({ openTarget }) => {
-    const to = await openTarget(request.target);
+    const to = await openTarget(request.targets);
     const selection = await KeySelection.create(request, to);
     const run = new SnapshotImport(new RedisStore(to), selection, request);
     await run.check(file);

@@ -20,7 +20,7 @@ export function runImport(request: ImportRequest<ServerOptions>): Promise<void> 
   const { source } = request;
   return withImportSession('the same command continues it', async ({ open, openTarget }) => {
     const from = await open(source);
-    const to = await openTarget(request.target);
+    const to = await openTarget(request.targets);
     const before = await from.readInfoOfPrimaries();
     const pairs = await pairDatabases(request, from, to);
     const imported = pairs.map((pair) => pair.from);

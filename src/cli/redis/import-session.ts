@@ -3,6 +3,7 @@
  * file, from a server, and with `--follow`.
  */
 import { formatAddress } from '../../config/address.js';
+import { messageOf } from '../../errors.js';
 import { UsageError } from '../output.js';
 import { onInterrupt } from '../terminal.js';
 import { RedisConnection, type ServerOptions } from './connection.js';
@@ -13,12 +14,69 @@ import type { SkippedData } from './skipped-keys.js';
 export interface ImportRequest<Source = object> extends ImportOptions, ReportOptions {
   /** `source.database` is used only if `targetDatabase` is set. Otherwise all databases are imported. */
   readonly source: Source & { readonly database: number };
-  readonly target: ServerOptions;
+  /** The nodes of Quorate, which are tried in turn until one is reachable. */
+  readonly targets: readonly ServerOptions[];
 }
 
 export interface ImportSession {
   readonly open: typeof RedisConnection.open;
-  readonly openTarget: (server: ServerOptions) => Promise<RedisConnection>;
+  readonly openTarget: (nodes: readonly ServerOptions[]) => Promise<RedisConnection>;
+}
+
+/** What the user can do about a failed connection, for each side of the import. */
+interface Remedy {
+  readonly error: RegExp;
+  /** If set, the remedy applies only to connections with or without TLS. */
+  readonly isEncrypted?: boolean;
+  readonly source?: string;
+  readonly target?: string;
+}
+
+const unreachablePattern =
+  /ECONNREFUSED|ETIMEDOUT|timed out|E(HOST|NET)UNREACH|ENOTFOUND|EAI_AGAIN/;
+const remedies: readonly Remedy[] = [
+  {
+    error: /NOAUTH/,
+    source: 'give its password in the URL or in REDISCLI_AUTH',
+    target: "set QUORATE_TOKEN, or give a user's certificate with --tls",
+  },
+  {
+    error: /self.signed certificate|unable to (get|verify)/,
+    source: "give a directory with its CA's certificate, ca.crt, with --source-tls",
+    target: "the ca.crt in the directory of --tls must be the cluster's",
+  },
+  {
+    error: /alert (certificate required|bad certificate|unknown ca|handshake failure)/,
+    source:
+      'it needs a client certificate that it trusts, as tls.crt and tls.key in the directory of --source-tls',
+  },
+  {
+    error: /ECONNRESET|Connection is closed|only connections with TLS/,
+    isEncrypted: false,
+    source: 'if it has TLS, start the URL with rediss://',
+    target: 'if the cluster has TLS, add --tls',
+  },
+  {
+    error: /ETIMEDOUT|wrong version number|before secure TLS connection/,
+    isEncrypted: true,
+    source: 'if this port has no TLS, start the URL with redis://',
+    target: 'if the cluster has no TLS, leave out --tls',
+  },
+  {
+    error: unreachablePattern,
+    target:
+      'no Redis port of Quorate answers there: name a node with --endpoints, or its Redis address with --to',
+  },
+];
+
+function addRemedy(cause: unknown, server: ServerOptions, side: 'source' | 'target'): unknown {
+  const message = messageOf(cause);
+  const remedy = remedies.find(
+    ({ error, isEncrypted = server.isEncrypted }) =>
+      isEncrypted === server.isEncrypted && error.test(message),
+  )?.[side];
+  if (remedy === undefined) return cause;
+  return new Error(`${message.replace(/\.$/, '')}: ${remedy}`, { cause });
 }
 
 /** Runs an import, and closes its connections afterwards. `remedy` is printed if a signal interrupts it. */
@@ -29,12 +87,22 @@ export async function withImportSession(
   const connections: RedisConnection[] = [];
   const release = onInterrupt(() => console.error(`\nthe import is incomplete: ${remedy}`));
   const open: ImportSession['open'] = async (server, isDirect) => {
-    const connection = await RedisConnection.open(server, isDirect);
+    const connection = await RedisConnection.open(server, isDirect).catch((error: unknown) => {
+      throw addRemedy(error, server, 'source');
+    });
     connections.push(connection);
     return connection;
   };
-  const openTarget: ImportSession['openTarget'] = async (server) => {
-    const connection = await open(server);
+  const openTarget: ImportSession['openTarget'] = async ([server, ...others]) => {
+    if (server === undefined) throw new RangeError('an import needs a node of Quorate');
+    let connection: RedisConnection;
+    try {
+      connection = await RedisConnection.open(server);
+    } catch (error) {
+      if (others.length > 0 && unreachablePattern.test(messageOf(error))) return openTarget(others);
+      throw addRemedy(error, server, 'target');
+    }
+    connections.push(connection);
     if (connection.info.includes('quorate_version')) return connection;
     throw new UsageError(`--to: ${formatAddress(server)} is not a Quorate node`);
   };

@@ -1,5 +1,4 @@
 /** Decides which keys of a snapshot or a replication stream are imported, and under which names. */
-import { formatAddress } from '../../config/address.js';
 import { Glob } from '../../resp/protocol/glob.js';
 import { databaseCount, getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { UsageError } from '../output.js';
@@ -17,7 +16,6 @@ export function toStoredPattern(database: number, pattern: string | undefined): 
 
 interface SelectionOptions {
   readonly source: { readonly database: number };
-  readonly target: Parameters<typeof formatAddress>[0];
   readonly targetDatabase?: number | undefined;
   readonly pattern: string | undefined;
 }
@@ -37,9 +35,9 @@ export class KeySelection {
    * the database that the user chose.
    */
   static async create(options: SelectionOptions, to: RedisConnection): Promise<KeySelection> {
-    const { source, target, targetDatabase, pattern } = options;
+    const { source, targetDatabase, pattern } = options;
     const obstacle = targetDatabase === 0 ? undefined : await explainMissingDatabaseSupport(to);
-    const message = `${formatAddress(target)} takes only database 0, because ${obstacle}`;
+    const message = `${to.displayAddress} takes only database 0, because ${obstacle}`;
     if (targetDatabase !== undefined) {
       if (obstacle !== undefined) throw new UsageError(message);
       return new KeySelection(new Map([[source.database, targetDatabase]]), pattern);

@@ -1,7 +1,9 @@
 /** Defines `quorate redis import` and `export`, which move data between Redis and Quorate. */
-import { statSync } from 'node:fs';
+import { existsSync, readFileSync, statSync } from 'node:fs';
+import { join } from 'node:path';
 import { Command } from 'commander';
 import { defaultNodeName } from '../../auth/identity.js';
+import { checkAuthToken } from '../../client/connections.js';
 import { readTlsFiles } from '../../client/tls.js';
 import { defaultPorts, formatAddress, parseAddress, type Address } from '../../config/address.js';
 import {
@@ -33,6 +35,8 @@ interface ImportFlags extends ClientFlags {
   readonly toDatabase?: string;
   /** The only database of a file that is imported. */
   readonly fromDatabase?: string;
+  /** A directory with the CA of the source, and optionally a client certificate. */
+  readonly sourceTls?: string;
   readonly follow?: boolean;
   /** With `--follow`, the limit on the writes that wait on disk. */
   readonly queueSize?: string;
@@ -68,6 +72,10 @@ Each database keeps its number. If the URL names a database, only that one is co
     .option(
       '--queue-size <bytes>',
       `with --follow, the limit on writes that wait in TMPDIR (default: ${defaultQueueSize})`,
+    )
+    .option(
+      '--source-tls <directory>',
+      'ca.crt for a rediss:// URL, and tls.crt and tls.key if the server requires a client certificate',
     )
     .option('--from-database <n>', 'copy only this database of a file')
     .option('--to <address>', 'Redis address of a node (default: port of --endpoints minus 21)')
@@ -117,7 +125,7 @@ async function runImportCommand(location: string, flags: ImportFlags): Promise<v
   if (isUrl && fromDatabase !== undefined)
     throw new UsageError('--from-database is for files: end the URL with the database instead');
   const timeoutMs = parseTimeoutMs(flags);
-  const server = isUrl ? parseRedisUrl(location, timeoutMs) : undefined;
+  const server = addSourceTls(isUrl ? parseRedisUrl(location, timeoutMs) : undefined, flags);
   const namesDatabase = isUrl ? /\d/.test(new URL(location).pathname) : fromDatabase !== undefined;
   const toDatabase = flags.toDatabase ?? (namesDatabase ? '0' : undefined);
   const request = {
@@ -125,7 +133,7 @@ async function runImportCommand(location: string, flags: ImportFlags): Promise<v
       toDatabase === undefined
         ? undefined
         : parseInteger('--to-database', toDatabase, 0, databaseCount - 1),
-    target: buildTargetOptions(flags, timeoutMs),
+    targets: buildTargetOptions(flags, timeoutMs),
     pattern: match,
     concurrency: parseInteger(
       '--concurrency',
@@ -152,6 +160,25 @@ async function runImportCommand(location: string, flags: ImportFlags): Promise<v
   }
   const { runImport } = await import('./import-command.js');
   await runImport({ ...request, source: server });
+}
+
+function addSourceTls(
+  server: ServerOptions | undefined,
+  { sourceTls }: ImportFlags,
+): ServerOptions | undefined {
+  if (sourceTls === undefined) return server;
+  if (server?.isEncrypted !== true) throw new UsageError('--source-tls needs a rediss:// URL');
+  // `readTlsFiles` does not fit, because it requires that one CA has issued both sides' certificates.
+  const read = (name: string): Buffer => {
+    const path = join(sourceTls, name);
+    if (!existsSync(path)) throw new UsageError(`--source-tls: no such file: ${path}`);
+    return readFileSync(path);
+  };
+  const hasOwn = ['tls.crt', 'tls.key'].some((name) => existsSync(join(sourceTls, name)));
+  return {
+    ...server,
+    tls: { ca: read('ca.crt'), ...(hasOwn && { cert: read('tls.crt'), key: read('tls.key') }) },
+  };
 }
 
 function requireFile(path: string): string {
@@ -198,30 +225,36 @@ function decodeUrlComponent(text: string): string {
 }
 
 /**
- * Returns the connection settings for the Quorate node's Redis port, with the same TLS files and
+ * Returns the connection settings for the Redis ports of Quorate's nodes, with the same TLS files and
  * token as other commands.
  */
-function buildTargetOptions(flags: ImportFlags, timeoutMs: number): ServerOptions {
-  const { tls, tlsName = defaultNodeName, token } = readCredentials(flags);
-  return {
-    ...findTargetAddress(flags),
+export function buildTargetOptions(
+  flags: ImportFlags,
+  timeoutMs: number,
+): readonly ServerOptions[] {
+  const [credentials, addresses] = [readCredentials(flags), listTargetAddresses(flags)];
+  checkAuthToken(credentials, addresses.map(formatAddress));
+  const { tls, tlsName = defaultNodeName, token } = credentials;
+  const options = {
     database: 0,
     timeoutMs,
     isEncrypted: tls !== undefined,
     ...(typeof tls === 'string' && { tls: { ...readTlsFiles(tls), servername: tlsName } }),
     ...(token !== undefined && { password: token }),
   };
+  return addresses.map((address) => ({ ...address, ...options }));
 }
 
-function findTargetAddress({ to, endpoints }: ImportFlags): Address {
+function listTargetAddresses({ to, endpoints }: ImportFlags): readonly Address[] {
   if (to !== undefined) {
     const target = parseAddress(to, defaultPorts.redis);
     if (target === undefined) throw new UsageError(`--to: '${to}' is not host:port or a host`);
-    return target;
+    return [target];
   }
-  const [first = ''] = parseEndpoints(endpoints);
-  const { host, port } = parseAddress(first) ?? { host: '', port: 0 };
-  if (port <= redisPortOffset)
-    throw new UsageError(`no Redis port belongs to ${formatAddress({ host, port })}: use --to`);
-  return { host, port: port - redisPortOffset };
+  return parseEndpoints(endpoints).map((endpoint) => {
+    const { host, port } = parseAddress(endpoint) ?? { host: '', port: 0 };
+    if (port <= redisPortOffset)
+      throw new UsageError(`no Redis port belongs to ${formatAddress({ host, port })}: use --to`);
+    return { host, port: port - redisPortOffset };
+  });
 }

@@ -32,11 +32,9 @@ describe('an import from a Redis server', function () {
       await command.expect(`kv put a 1 -e ${from?.clientAddress}`, 0, /^ok/);
       const target = argv`-e ${to?.clientAddress} --tls ${certificates.user}`;
       const url = `redis://${from?.redisPlainAddress}`;
-      await command.expect(
-        argv`redis import ${url} --to ${to?.redisAddress} ${target}`,
-        0,
-        /1 key copied/,
-      );
+      const line = argv`redis import ${url} --to ${to?.redisAddress}`;
+      await command.expect(line, 1, /only connections with TLS: if the cluster has TLS, add --tls/);
+      await command.expect(argv`${line} ${target}`, 0, /1 key copied/);
       await command.expect(argv`kv get a ${target}`, 0, /^1\n$/);
     } finally {
       for (const cluster of clusters) await cluster.stop();

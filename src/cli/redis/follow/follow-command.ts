@@ -28,7 +28,7 @@ export function runFollowingImport(
   const { source, concurrency } = request;
   return withImportSession('start it again with --replace --delete', async (session) => {
     const from = await session.open(source);
-    const to = await session.openTarget(request.target);
+    const to = await session.openTarget(request.targets);
     const [target, selection] = [new RedisStore(to), await KeySelection.create(request, to)];
     const run = new SnapshotImport(target, selection, { ...request, replaces: true });
     if (!request.replaces) await requireEmptyTarget(run, selection);

@@ -58,8 +58,7 @@ export class ReplicaLink {
     try {
       const { input, reply } = await this.requestStream('-1');
       const [status, id = '', offset] = reply.split(' ');
-      if (status !== '+FULLRESYNC')
-        throw new Error(`${reply.slice(1)}: --follow needs PSYNC, so import without it`);
+      if (status !== '+FULLRESYNC') throw new Error(explainRefusal(reply.slice(1)));
       [this.replicationId, this.receivedOffset] = [id, Number(offset)];
       for await (const chunk of readSnapshot(input)) {
         appendToTemporaryFile(descriptor, chunk);
@@ -166,6 +165,12 @@ export class ReplicaLink {
     this.socket?.write(`*${words.length}\r\n`);
     this.socket?.write(encodeBulkStrings(words.map((word) => Buffer.from(word))));
   }
+}
+
+/** Adds the remedy to the error with which a server has answered REPLCONF or PSYNC. */
+function explainRefusal(error: string): string {
+  if (/^(NOMASTERLINK|LOADING|BUSY)/.test(error)) return `${error}: try again when it is ready`;
+  return `${error}: --follow needs PSYNC and REPLCONF, so allow them, or leave out --follow to import by scanning`;
 }
 
 async function* readChunks(socket: Socket): AsyncGenerator<Buffer> {

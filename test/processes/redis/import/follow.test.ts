@@ -1,11 +1,21 @@
 import { expect } from 'chai';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { projectRoot } from '../../../../scripts/project-root.js';
 import { freePorts } from '../../../../src/testing/ports.js';
 import { hasFieldExpiry, laterMs, sampleServers } from '../../../rdb/samples.js';
 import { drawCommands } from '../../../resp/support/random-commands.js';
 import { argv, quorate as program } from '../../support/quorate-command.js';
-import { describeServer, listLargeValues, repeatCall, useServers, useTarget } from './support.js';
+import {
+  describeServer,
+  enableTls,
+  listLargeValues,
+  repeatCall,
+  useServers,
+  useTarget,
+} from './support.js';
 
 /** The keys in upper case start large. `$k` is a small key of any type, so some commands fail. */
 const commands = `
@@ -177,6 +187,22 @@ describe('quorate redis import --follow', function () {
       'XREADGROUP GROUP g c STREAMS X >',
       'EXEC',
     );
+    await finishAndVerify(running, url);
+  });
+
+  it("follows over mutual TLS, as the guide's ACL user", async function () {
+    const { run, url, tlsAddress, certificates } = await enableTls(await startServer(this));
+    const guide = readFileSync(join(projectRoot, 'docs/develop/redis-import.md'), 'utf8');
+    await run(/^ACL SETUSER .*/m.exec(guide)?.[0] ?? 'missing', ...listLargeValues(200));
+    const secureUrl = `rediss://import:password@${tlsAddress}`;
+    const { quorate, to, directory } = getTarget();
+    await quorate.expect(
+      argv`redis import ${secureUrl} ${to} --source-tls ${directory}`,
+      2,
+      /--source-tls: no such file: .*ca.crt/,
+    );
+    const running = await startImport(secureUrl, '--source-tls', certificates);
+    await run('CLIENT KILL TYPE replica', 'XGROUP CREATE X g 0', 'HSET H f v', 'SETEX a 9000 1');
     await finishAndVerify(running, url);
   });
 

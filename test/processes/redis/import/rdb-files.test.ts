@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { copyFileSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { gzipSync } from 'node:zlib';
+import { freePorts, parsePort } from '../../../../src/testing/ports.js';
 import {
   hasFieldExpiry,
   laterMs,
@@ -76,6 +77,16 @@ describe('RDB files', function () {
     writeFileSync(path, gzipSync(readSample('redis-7')));
     const shown = await quorate.inTerminal(argv`redis import ${path} ${to}`);
     expect(shown).to.match(/checking .* 100%.*copying .* 100% \| 40 keys.*40 keys copied/s);
+  });
+
+  it('are imported through the next endpoint if the first is down', async () => {
+    const { quorate, cluster } = getTarget();
+    const ports = [...(await freePorts(1)), parsePort(cluster.node(2).redisAddress ?? '')];
+    // The command derives each Redis port from a client port.
+    const [down, up] = ports.map((port) => `127.0.0.1:${port + 21}`);
+    const line = argv`redis import ${locateSample('redis-7')} --match hash:* -e`;
+    await quorate.expect([...line, `${down},${up}`], 0, /^2 keys copied/);
+    await quorate.expect([...line, `${down}`], 1, /ECONNREFUSED.*name a node with --endpoints/);
   });
 
   it('overwrite and delete only when told to, and only the selected keys', async () => {

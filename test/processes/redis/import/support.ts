@@ -1,6 +1,7 @@
 /** Real Redis servers and a shared cluster, for the tests of imports and exports. */
 import { expect } from 'chai';
-import { dirname, join } from 'node:path';
+import { dirname, join, relative } from 'node:path';
+import { createCertificates } from '../../../../src/cli/local/secure.js';
 import { freePorts, parsePort } from '../../../../src/testing/ports.js';
 import type { SampleServer } from '../../../rdb/samples.js';
 import { findServer, isInstalled, RealRedis } from '../../../resp/support/real-redis.js';
@@ -85,6 +86,26 @@ export function useTarget(options: ClusterOptions): () => Target {
     await target.stop();
   });
   return () => target;
+}
+
+export interface SecureSource extends Source {
+  /** The address of the TLS port, which requires a client certificate. */
+  readonly tlsAddress: string;
+  /** The directory of a client certificate that the server trusts. */
+  readonly certificates: string;
+}
+
+/** Adds a TLS port to a running server. The certificates are deleted with the server's directory. */
+export async function enableTls(source: Source): Promise<SecureSource> {
+  const { node, user } = await createCertificates(dirname(source.file));
+  const [port] = await freePorts(1);
+  // The paths are relative to the server's directory, because a command here cannot contain a space.
+  const locate = (name: string): string => relative(dirname(source.file), join(node, name));
+  await source.run(
+    `CONFIG SET tls-cert-file ${locate('tls.crt')} tls-key-file ${locate('tls.key')} ` +
+      `tls-ca-cert-file ${locate('ca.crt')} tls-port ${port}`,
+  );
+  return { ...source, tlsAddress: `127.0.0.1:${port}`, certificates: user };
 }
 
 /** Builds a command that makes a server call `command`, in Lua syntax, for each `i` from 1 to `count`. */
