@@ -15,7 +15,7 @@ export interface CollectionPart {
   readonly fieldExpiriesMs?: readonly number[];
 }
 
-/** Adds the expiries of its fields to the part of a hash, unless all are 0. */
+/** Attaches the fields' expiry times to a part of a hash, unless none of its fields expires. */
 export function addFieldExpiries(
   part: CollectionPart,
   fieldExpiriesMs: readonly number[],
@@ -65,8 +65,8 @@ type RowKind = 'ENTRY' | 'GROUP' | 'CONSUMER' | 'PENDING' | 'HEAD';
 type Word = Buffer | string | number | bigint;
 
 /**
- * Encodes the row of a consumer. Its active time, which is -1 if it has never received an entry,
- * follows only if it differs from the time when the consumer was last seen.
+ * Encodes a stream consumer with the `seen-time` and `active-time` of XINFO. The active time is omitted
+ * if both are equal. It is -1 if the consumer has never received an entry.
  */
 export function encodeConsumerRow(
   groupName: Buffer,

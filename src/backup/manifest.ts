@@ -14,7 +14,10 @@ import { slotOf } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import { configurationSchema } from './configuration.js';
 
-/** Format 3 has the layout of format 2. It keeps earlier versions from reading records of cluster level 6. */
+/**
+ * Format 3 has the same layout as format 2. Its higher number makes earlier releases reject a backup
+ * that has records of cluster level 6, which they cannot decode.
+ */
 const [plainFormat, incrementalFormat, level6Format] = [1, 2, 3];
 
 const nonNegativeInt = z.number().int().nonnegative();

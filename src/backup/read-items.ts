@@ -92,9 +92,10 @@ interface IncompleteCollection {
   left: number;
 }
 
+/** A large string, which is stored as several chunks, of which some have not been read yet. */
 interface IncompleteString extends Required<Pick<DumpItem, 'key' | 'expiresAtMs'>> {
   readonly length: number;
-  /** The buffer is allocated for the first chunk, so that only one string is in memory at a time. */
+  /** The buffer is allocated only when the first chunk is read, so that only one string is in memory at a time. */
   value?: Buffer;
   /** The number of chunks that are missing. */
   left: number;

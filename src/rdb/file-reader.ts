@@ -29,7 +29,7 @@ export interface RdbKey {
 }
 
 export interface FileHooks extends ReadHooks {
-  /** Called for each property of the file, such as `redis-ver`. */
+  /** Called for each auxiliary (AUX) field of the file, such as `redis-ver`. */
   readonly onProperty?: (name: string, value: string) => void;
 }
 

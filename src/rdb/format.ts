@@ -12,7 +12,7 @@
 export type ValueType = 'string' | 'list' | 'hash' | 'set' | 'zset' | 'stream';
 
 /**
- * One unit of a value. Numbers are decimal text, and times are Unix milliseconds.
+ * One element of a value, such as a list item or a hash field. Numbers are decimal text, and times are Unix milliseconds.
  *
  *   string, list, set   [bytes]
  *   hash                [field, value], or [field, value, expiry]

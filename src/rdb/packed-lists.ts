@@ -44,7 +44,7 @@ class Cursor {
     return this.bytes.readUIntLE(this.advance(width), width);
   }
 
-  /** Reads a signed integer of `width` bytes. An unknown tag has no width, which is reported as damage. */
+  /** Reads a signed integer of `width` bytes. Callers pass no width for an unknown encoding, which throws RdbError. */
   readSigned(width = 0): number | bigint {
     this.require(width > 0);
     const at = this.advance(width);
@@ -81,7 +81,7 @@ export function readListpack(bytes: Buffer): PackedItems {
     const start = cursor.offset - 1;
     const item = readContent(tag);
     const itemBytes = cursor.offset - start;
-    // Skip the item's back length. Older servers pad it with a leading zero if all its digits are 127.
+    // The item's back length is skipped. Older servers pad it with a zero byte if its size is 2^(7n) - 1.
     cursor.advance(countBase128Digits(itemBytes) + (bytes[cursor.offset] === 0 ? 1 : 0));
     return item;
   });
@@ -144,7 +144,7 @@ export const takeBytes = (items: PackedItems): Buffer => toBytes(takeItem(items)
 
 /**
  * Returns true if older servers would misread the back length that `encodeListpack` writes for this
- * string. They expect an extra byte if all its digits are 127.
+ * string. They expect an extra byte if the item's size is 2^(7n) - 1, such as 16,383.
  */
 export function hasAmbiguousBackLength({ length }: Buffer): boolean {
   return [2 ** 14 - 1, 2 ** 21 - 1].includes(longStringHeaderBytes + length);

@@ -16,8 +16,9 @@ const compressedTag = 0xc3;
 
 export interface ReadHooks {
   /**
-   * Reports work that has produced no element, such as decompression. The reader awaits the result, so
-   * a node can serve other clients meanwhile, or cancel the read by rejecting.
+   * Called with the number of bytes processed during work that yields no element, such as
+   * decompressing or skipping data. The reader awaits the result, so a node can serve other clients meanwhile, or cancel
+   * the read by rejecting.
    */
   readonly chargeBytes?: (bytes: number) => Promise<void> | undefined;
   /** Called with a description of skipped data that is not a key, such as 'Redis functions'. */

@@ -1,12 +1,13 @@
 /**
- * Decodes a stream into the rows of XRESTORE: its entries, then each group with its consumers and pending
- * entries, and last its head. The entries are stored in listpacks, each after the id that they are relative to:
+ * Decodes a stream into *rows*, each of which holds the arguments of one XRESTORE, Quorate's command for
+ * rebuilding a stream. The entries come first, then each group with its consumers and pending entries, and last
+ * the stream's metadata. RDB stores entries in listpacks, each preceded by the base id of its entries:
  *
  *   listpack   live-count deleted-count field-count field... 0  entry...
  *   entry      flags ms-difference sequence-difference (value... | field-count (field value)...) item-count
  *
- * Each *revision* of the encoding adds to the previous one: 2 the counters for a group's lag, 3 the time
- * when a consumer was last active, 4 the records of idempotent producers, and 5 the entries released by XNACK.
+ * A *revision* is the N of Redis' RDB_TYPE_STREAM_LISTPACKS_N. Revision 2 adds the counters for a group's lag,
+ * 3 the active times of consumers, 4 the records of idempotent producers, and 5 the entries released by XNACK.
  */
 import { noBytes } from '../bytes.js';
 import { EntryFlag, KeyRejected, RdbError, toBytes, type Element } from './format.js';

@@ -1,4 +1,7 @@
-/** Encodes the rows of a stream in revision 2 of the encoding that `stream-reader.ts` describes. */
+/**
+ * Encodes a stream as Redis 7.0 does (RDB_TYPE_STREAM_LISTPACKS_2), which `stream-reader.ts` describes. That
+ * encoding lacks the active times of consumers. The next one has them, but Redis 7.0 could not load the file.
+ */
 import { KiB, noBytes } from '../bytes.js';
 import { EntryFlag, type Element } from './format.js';
 import { encodeListpack, type PackedItem } from './packed-lists.js';
@@ -28,7 +31,7 @@ const [listpackEntriesMax, listpackBytesMax] = [100, 4 * KiB];
  */
 export class StreamWriter {
   listpackCount = 0;
-  /** True once the row HEAD, which is a stream's last, has arrived. */
+  /** True once the HEAD row has arrived, which holds the stream's metadata and is its last row. */
   isComplete = false;
   private readonly emit: (...parts: readonly Buffer[]) => void;
   private readonly groups: Group[] = [];

@@ -155,7 +155,7 @@ export class CollectionPartWriter {
     return (await this.executeTransaction(key, commands, true)).includes('+OK');
   }
 
-  /** Removes from a stream's rows what the nodes of a cluster below level 6 may reject. */
+  /** Removes the active times of stream consumers below cluster level 6, where a node may reject them. */
   private async adaptRows(rows: Batch): Promise<Batch> {
     if (!rows.some(hasActiveTime)) return rows;
     const { level = 0 } = await this.client.topology();

@@ -19,7 +19,10 @@ const addElementCommands: Readonly<Record<CollectionType, string>> = {
   stream: 'XRESTORE',
 };
 
-/** This field keeps a temporary hash alive if all fields that were written so far expire. */
+/**
+ * A hash is deleted when its last field expires. This extra field, which never expires, prevents that
+ * while a large hash is being written to its temporary key.
+ */
 const placeholderField = randomUUID();
 
 /** The time to live of the temporary key, so that an interrupted copy leaves nothing behind. */

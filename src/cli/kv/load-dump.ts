@@ -41,7 +41,11 @@ import { recordValueBytesMax } from '../../config/limits.js';
 const batchItemsMax = 100;
 const batchBytesMax = 512 * 1024;
 const batchesInFlightMax = 4;
-/** A string of many megabytes takes seconds to commit, and its SET is not retried. */
+/**
+ * The timeout of the SET command that writes a string too long for a gRPC put. Replicating many
+ * megabytes can take longer than --timeout, and the client does not resend a Redis command that has
+ * timed out, so the load would fail.
+ */
 const longStringTimeoutMs = 45_000;
 const newline = 0x0a;
 const initialTailReadBytes = 64 * 1024;

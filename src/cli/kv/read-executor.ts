@@ -1,6 +1,7 @@
 /**
- * Executes read-only Redis commands over gRPC. A call costs far more than a small read, so the reads of
- * one slot that start in the same tick share a call. A scan returns the keys of a slot together.
+ * Executes read-only Redis commands over gRPC. An RPC costs far more than a small read, so commands for
+ * the same hash slot that are issued in one turn of the event loop are batched into one RPC. That is
+ * effective because a scan returns the keys of a slot together.
  */
 import { setImmediate } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
@@ -28,7 +29,8 @@ export function createReadExecutor(client: QuorateClient): ExecuteCommand {
     const command = parseCommand(name, args);
     const { commands, replies } = unsentCalls.get(slotOf(command.key)) ?? addCall(command.key);
     const index = commands.push(command.argv) - 1;
-    // A shared call also fails if its replies are too large together, or if one of its keys is pinned.
+    // If the batch fails, each command is sent again alone. A batch of valid commands can fail if its
+    // replies together exceed the size limit, or if a key's prefix is pinned to another slot.
     const shared = await replies.catch((error: unknown) => {
       if (commands.length === 1) throw error;
       return [];

@@ -54,7 +54,7 @@ export async function* readStreamPages(
     yield* readGroup(execute, key, group);
     yield* readPending(execute, key, toBuffer(group.get('name')), lastId);
   }
-  // A stream that is deleted meanwhile looks like one that has no more entries.
+  // XRANGE returns no entries for a deleted stream, so only EXISTS reveals a deletion during the read.
   if ((await execute(['EXISTS', key])) === 0) return;
   // Redis before 7.0 knows neither the number of added entries nor the highest deleted id.
   const entriesAdded = toText(head.get('entries-added') ?? head.get('length'));
@@ -164,8 +164,9 @@ function executeIfPresent(execute: ExecuteCommand, argv: Argv): Promise<PlainRep
 }
 
 /**
- * Compares a row of a stream with that of its copy. The times of pending entries may differ slightly. Those
- * of consumers are ignored, because every poll changes them, and Redis does not replicate that either.
+ * Compares a row of a stream with that of its copy. The delivery times of pending entries may differ
+ * slightly. The idle times of consumers are ignored, because even an empty XREADGROUP resets them, which
+ * Redis does not replicate either.
  */
 export function areRowsEqual(
   one: readonly Buffer[],
@@ -177,7 +178,7 @@ export function areRowsEqual(
     kind === 'PENDING' && at === one.length - 1
       ? Math.abs(Number(word) - Number(other[at])) <= timeToleranceMs
       : other[at]?.equals(word) === true;
-  // Redis before 7.0 lacks the counters that Quorate advances when it replays commands.
+  // Redis before 7.0 has no counters such as `entries-added` and `entries-read`, so they are not compared.
   if (isBeforeRedis7 && kind === 'HEAD') return one.slice(0, 2).every(isSame);
   if (kind === 'CONSUMER' || (isBeforeRedis7 && kind === 'GROUP'))
     return one.slice(0, 3).every(isSame);

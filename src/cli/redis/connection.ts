@@ -164,7 +164,7 @@ export class RedisConnection {
 
   /**
    * Retries `run` after transient errors. A command may execute twice, so the commands of an import
-   * are idempotent, or notice a repetition.
+   * must be idempotent, or detect that they have run twice.
    */
   private async withRetries<T>(run: () => Promise<T>): Promise<T> {
     for (let tries = 1; ; tries++) {

@@ -86,7 +86,7 @@ export class KeyExporter {
     }
   }
 
-  /** Reads a key's current record. It uses a range read, because the Get RPC rejects collections. */
+  /** Reads a key's current type, expiry and revision. It uses a range read, because the Get RPC rejects collections. */
   private async lookUpKey(key: Uint8Array): Promise<KeyValueMessage | undefined> {
     for await (const { kvs = [] } of this.client.range({
       prefix: key,

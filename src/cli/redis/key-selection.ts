@@ -5,11 +5,11 @@ import { UsageError } from '../output.js';
 import type { RedisConnection } from './connection.js';
 import { explainMissingDatabaseSupport } from './databases.js';
 
-/** An empty source more likely means a wrong server or database than a wish to delete every key. */
+/** `--delete` refuses an empty source, because the user has probably named the wrong server or database. */
 export const emptySourceMessage =
   '--delete would delete all selected keys, because the source has none';
 
-/** Converts the pattern of `--match` to one that finds the stored keys of a database. */
+/** Prefixes the pattern of `--match`, because Quorate stores the keys of databases 1 to 15 under a prefix. */
 export function toStoredPattern(database: number, pattern: string | undefined): string | undefined {
   return database === 0 ? pattern : `${getDatabasePrefix(database).toString()}${pattern ?? '*'}`;
 }

@@ -1,6 +1,6 @@
 /**
  * Copies the keys of RDB snapshots into Quorate. A snapshot's checksum comes last, so each is read twice:
- * nothing is written or deleted before all of them have proved intact (rule D460).
+ * nothing is written or deleted until the checksums of all snapshots are verified (rule D460).
  */
 import { runWorkers } from '../../parallel.js';
 import type { RdbKey } from '../../rdb/file-reader.js';

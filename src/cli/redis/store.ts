@@ -77,7 +77,7 @@ export class RedisStore {
     return Number(await this.connection.execute(lengthCommands[type], key));
   }
 
-  /** Returns a key's expiry in Unix milliseconds, or 0 if it has none. An absent key has expired long ago. */
+  /** Returns a key's expiry in Unix milliseconds, 0 if it has none, or a time in the past if the key is absent. */
   async readExpiry(key: Buffer, type: ValueType): Promise<number> {
     const expiry = await this.dialect.readExpiry(this.connection, key, type);
     return expiry === -2 ? 1 : Math.max(0, expiry);
@@ -87,7 +87,7 @@ export class RedisStore {
     return beginValue(type, await this.readExpiry(key, type), readElements(this.server, key, type));
   }
 
-  /** Reads those of the named fields that a hash has. */
+  /** Reads the named fields of a hash with their expiry times, and omits those that do not exist. */
   async readFields(key: Buffer, names: readonly Buffer[]): Promise<Batch> {
     const values = await this.readList('HMGET', key, ...names);
     const pairs = names.flatMap((name, at) =>
@@ -152,14 +152,17 @@ export class RedisStore {
     return (await own.next()).done === true;
   }
 
-  /** Fields and members are unique, so a collection is equal to one of the same length that it contains. */
+  /**
+   * Compares a hash, set or sorted set. Its elements are unique, so the key equals `value` if it contains
+   * every element of `value` and has the same length.
+   */
   private async hasSameMembers(key: Buffer, value: RedisValue, length?: number): Promise<boolean> {
     let count = 0;
     for await (const batch of listBatches(value)) {
       if (!(await this.containsMembers(key, value.type, batch))) return false;
       count += batch.length;
     }
-    // In Redis, the length of a hash includes expired fields until they are swept.
+    // Redis' HLEN counts expired fields until they are deleted, so `length` may exceed `count`.
     return (await this.readLength(key, value.type)) === Math.min(count, length ?? count);
   }
 
@@ -176,7 +179,10 @@ export class RedisStore {
     return live.every((field, at) => areElementsEqual(field, fields[at] ?? []));
   }
 
-  /** Quorate takes the active time of a consumer only from the cluster level that also brings field expiry. */
+  /**
+   * Removes the active times of stream consumers if this server would reject them. Quorate supports them
+   * and expiring hash fields from the same cluster level, so one check serves for both.
+   */
   adaptBatch(type: ValueType, batch: Batch): Batch {
     if (type !== 'stream' || this.server.hasFieldExpiry) return batch;
     return removeActiveTimes(batch);

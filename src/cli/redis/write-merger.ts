@@ -1,6 +1,6 @@
 /**
  * Merges the concurrent writes of one slot into one transaction. Quorate runs a connection's transactions on
- * a slot one after another, and a numbered database is a single slot. Without merging, each of its
+ * a slot one after another, and stores each of the databases 1 to 15 in a single slot. Without merging, each of its
  * collections would therefore wait for a commit of its own.
  */
 import { slotOf, type Slot } from '../../slots/slot.js';
@@ -44,7 +44,8 @@ export class WriteMerger {
     try {
       await group.result;
     } catch (error) {
-      // Another key of the group may have been refused, or may be pinned to a slot of its own.
+      // The transaction may have failed because of another key, which was refused or is pinned to a
+      // different slot. This key's commands are therefore sent again alone.
       if (!(error instanceof KeyRejected) || group.commands.length === commands.length) throw error;
       await this.send(commands);
     } finally {

@@ -1,4 +1,4 @@
-/** Applies a KeyUpdate to Quorate's copy of a large value, and notices if that may have gone wrong. */
+/** Applies a KeyUpdate to Quorate's copy of a large value, and detects when the copy may have diverged. */
 import type { Element } from '../../../rdb/format.js';
 import {
   appendArgsMax,
@@ -77,8 +77,8 @@ async function* listSteps(update: KeyUpdate, pair: KeyPair): AsyncGenerator<read
     argCount += words.length + 1 + args.length;
     bytes += stored.length + sumByteLengths(args);
   }
-  // A hash that lost all its fields in the source has lost its expiry too, and Redis before 7.0
-  // replicates relative times. So the expiry is read from the source, and never replayed.
+  // The expiry is read from the source instead of being replayed, because Redis before 7.0 replicates
+  // relative TTLs. For a hash it is always read: deleting the last field also removes the key's TTL.
   if (update.hasNewExpiry || update.type === 'hash') {
     const expiresAtMs = await source.readExpiry(key, update.type);
     step.push(expiresAtMs === 0 ? ['PERSIST', stored] : ['PEXPIREAT', stored, expiresAtMs]);

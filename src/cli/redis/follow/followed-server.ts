@@ -1,4 +1,4 @@
-/** One server of the source during `--follow`: its snapshot, its replication stream and its connections. */
+/** Holds the snapshot, the replication stream and the connections of one source server during `--follow`. */
 import { closeSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
 import { messageOf } from '../../../errors.js';
@@ -22,7 +22,7 @@ export class FollowedServer {
   readonly follower: Follower;
   private readonly options: FollowerOptions;
   private readonly snapshot: SnapshotFile;
-  /** Where the replication stream starts. */
+  /** The replication offset and the selected database at which the replication stream starts. */
   private readonly start = { offset: 0, database: 0 };
 
   constructor(
@@ -77,7 +77,7 @@ export class FollowedServer {
     }
   }
 
-  /** Waits until Quorate has all that the server has executed so far, and resolves to that offset. */
+  /** Waits until Quorate has applied the server's current replication offset, and resolves to that offset. */
   async catchUp(): Promise<number> {
     const { link } = this;
     const { connection } = await this.options.openSource(0);

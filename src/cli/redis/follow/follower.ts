@@ -5,7 +5,7 @@
  * A changed key is normally copied again, with DUMP, instead of replaying its commands. A copy is safe to
  * repeat, works for any command, restores a key that expired in Quorate while the import lagged, and
  * turns many writes into one. Only large values are updated in place (`key-update.ts`). The offset at which
- * each of those was copied tells which commands it already reflects (rule D461).
+ * such a value was copied is recorded, so that earlier commands are not applied to it again (rule D461).
  */
 import { LRUCache } from 'lru-cache';
 import { KiB, MiB } from '../../../bytes.js';
@@ -33,7 +33,7 @@ interface ChangedKey {
   readonly key: Buffer;
   /** The changes to apply in place, or undefined if the whole value must be copied again. */
   update: KeyUpdate | undefined;
-  /** True if the value was last seen to exceed one batch. Such values are copied one at a time. */
+  /** True if the value needed several transactions or over 1 MiB. To limit memory, such values are copied one at a time. */
   readonly isHuge: boolean;
 }
 
@@ -62,7 +62,7 @@ export class Follower {
    * key's name in Quorate, as a latin1 string.
    */
   readonly rejected = new Map<string, KeyRejected>();
-  /** The number of times that a key was brought up to date. */
+  /** The number of key updates so far. A key counts once for each round in which it has changed. */
   updateCount = 0;
   /** The replication offset and the key of the latest client write to an imported key. */
   lastWrite: { readonly offset: number; readonly key: Buffer } | undefined;
@@ -155,7 +155,7 @@ export class Follower {
   }
 }
 
-/** Returns the offset from a reply to ROLE. A replica reports -1 while its link to its primary is down. */
+/** Returns the replication offset from a reply to ROLE. A replica reports -1 while its link to its primary is down. */
 function findOffset(role: Reply): number {
   const parts = role as readonly Reply[];
   return Number(parts[String(parts[0]) === 'master' ? 1 : 4]);

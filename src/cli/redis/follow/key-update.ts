@@ -2,14 +2,17 @@
  * Collects what a part of the replication stream has done to one large value, so that Quorate's copy
  * can be updated without copying it whole.
  *
- * Most types get the commands replayed. A hash gets its changed fields read from the source instead,
- * because a field may expire in Quorate before the command that has extended its life arrives.
+ * For most types, the commands are replayed. For a hash, the changed fields are read from the source
+ * instead, because a field may expire in Quorate before the command that extends its TTL arrives.
  */
 import { noBytes } from '../../../bytes.js';
 import type { ValueType } from '../../../rdb/format.js';
 import type { Change } from './change-reader.js';
 
-/** The commands on one key whose effect depends only on its value, in the form in which Redis replicates them. */
+/**
+ * The commands that can be replayed, because they use one key and are deterministic. Redis rewrites
+ * others before it replicates them, such as SPOP to SREM.
+ */
 const replayableCommands: Readonly<Record<Exclude<ValueType, 'hash'>, RegExp>> = {
   string: /^(append|setbit|setrange|bitfield)$/,
   list: /^([lr]pushx?|[lr]pop|lset|linsert|lrem|ltrim)$/,

@@ -44,7 +44,7 @@ export class ReplicaLink {
   private socket: Socket | undefined;
   private isStreaming = false;
   private isClosed = false;
-  /** When the unapplied parts of the stream arrived, oldest first, and the offsets at which they end. */
+  /** The arrival time and end offset of each unapplied part of the stream, oldest first. They yield the lag. */
   private arrivals: { readonly timeMs: number; endOffset: number }[] = [];
 
   constructor(server: ServerOptions, queueBytesMax: number) {
@@ -108,8 +108,9 @@ export class ReplicaLink {
       );
       const [status, id = this.replicationId] = reply.split(' ');
       if (input !== undefined && reply.startsWith('+')) {
-        // A promoted replica may offer to continue. But keys are also read directly from the source, so
-        // Quorate can have writes that the failover has lost (rule D463).
+        // After a failover, the new primary may accept a partial resynchronization. That is unsafe here:
+        // keys are also read with DUMP, ahead of the stream, so Quorate may have writes that the failover
+        // has lost (rule D463).
         if (id !== this.replicationId) throw new HistoryLost(this.name, failoverCause);
         if (status === '+CONTINUE') return input;
         throw new HistoryLost(
