@@ -10,6 +10,7 @@ import { writeBackup } from '../../src/backup/write-backup.js';
 import type { QuorateClient } from '../../src/client/index.js';
 import { decodeValue, encodeValue } from '../../src/shard/apply/codecs/value-codec.js';
 import { encodeElement } from '../../src/shard/values/element-codec.js';
+import { encodeConsumer } from '../../src/shard/values/stream/stream-codec.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 
 describe('a backup with the records of a stream', () => {
@@ -41,6 +42,25 @@ describe('a backup with the records of a stream', () => {
     const options = { endpoints: ['node'], shards: 1, replicas: 1 };
     const restore = restoreBackup(client, repository, await repository.read(), options);
     expect(await restore.catch(String)).to.include('has records that need cluster level 5');
+  });
+
+  it("keeps format 2 for a consumer's active time, which 0.3.0 ignores as trailing bytes", async () => {
+    const consumer = {
+      name: Buffer.of(),
+      number: 1,
+      seenMs: 9,
+      pendingCount: 0,
+      firstPendingId: 0n,
+    };
+    const [plain, content] = [
+      encodeConsumer({ ...consumer, activeMs: 9 }),
+      encodeConsumer({ ...consumer, activeMs: 5 }),
+    ];
+    expect(content.subarray(0, -8)).to.deep.equal(plain);
+    const stored = encodeElement({ type: 'stream', change: 1, content });
+    const element = { kind: KeyKind.element, key: Buffer.alloc(20), change: 1, stored };
+    const cut = createFakeCut([{ slot: 1, chunks: [[createStringRecord('a', 'b'), element]] }]);
+    expect((await writeBackup(repository, cut)).manifest.needsLevel6).to.equal(undefined);
   });
 
   it('needs level 6 if a hash field has an expiry', async () => {

@@ -95,7 +95,10 @@ export class RecordCursor {
     return hasType && codes.includes(this.block[this.keyEnd + lengthBytes + 1] ?? 0);
   }
 
-  /** True if the record has a type of cluster level 6, or is a value that names its lease. */
+  /**
+   * True if the record has a type of cluster level 6, or is a value that names its lease. The active time
+   * of a stream consumer does not count: 0.3.0 ignores those trailing bytes, and drops them at its next write.
+   */
   get needsLevel6(): boolean {
     if (this.hasTypeAmong(level6TypeCodes)) return true;
     const isValue = !this.isTombstone && this.kind === KeyKind.value;
