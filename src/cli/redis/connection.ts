@@ -40,6 +40,16 @@ const keyErrorPattern = /^(ERR|EXECABORT|BUSYGROUP|CROSSSLOT|NOGROUP|WRONGTYPE) 
 const transientErrorPattern =
   /^(UNKNOWN|TRYAGAIN|CLUSTERDOWN|TIMEOUT|BUSY|Connection is closed|Command aborted|Too many Cluster redirections)\b/;
 const attemptsMax = 10;
+/**
+ * A command with all its retries may take this many times --timeout. The number of attempts alone is no
+ * useful limit, because ioredis repeats each of them up to 16 times in a cluster.
+ */
+const timeoutsPerCommandMax = 3;
+
+/** Reports that a server, or a node of its cluster, has stopped serving commands. */
+export class ServerUnavailable extends Error {
+  override readonly name = 'ServerUnavailable';
+}
 
 /** Returns true if a reply to INFO comes from a node of a cluster. Valkey has renamed the field. */
 export const isCluster = (info: string): boolean => /^(redis|server)_mode:cluster/m.test(info);
@@ -49,8 +59,12 @@ export class RedisConnection {
   readonly info: string;
   readonly displayAddress: string;
   private readonly client: Redis | Cluster;
+  private readonly timeoutMs: number;
+  /** Once this is set, every command fails at once, so that queued commands do not time out in turn. */
+  private outage: ServerUnavailable | undefined;
 
-  private constructor(client: Redis | Cluster, name: string, info: string) {
+  private constructor(client: Redis | Cluster, name: string, info: string, timeoutMs: number) {
+    this.timeoutMs = timeoutMs;
     this.client = client;
     this.displayAddress = name;
     this.info = info;
@@ -84,18 +98,20 @@ export class RedisConnection {
     isOpen = true;
     if (isDirect || !isCluster(info)) {
       await checkDatabase(single, name, database);
-      return new RedisConnection(single, name, info);
+      return new RedisConnection(single, name, info, timeoutMs);
     }
     single.disconnect();
     if (database !== 0) throw new UsageError(`${name} is a cluster, which has only database 0`);
     const cluster = new Cluster([{ host, port }], {
       redisOptions: options,
       lazyConnect: true,
+      // With this check, `connect` never settles if the cluster reports `cluster_state:fail`.
+      enableReadyCheck: false,
       slotsRefreshTimeout: timeoutMs,
       clusterRetryStrategy: retry,
     });
     await connect(cluster, name);
-    return new RedisConnection(cluster, name, info);
+    return new RedisConnection(cluster, name, info, timeoutMs);
   }
 
   /**
@@ -147,7 +163,7 @@ export class RedisConnection {
     if (!(this.client instanceof Cluster)) return [this];
     return this.client
       .nodes('master')
-      .map((node) => new RedisConnection(node, this.displayAddress, this.info));
+      .map((node) => new RedisConnection(node, this.displayAddress, this.info, this.timeoutMs));
   }
 
   /** Returns the addresses of a cluster's primaries, or undefined for a single server. */
@@ -166,8 +182,21 @@ export class RedisConnection {
    * Retries `run` after transient errors. A command may execute twice, so the commands of an import
    * must be idempotent, or detect that they have run twice.
    */
-  private async withRetries<T>(run: () => Promise<T>): Promise<T> {
+  private withRetries<T>(run: () => Promise<T>): Promise<T> {
+    const limitMs = timeoutsPerCommandMax * this.timeoutMs;
+    return new Promise((resolve, reject) => {
+      const giveUp = (): void =>
+        reject(this.recordOutage(`retries timed out after ${limitMs / 1000} s`));
+      const timer = globalThis.setTimeout(giveUp, limitMs);
+      this.retry(run)
+        .finally(() => clearTimeout(timer))
+        .then(resolve, reject);
+    });
+  }
+
+  private async retry<T>(run: () => Promise<T>): Promise<T> {
     for (let tries = 1; ; tries++) {
+      if (this.outage !== undefined) throw this.outage;
       try {
         return await run();
       } catch (error) {
@@ -176,11 +205,24 @@ export class RedisConnection {
         const { message } = failure.previousErrors?.[0] ?? failure;
         if (keyErrorPattern.test(message))
           throw new KeyRejected('refused', message.replace(keyErrorPattern, ''));
-        if (!transientErrorPattern.test(message) || tries === attemptsMax)
+        // A command that has timed out is not repeated, because a frozen node could still execute it
+        // later, and overwrite a newer value.
+        if (message === 'Command timed out')
+          throw this.recordOutage('a command timed out (--timeout)');
+        if (!transientErrorPattern.test(message))
           throw new Error(`${this.displayAddress}: ${message}`, { cause: error });
+        if (tries === attemptsMax) throw this.recordOutage(message);
         await setTimeout(tries ** 2 * 20);
       }
     }
+  }
+
+  private recordOutage(problem: string): ServerUnavailable {
+    const cause =
+      this.client instanceof Cluster
+        ? ': a node of this cluster is overloaded or unreachable, or too many are down'
+        : '';
+    return (this.outage ??= new ServerUnavailable(`${this.displayAddress}: ${problem}${cause}`));
   }
 }
 

@@ -6,7 +6,7 @@ import { formatAddress } from '../../config/address.js';
 import { messageOf } from '../../errors.js';
 import { UsageError } from '../output.js';
 import { onInterrupt } from '../terminal.js';
-import { RedisConnection, type ServerOptions } from './connection.js';
+import { RedisConnection, ServerUnavailable, type ServerOptions } from './connection.js';
 import type { ImportOptions } from './import.js';
 import type { ReportOptions } from './report.js';
 import type { SkippedData } from './skipped-keys.js';
@@ -33,7 +33,7 @@ interface Remedy {
 }
 
 const unreachablePattern =
-  /ECONNREFUSED|ETIMEDOUT|timed out|E(HOST|NET)UNREACH|ENOTFOUND|EAI_AGAIN/;
+  /ECONNREFUSED|ETIMEDOUT|timed out|E(HOST|NET)UNREACH|ENOTFOUND|EAI_AGAIN|Failed to refresh slots/;
 const remedies: readonly Remedy[] = [
   {
     error: /NOAUTH/,
@@ -46,9 +46,12 @@ const remedies: readonly Remedy[] = [
     target: "the ca.crt in the directory of --tls must be the cluster's",
   },
   {
-    error: /alert (certificate required|bad certificate|unknown ca|handshake failure)/,
+    // The server resets the connection after its TLS alert, and the reset may be noticed first.
+    error:
+      /alert (certificate required|bad certificate|unknown ca|handshake failure)|ECONNRESET|EPIPE/,
+    isEncrypted: true,
     source:
-      'it needs a client certificate that it trusts, as tls.crt and tls.key in the directory of --source-tls',
+      'it may need a client certificate that it trusts, as tls.crt and tls.key in the directory of --source-tls',
   },
   {
     error: /ECONNRESET|Connection is closed|only connections with TLS/,
@@ -79,7 +82,7 @@ function addRemedy(cause: unknown, server: ServerOptions, side: 'source' | 'targ
   return new Error(`${message.replace(/\.$/, '')}: ${remedy}`, { cause });
 }
 
-/** Runs an import, and closes its connections afterwards. `remedy` is printed if a signal interrupts it. */
+/** Runs an import, and closes its connections afterwards. `remedy` is printed if a signal or an outage interrupts it. */
 export async function withImportSession(
   remedy: string,
   run: (session: ImportSession) => Promise<void>,
@@ -108,6 +111,9 @@ export async function withImportSession(
   };
   try {
     await run({ open, openTarget });
+  } catch (error) {
+    if (error instanceof ServerUnavailable) console.error(`the import is incomplete: ${remedy}`);
+    throw error;
   } finally {
     release();
     for (const connection of connections) connection.close();
