@@ -97,10 +97,40 @@ export function createGreedyClients(): Readonly<Record<string, GreedyClient>> {
   };
 }
 
+/** Keys whose replies come close to the largest size. The first two are in different slots. */
+export const hugeKeys = { string: 'huge/string', list: 'huge/list', hash: 'huge/hash' } as const;
+
+/** Returns clients that each ask for one reply of about 30 MB. */
+export function createHugeReplyClients(): Readonly<Record<string, GreedyClient>> {
+  const { string, list, hash } = hugeKeys;
+  const key = Buffer.from(string);
+  const get = rpc.get.request.encode({ key });
+  const txn = rpc.txn.request.encode({ header: { mapVersion: 1 }, then: [{ get: { key } }] });
+  const range = rpc.range.request.encode({ prefix: key });
+  const readList = ['LRANGE', list, '0', '-1'];
+  return {
+    'huge-list': createRedisClient([readList], 'reads'),
+    'huge-list-unread': createRedisClient([readList], 'never reads'),
+    'huge-hash': createRedisClient([['HGETALL', hash]], 'reads'),
+    'huge-string': createRedisClient([['GET', string]], 'reads'),
+    'huge-string-unread': createRedisClient([['GET', string]], 'never reads'),
+    'huge-write': createRedisClient([['GETEX', string, 'PERSIST']], 'reads'),
+    'huge-write-unread': createRedisClient([['GETEX', string, 'PERSIST']], 'never reads'),
+    'huge-multi': createRedisClient([['MULTI'], readList, ['STRLEN', string], ['EXEC']], 'reads'),
+    'huge-script': createRedisClient(
+      [['EVAL', "return redis.call('GETRANGE', KEYS[1], 0, 2^23)", '1', string]],
+      'reads',
+    ),
+    'huge-rpc-get-unread': createGrpcClient(rpc.get.path, [[get]], 'never reads'),
+    'huge-rpc-txn-unread': createGrpcClient(rpc.txn.path, [[txn]], 'never reads'),
+    'huge-rpc-range-unread': createGrpcClient(rpc.range.path, [[range]], 'never reads'),
+  };
+}
+
 // The clients run in a process of their own, so that they do not delay the bystander's client.
 if (process.argv[1] === greedyClientsProgram) {
   const [name = '', node = ''] = process.argv.slice(2);
-  const connect = createGreedyClients()[name];
+  const connect = createGreedyClients()[name] ?? createHugeReplyClients()[name];
   for (let n = 0; n < connections; n++) connect?.(JSON.parse(node) as LocalNode);
   process.on('disconnect', () => process.exit()).send?.('started');
 }

@@ -1,6 +1,7 @@
 /**
  * `--only memory` prints the peak resident memory of nodes with `--memory-mib 2048`: with many
- * written shards, with a follower that falls behind, and with clients that burst or never read.
+ * written shards, with a follower that falls behind, with clients that burst or never read, and with
+ * many replies of the largest size.
  */
 import { fork } from 'node:child_process';
 import { once } from 'node:events';
@@ -8,18 +9,23 @@ import { mkdtempSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { Redis } from 'ioredis';
 import { KiB, MiB } from '../../../src/bytes.js';
 import { printTable } from '../../../src/cli/output.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
-import { takePeakRssMiB, waitUntilIdle } from '../process-figures.js';
+import { readRssMiB, takePeakRssMiB, waitUntilIdle } from '../process-figures.js';
 import {
   createGreedyClients,
+  createHugeReplyClients,
+  hugeKeys,
   largeKeys,
   largeValue,
   greedyClientsProgram,
 } from './greedy-clients.js';
 
 const memoryMib = 2048;
+/** A case ends early once a node is this large, so that it does not exhaust the machine. */
+const abortMib = 1.5 * memoryMib;
 const timeoutMs = 120_000;
 
 interface MemoryOptions {
@@ -43,15 +49,19 @@ export async function measureMemory(options: MemoryOptions): Promise<void> {
     const peakMib = Math.max(...listPids(cluster).map(takePeakRssMiB));
     if (peakMib > memoryMib) process.exitCode = 1;
     rows.push([name, peakMib.toFixed(0), (peakMib / memoryMib).toFixed(2), bystander]);
-    process.stderr.write(`${name}: ${peakMib.toFixed(0)} MiB\n`);
+    process.stderr.write(`${name}: ${peakMib.toFixed(0)} MiB ${bystander}\n`);
   };
   for (const shards of [8, 64, 256])
     if (isChosen(`shards-${shards}`)) await measureShards(shards, options, record);
   if (isChosen('follower')) await measureFollower(options, record);
   const clients = Object.keys(createGreedyClients()).filter(isChosen);
   if (clients.length > 0) await measureClients(clients, options, record);
+  const hugeCases = Object.keys(createHugeReplyClients())
+    .flatMap((client) => entryRoles.map((role) => ({ client, role, name: `${client}@${role}` })))
+    .filter(({ name }) => isChosen(name));
+  if (hugeCases.length > 0) await measureHugeReplies(hugeCases, options, record);
   if (rows.length === 0)
-    throw new Error('--steps selects no case: name shards, follower, grpc or redis');
+    throw new Error('--steps selects no case: name shards, follower, grpc, redis or huge');
   printTable(['case', 'peak MiB', `of ${memoryMib}`, 'bystander succeeded'], rows);
 }
 
@@ -95,6 +105,99 @@ function measureClients(
   });
 }
 
+/** The role of the node that the clients connect to. */
+const entryRoles = ['leader', 'replica'] as const;
+
+interface HugeReplyCase {
+  readonly name: string;
+  readonly client: string;
+  readonly role: (typeof entryRoles)[number];
+}
+
+function measureHugeReplies(
+  cases: readonly HugeReplyCase[],
+  { scale, seconds }: MemoryOptions,
+  record: Recorder,
+): Promise<void> {
+  return withCluster({ nodes: 3, shards: 1 }, async (cluster) => {
+    await fillCaches(cluster, Math.ceil(120_000 * scale));
+    await withRedis(cluster, 1, storeHugeKeys);
+    record('huge keys stored', cluster);
+    for (const { name, client, role } of cases) {
+      await cluster.waitUntilReady(timeoutMs);
+      const leader = (await cluster.leader(1)) ?? 1;
+      const entry = role === 'leader' ? leader : (leader % 3) + 1;
+      const child = fork(greedyClientsProgram, [client, JSON.stringify(cluster.node(entry))]);
+      await once(child, 'message', { signal: AbortSignal.timeout(timeoutMs) });
+      const isTooLarge = (): boolean => listPids(cluster).some((pid) => readRssMiB(pid) > abortMib);
+      const endMs = performance.now() + seconds * 1000;
+      const isOver = (): boolean => performance.now() >= endMs || isTooLarge();
+      const bystander = await withRedis(cluster, entry, (redis) =>
+        runRedisBystander(redis, isOver),
+      );
+      child.kill('SIGKILL');
+      record(name, cluster, bystander);
+      // The writes of clients that have disconnected still run, and would distort the next case.
+      if (isTooLarge() || !(await becomesIdle(cluster))) {
+        for (const node of cluster.ids) await cluster.kill(node);
+        for (const node of cluster.ids) cluster.startNode(node);
+        await cluster.waitUntilReady(timeoutMs);
+        await readSmallKeys(cluster, Math.ceil(120_000 * scale));
+      }
+    }
+  });
+}
+
+/** Waits a few seconds for the nodes to become idle, and returns whether they have. */
+async function becomesIdle(cluster: LocalCluster): Promise<boolean> {
+  const [startMs, waitMs] = [performance.now(), 3000];
+  await waitUntilIdle(listPids(cluster), waitMs);
+  return performance.now() - startMs < waitMs;
+}
+
+async function storeHugeKeys(redis: Redis): Promise<void> {
+  await redis.set(hugeKeys.string, Buffer.alloc(32 * MiB, 'value'));
+  const element = Buffer.alloc(10_000, 'element');
+  for (let first = 0; first < 3000; first += 50) {
+    const fields = Array.from({ length: 50 }, (_, n) => `field${first + n}`);
+    await redis.rpush(hugeKeys.list, ...fields.map(() => element));
+    await redis.hset(hugeKeys.hash, ...fields.flatMap((field) => [field, element]));
+  }
+}
+
+/** Sends small commands one at a time, and returns how many succeeded and how long the slowest took. */
+async function runRedisBystander(redis: Redis, isOver: () => boolean): Promise<string> {
+  let [sent, succeeded, slowestMs] = [0, 0, 0];
+  let pending: Promise<unknown> | undefined;
+  let sentAtMs = 0;
+  for (; !isOver(); await sleep(100)) {
+    if (pending !== undefined) {
+      slowestMs = Math.max(slowestMs, performance.now() - sentAtMs);
+      continue;
+    }
+    sentAtMs = performance.now();
+    pending = (sent++ % 2 === 0 ? redis.hset('bystander', 'a', 1) : redis.hget('bystander', 'a'))
+      .then(() => succeeded++)
+      .catch(() => undefined)
+      .finally(() => (pending = undefined));
+  }
+  return `${succeeded} of ${sent}, slowest ${(slowestMs / 1000).toFixed(1)} s`;
+}
+
+async function withRedis<T>(
+  cluster: LocalCluster,
+  node: number,
+  use: (redis: Redis) => Promise<T>,
+): Promise<T> {
+  const address = `redis://${cluster.node(node).redisPlainAddress}`;
+  const redis = new Redis(address, { enableReadyCheck: false });
+  try {
+    return await use(redis);
+  } finally {
+    redis.disconnect();
+  }
+}
+
 /** Sends small puts and gets, and returns how many of them succeeded. */
 async function runBystander({ admin }: LocalCluster, seconds: number): Promise<string> {
   const key = Buffer.from('bystander');
@@ -116,12 +219,19 @@ function overwriteValues({ admin }: LocalCluster, mib: number): Promise<void> {
 }
 
 /** Fills the record cache and the block cache, with values that are small enough for both. */
-async function fillCaches({ admin }: LocalCluster, count: number): Promise<void> {
+async function fillCaches(cluster: LocalCluster, count: number): Promise<void> {
   const value = Buffer.alloc(3000, 'value');
-  const buildKey = (n: number): Buffer => Buffer.from(`small${n}`);
-  await runConcurrently(count, 512, (n) => admin.put({ key: buildKey(n), value }, { timeoutMs }));
-  await runConcurrently(count, 512, (n) => admin.get({ key: buildKey(n) }, { timeoutMs }));
+  await runConcurrently(count, 512, (n) =>
+    cluster.admin.put({ key: buildSmallKey(n), value }, { timeoutMs }),
+  );
+  await readSmallKeys(cluster, count);
 }
+
+function readSmallKeys({ admin }: LocalCluster, count: number): Promise<void> {
+  return runConcurrently(count, 512, (n) => admin.get({ key: buildSmallKey(n) }, { timeoutMs }));
+}
+
+const buildSmallKey = (n: number): Buffer => Buffer.from(`small${n}`);
 
 async function runConcurrently(
   count: number,
