@@ -36,6 +36,11 @@ export interface MemoryBudget {
   readonly redisRunningBytes: number;
   /** Replies and messages that Redis clients have not yet read. */
   readonly redisOutputBytes: number;
+  /**
+   * Large Redis replies, from their first page until they are sent. This is no share of its own: they are
+   * built in the room for running commands and garbage, and then count as output.
+   */
+  readonly largeReplyBytes: number;
   /** Partially received gRPC requests. */
   readonly grpcInputBytes: number;
   /** The gRPC calls that are running, and the replies that their clients have not yet read. */
@@ -98,6 +103,7 @@ export function divideMemory(options: MemoryOptions): MemoryBudget {
     redisInputBytes: take(1),
     redisRunningBytes: take(2),
     redisOutputBytes: take(1),
+    largeReplyBytes: take(2),
     grpcInputBytes: take(1),
     grpcCallBytes: take(2.5),
     watchOutputBytes: take(1) / 2,

@@ -93,6 +93,7 @@ export class ClientPort {
         clock,
         deadlines,
         memory: services.callMemory,
+        replyMemory: services.replyMemory,
         admission: services.admission,
         accessControl,
         cluster: () => formatClusterIdentity(components.view.topology),
@@ -185,7 +186,7 @@ export class ClientPort {
     const { components, status, services } = this.options;
     const { infrastructure, disk } = components;
     const { tls } = infrastructure;
-    const { callMemory } = services;
+    const { callMemory, replyMemory } = services;
     const { historyRing } = components.shards;
     const watching = (): number => this.grpc?.extraHealthWatches ?? 0;
     const problems = new LatestValue(components.clock, () => this.gatherProblems());
@@ -199,6 +200,7 @@ export class ClientPort {
           { queue: 'key_watchers', length: services.watches.watcherCount, limit: keyWatchersMax },
           { queue: 'unfinished_request_bytes', length: bytes, limit: bytesMax },
           { queue: 'grpc_call_bytes', length: callMemory.bytes, limit: callMemory.bytesMax },
+          { queue: 'large_reply_bytes', length: replyMemory.bytes, limit: replyMemory.bytesMax },
           ...services.views.listQueues(),
           ...services.locks.mirrors.listQueues(),
         ];

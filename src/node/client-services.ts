@@ -10,6 +10,7 @@ import { measureIdleMs } from '../observe/clock.js';
 import { createUnsafeRetryReporter } from '../observe/unsafe-retries.js';
 import { AdmissionQueue } from '../router/admission/admission-queue.js';
 import { CallMemory } from '../router/call-memory.js';
+import { ReplyMemory } from '../router/reply-memory.js';
 import { Deadlines } from '../router/deadlines.js';
 import { Dispatch, type OwnerHint, type Route } from '../router/dispatch.js';
 import type { StreamMethods } from '../api/grpc/stream-methods.js';
@@ -70,6 +71,7 @@ export class ClientServices {
   readonly deadlines: Deadlines;
   readonly admission: AdmissionQueue;
   readonly callMemory: CallMemory;
+  readonly replyMemory: ReplyMemory;
   readonly unaryMethods: UnaryMethods;
   readonly streamMethods: StreamMethods;
   /** Routes each request to the local or remote shard that owns its key. */
@@ -98,6 +100,7 @@ export class ClientServices {
     const limits = buildApiLimits(components.config, clusterLevel);
     const deadlines = new Deadlines(clock);
     const memory = (this.callMemory = createCallMemory(components));
+    this.replyMemory = new ReplyMemory(divideMemory(components.config).largeReplyBytes, clock);
     const dispatch = this.createDispatch();
     const txnAdmission = new TxnAdmission(memory.bytesMax / 2, clock);
     const { meters } = components.infrastructure;
@@ -139,6 +142,7 @@ export class ClientServices {
           jobs: this.jobs,
           limits,
           broker: messages,
+          replyMemory: this.replyMemory,
           notifier: this.notifications.notifier,
           info: () => this.buildRedisInfo(),
           onDenied: components.accessControl.options.onDenied,
@@ -175,8 +179,9 @@ export class ClientServices {
     const { clock, infrastructure, accessControl, transactionLink } = components;
     transactionLink.onMapVersion = (version) => feed.onMapVersion(version);
     const { transport, peerForwarder, meters } = infrastructure;
+    const { limits, deadlines, replyMemory } = this;
     const endpoint = new PeerEndpoint({
-      environment: { limits: this.limits, clock, deadlines: this.deadlines },
+      environment: { limits, clock, deadlines, replyMemory },
       unaryMethods: new Map([
         ...this.unaryMethods,
         ...createTransactionMethods(transactionLink.options),

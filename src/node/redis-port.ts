@@ -78,7 +78,8 @@ export class RedisPorts {
     const { redisInputBytes, redisRunningBytes, redisOutputBytes } = divideMemory(config);
     // The other half of the output's share is for the pub/sub relay.
     const bytesMax = redisInputBytes + redisRunningBytes + redisOutputBytes / 2;
-    this.buffers = new BufferBudget({ bytesMax, clock, log, admission: services.admission });
+    const { admission, replyMemory } = services;
+    this.buffers = new BufferBudget({ bytesMax, clock, log, admission, replyMemory });
     const { meters } = components.infrastructure;
     const parameters = new ConfigParameters();
     this.slowLog = new SlowLog(parameters);
@@ -98,6 +99,7 @@ export class RedisPorts {
       broker: services.messages,
       notifier: services.notifications.notifier,
       tracker: this.tracker,
+      replyMemory,
       scanCursors: new ScanCursors(),
       parameters,
       accessControl: components.accessControl,

@@ -30,6 +30,7 @@ import type { FlushFences } from './execution/flush-fences.js';
 import type { ReplicaWaits } from './execution/replica-waits.js';
 import type { ClientTracking, TrackedConnection } from './tracking/client-tracking.js';
 import type { Tracker } from './tracking/tracker.js';
+import type { ReplyMemory } from '../router/reply-memory.js';
 import type { Store } from './execution/store.js';
 import type { Monitor } from './connection/monitors.js';
 
@@ -109,6 +110,8 @@ export interface CommandContext {
     | 'waitForTurn'
   > &
     Partial<Pick<Store, 'leads'>>;
+  /** Bounds the large replies of the jobs that run on this node. */
+  readonly replyMemory?: ReplyMemory | undefined;
   readonly broker: PubSubBroker;
   /** Publishes keyspace notifications. If this field is absent, they cannot be enabled. */
   readonly notifier?: KeyspaceNotifier | undefined;
@@ -313,7 +316,10 @@ export type SlotHandler = (
 ) => Reply | Promise<Reply>;
 
 /** What the node that executes a job provides to it. */
-export type JobHost = Pick<CommandContext, 'broker' | 'notifier' | 'info' | 'clusterLevel'>;
+export type JobHost = Pick<
+  CommandContext,
+  'broker' | 'notifier' | 'info' | 'clusterLevel' | 'replyMemory'
+>;
 
 /** Describes the plain port to the node that executes a job of one of its clients. */
 export interface PlainPort {

@@ -9,6 +9,7 @@ import type { ReplyBudget } from '../shard/shard.js';
 import type { AdmissionQueue } from './admission/admission-queue.js';
 import type { CallMemory, CallReservation } from './call-memory.js';
 import type { Deadlines } from './deadlines.js';
+import type { ReplyMemory } from './reply-memory.js';
 import type { ApiLimits } from '../config/limits.js';
 
 /** The limits and services that all RPCs share. */
@@ -18,6 +19,8 @@ export interface RpcEnvironment {
   readonly deadlines: Deadlines;
   /** Bounds the memory of all calls. It is absent for calls that another node has admitted. */
   readonly memory?: CallMemory | undefined;
+  /** Counts the large replies that wait to be sent to other nodes. */
+  readonly replyMemory?: ReplyMemory | undefined;
   /** Orders the new requests of clients. It is absent whenever `memory` is. */
   readonly admission?: AdmissionQueue | undefined;
   /** Returns this node's cluster identity. It is empty or absent before bootstrap. */
@@ -62,6 +65,11 @@ export interface CallContext {
   readonly reservation?: CallReservation | undefined;
   /** Returns a restricted caller's current permissions. Throws KvError if its credentials are no longer valid. */
   readonly reauthorize?: (() => UserPermissions | undefined) | undefined;
+  /**
+   * Stops counting a forwarded call as running while it waits for memory, so that its connection can
+   * start others. Returns a function that calls `resume` when it is this call's turn again.
+   */
+  suspend?(): (resume: () => void) => void;
   /** A handler that waits sets this function, which the client port calls when `ended` becomes true. */
   onEnded?: (() => void) | undefined;
 }

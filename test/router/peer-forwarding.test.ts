@@ -7,6 +7,7 @@ import { systemClock as clock } from '../../src/observe/clock.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import type { BlockingControl } from '../../src/router/forwarder.js';
 import { PeerForwarder, unsentBytesMax } from '../../src/router/peer-forwarder.js';
+import { ReplyMemory } from '../../src/router/reply-memory.js';
 import type { CallContext, UnaryDone, UnaryMethod } from '../../src/router/unary.js';
 import { CallChannel, type CallHandlers } from '../../src/transport/call-channel.js';
 import { FrameKind } from '../../src/transport/frame.js';
@@ -63,9 +64,10 @@ describe('requests that a node forwards on its peer connection to the leader', (
       served.push({ text: String(request), call, done });
     };
     const accessControl = { isEnabled: false };
+    const replyMemory = new ReplyMemory(MiB, clock);
     const endpoint = new PeerEndpoint({
       accessControl,
-      environment: { limits: defaultLimits, clock, deadlines },
+      environment: { limits: defaultLimits, clock, deadlines, replyMemory },
       unaryMethods: new Map([rpc.put, rpc.get].map(({ path }) => [path, method])),
       onCall: () => (status) => statuses.push(status),
     });
@@ -94,7 +96,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
     };
     const arrived = (count: number): Promise<void> =>
       until(`${count} requests have arrived`, () => served.length >= count);
-    const parts = { endpoint, accessControl, follower, leader, wire };
+    const parts = { endpoint, accessControl, replyMemory, follower, leader, wire };
     return { send, served, arrived, fallenBack, statuses, ...parts };
   }
 
@@ -268,6 +270,36 @@ describe('requests that a node forwards on its peer connection to the leader', (
       'KV_NOT_LEADER notApplied',
       'again',
     ]);
+  });
+
+  it('D480: count as large replies until they are sent', async () => {
+    const patient = { limits: { silenceMsMax: 60_000 } };
+    const { send, served, arrived, replyMemory } = await connectNodes(patient, patient);
+    const sent = send('write');
+    await arrived(1);
+    served[0]?.done(undefined, Buffer.alloc(2 * MiB));
+    expect(replyMemory.bytes).to.equal(2 * MiB);
+    await allAnswered(sent);
+    await until('the reply is released', () => replyMemory.bytes === 0);
+  });
+
+  it('D480: let other requests start while they wait for memory', async () => {
+    const { send, served, arrived } = await connectNodes();
+    // Flow control lets fewer calls than this run at once, even if it parks slow ones.
+    const sent = Array.from({ length: 1000 }, () => send('get', { path: rpc.get.path }));
+    const requeues: ((resume: () => void) => void)[] = [];
+    await until('all requests have started', () => {
+      for (const { call } of served.slice(requeues.length))
+        if (call.suspend !== undefined) requeues.push(call.suspend());
+      return requeues.length === sent.length;
+    });
+    served[0]?.done(new KvError('no', { code: 'KV_NOT_LEADER', outcome: 'notApplied' }), undefined);
+    for (const [n, requeue] of requeues.entries())
+      requeue(() => served[n]?.done(undefined, Buffer.from('resumed')));
+    await allAnswered(...sent);
+    expect(sent.flatMap(describeAnswers).filter((text) => text === 'resumed')).to.have.length(999);
+    send('later', { path: rpc.get.path });
+    await arrived(1001);
   });
 
   it('fail as not applied if the leader does not know their RPC', async () => {

@@ -127,6 +127,9 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
   waiterIndex = 0;
   generation = 0;
   private isAnswered = false;
+  private isSuspended = false;
+  /** Continues the handler of a suspended call that has entered flow control again. */
+  private resume: (() => void) | undefined;
   private readonly server: ChannelServer;
   private readonly request: CallRecord;
   private readonly method: UnaryMethod;
@@ -157,13 +160,28 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
 
   /** Invokes the handler. Flow control calls this once the connection has capacity for the reply. */
   run(): void {
+    const { resume } = this;
+    this.resume = undefined;
     if (this.ended || this.request.timeoutMs === 0) this.expire();
+    else if (resume !== undefined) resume();
     else
       this.method(this.request.body, this, (error, reply) => {
         if (error !== undefined) this.fail(error);
         else if (reply !== undefined && !this.deferIfCongested(reply))
           this.answer(RecordKind.reply, reply, 'OK');
       });
+  }
+
+  suspend(): (resume: () => void) => void {
+    const { replyFlow } = this.server;
+    if (!this.isAnswered) replyFlow.end(this);
+    this.isSuspended = true;
+    return (resume) => {
+      if (this.isAnswered) return;
+      this.isSuspended = false;
+      this.resume = resume;
+      replyFlow.begin(this);
+    };
   }
 
   expire(): void {
@@ -186,7 +204,8 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
     const { channel, options, replyFlow, deferredReads, isClosed } = this.server;
     options.environment.deadlines.remove(this);
     deferredReads.remove(this);
-    replyFlow.end(this, isClosed ? undefined : body.length);
+    if (this.isSuspended) replyFlow.addUnreadBytes(isClosed ? undefined : body.length);
+    else replyFlow.end(this, isClosed ? undefined : body.length);
     this.recordStatus(isClosed ? 'CANCELLED' : status);
     channel.queue({ kind, id: this.request.id, method: 0, timeoutMs: 0, body });
     channel.scheduleFlush();

@@ -8,6 +8,7 @@
 import { ConnectionQueue } from '../../router/admission/admission-queue.js';
 import { UnreadReplies, type CallMemory, type ReplyReader } from '../../router/call-memory.js';
 import type { DeadlineWaiter } from '../../router/deadlines.js';
+import { unreservedBytesMax } from '../../router/reply-memory.js';
 import type { RpcEnvironment } from '../../router/unary.js';
 
 /**
@@ -151,6 +152,8 @@ export class ReplyFlowControl {
    * not wait behind those with large ones. Most connections never need them.
    */
   private waitingCalls: Record<'large' | 'small', Set<ThrottledCall>> | undefined;
+  /** This connection's part of `ReplyMemory`, if it leads to another node. */
+  private unsentBytes = 0;
   private isRunScheduled = false;
   private isParkingScheduled = false;
   private readTimeout: DeadlineWaiter | undefined;
@@ -180,13 +183,18 @@ export class ReplyFlowControl {
   end(call: ThrottledCall, bytes?: number): void {
     const queue = this.findQueue(call);
     if (queue !== undefined && queue.size > 0 && queue.delete(call)) {
-      this.budget.unreadBytes += bytes ?? 0;
+      this.addUnreadBytes(bytes);
       return;
     }
     this.budget.end(call.mayBeLarge, bytes, call.generation);
     this.countUnreadBytes();
     if (this.budget.isFull) this.startReadTimeout();
     this.scheduleWaitingCalls();
+  }
+
+  /** Records the reply of a call that does not count as running. */
+  addUnreadBytes(bytes = 0): void {
+    this.budget.unreadBytes += bytes;
   }
 
   /** Records that reply bytes have been sent or discarded, which may let waiting calls start. */
@@ -212,7 +220,13 @@ export class ReplyFlowControl {
   }
 
   private countUnreadBytes(): void {
-    this.unread?.set(this.isFromNode ? 0 : this.budget.unreadBytes);
+    const { unreadBytes } = this.budget;
+    this.unread?.set(this.isFromNode ? 0 : unreadBytes);
+    const isPeer = this.isFromNode || this.connection === undefined;
+    const unsentBytes = isPeer && unreadBytes > unreservedBytesMax ? unreadBytes : 0;
+    if (unsentBytes === this.unsentBytes) return;
+    this.terms.replyMemory?.countUnsent(unsentBytes - this.unsentBytes);
+    this.unsentBytes = unsentBytes;
   }
 
   private findQueue({ mayBeLarge }: ThrottledCall): Set<ThrottledCall> | undefined {

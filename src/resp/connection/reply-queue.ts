@@ -1,6 +1,7 @@
 /** Keeps the replies and pushed messages of one connection in order, until they can be written. */
 import type { Socket } from 'node:net';
 import { KiB, noBytes } from '../../bytes.js';
+import { unreservedBytesMax } from '../../router/reply-memory.js';
 import type { BufferBudget } from './buffers/buffer-budget.js';
 
 /** A reply of this size is written without being copied, so all subscribers share a large message. */
@@ -81,9 +82,7 @@ export class ReplyQueue {
       else {
         this.writeTogether(small);
         small = [];
-        this.socket.write(reply, () => {
-          if (this.sharedMessages[0] === reply) this.releaseMessages(1);
-        });
+        this.writeLarge(reply);
       }
     }
     const written = this.entries.splice(0, count);
@@ -97,6 +96,20 @@ export class ReplyQueue {
     for (const entry of this.entries) entry.reply &&= noBytes;
     this.bytes = 0;
     this.releaseMessages(Infinity);
+  }
+
+  /**
+   * A reply counts in `ReplyMemory` only once it is written. Until then it may be queued behind a command
+   * that waits for that memory, which would be a deadlock.
+   */
+  private writeLarge(reply: Buffer): void {
+    const isCounted = reply.length > unreservedBytesMax && !this.sharedMessages.includes(reply);
+    const memory = isCounted ? this.budget.options.replyMemory : undefined;
+    memory?.countUnsent(reply.length);
+    this.socket.write(reply, () => {
+      memory?.countUnsent(-reply.length);
+      if (this.sharedMessages[0] === reply) this.releaseMessages(1);
+    });
   }
 
   private writeTogether(replies: readonly Buffer[]): void {

@@ -126,9 +126,10 @@ function executeJob(
   done: UnaryDone,
 ): void {
   const { dispatch, jobs, limits, broker, notifier, info, onDenied, clusterLevel } = options;
+  const { replyMemory } = options;
   const ticket = decodeTicket(request);
   const built = buildJobRequest(slotJob, limits, {
-    host: { broker, notifier, info, clusterLevel },
+    host: { broker, notifier, info, clusterLevel, replyMemory },
     getPermissions: () => findPermissions(call, request.grant, onDenied),
   });
   if (call.forwarded) call.isReadOnly = built.isRead;
@@ -140,16 +141,21 @@ function executeJob(
   const destination = dispatch.findDestination(key);
   const routed = { call, redirect: false, mapVersion, wantPositions: false, destination };
   const unregisterWait = registerWait();
+  // From here on, the connection that carries the reply accounts for it.
+  const answer: UnaryDone = (error, reply) => {
+    built.reservation?.release();
+    done(error, reply);
+  };
   const send = (reply: Uint8Array): void => {
     const room = built.waitForRelay?.();
-    if (room === undefined) done(undefined, reply);
-    else void room.then(() => done(undefined, reply));
+    if (room === undefined) answer(undefined, reply);
+    else void room.then(() => answer(undefined, reply));
   };
   jobs.execute(Object.assign(routed, jobRequest), (error, replies) => {
     unregisterWait?.();
     const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
     if (replies === undefined) {
-      done(error && dispatch.addOwnerHint(error, destination), undefined);
+      answer(error && dispatch.addOwnerHint(error, destination), undefined);
       return;
     }
     const replyBytes = estimateReplyBytes(array(replies));
@@ -157,7 +163,7 @@ function executeJob(
     // Many calls start before the size of any reply is known, so the memory is checked again (D261).
     // Only the reply to a read may be dropped, because the client can ask for it again.
     if (built.isRead && call.reservation?.isRefused === true)
-      done(call.reservation.createError(), undefined);
+      answer(call.reservation.createError(), undefined);
     else if (replyBytes <= smallReplyBytesMax) {
       const encoded = replies.map((reply) => encodeReply(reply, slotJob.version));
       send(rpc.command.reply.encode({ header, replies: encoded }));
@@ -165,7 +171,7 @@ function executeJob(
       encodeReplies(header, replies, slotJob.version, jobs.createWorkMeter(call)).then(
         send,
         // The job has committed, so the error must not say that nothing was applied.
-        (cause: unknown) => done(toKvError(new Error(messageOf(cause))), undefined),
+        (cause: unknown) => answer(toKvError(new Error(messageOf(cause))), undefined),
       );
   });
 }

@@ -33,12 +33,15 @@ const counterErrorCodes: ReadonlySet<string> = new Set([
 
 /**
  * Declines if the key seems to have expired, which only a job can confirm. It also declines for a key
- * of another type, because that error does not tell whether the key has expired.
+ * of another type, because that error does not tell whether the key has expired, and for a string of
+ * many megabytes, for which a job reserves memory.
  */
 export function runPointRead(key: Uint8Array, attempt: Attempt): void {
   attempt.context.store.read(key, (entry) => {
     if (entry instanceof KvError)
-      attempt.settle(entry.code === 'KV_WRONG_TYPE' ? undefined : entry);
+      attempt.settle(
+        entry.code === 'KV_WRONG_TYPE' || entry.code === 'KV_TOO_LARGE' ? undefined : entry,
+      );
     else attempt.settle(entry === 'due' ? undefined : toStringReply(key, entry, attempt.context));
   });
 }

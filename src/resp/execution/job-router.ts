@@ -4,9 +4,11 @@
  * a script that names a key of another slot is stopped without any effect, and becomes a transaction.
  * A job that is too heavy for one log entry starts again in a round too, on any port (rule D285).
  * A read that finds due hash fields starts again as a write, which logs their expiry (rule D440).
+ * A job that finds no memory for a large reply waits here, outside all locks, and starts again (rule D480).
  */
 import type { Clock } from '../../observe/clock.js';
 import type { Dispatch, Done } from '../../router/dispatch.js';
+import { ReplyMemoryError } from '../../router/reply-memory.js';
 import type { Job, JobCall } from '../../shard/executor/job.js';
 import {
   awaitChangeAtOwner,
@@ -19,7 +21,7 @@ import {
   type RedisRoundJob,
 } from '../../shard/transactions/redis/redis-round-executor.js';
 import type { TransactionLink } from '../../shard/transactions/calls.js';
-import type { RoundRunner } from '../../shard/transactions/job.js';
+import { RoundInterrupted, type RoundRunner } from '../../shard/transactions/job.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
 import { chooseJobPath, needsRound } from './choose-path.js';
@@ -58,6 +60,7 @@ export class JobRouter {
   }
 
   execute(request: RoutedJob, done: Done<Replies>): void {
+    if (request.reservation !== undefined) request.reservation.call = request.call;
     this.route(request, (error, replies) => {
       if (error instanceof FieldsDueError) this.restartAsWrite(request, done);
       else done(error, replies);
@@ -81,9 +84,13 @@ export class JobRouter {
     if (chooseJobPath(reach, job.keys, this) === 'round') this.coordinate(request, done);
     else
       this.dispatch.execute(request, (error, replies) => {
-        if (error instanceof HeavyJobError)
+        if (error instanceof ReplyMemoryError)
+          waitForMemory(request, () => this.route(request, done));
+        else if (error instanceof HeavyJobError) {
+          // The job may wait for other heavy ones, and must not delay large replies meanwhile.
+          request.reservation?.release();
           this.coordinate({ ...request, job: { ...job, isHeavy: true } }, done);
-        else if (error !== undefined && reach !== 'oneSlot' && needsRound(job, error))
+        } else if (error !== undefined && reach !== 'oneSlot' && needsRound(job, error))
           this.coordinate(request, done);
         else done(error, replies);
       });
@@ -104,7 +111,11 @@ export class JobRouter {
 
   private coordinate(request: RoutedJob, done: Done<Replies>): void {
     const run = (runner: RoundRunner): Promise<Replies> => this.runInRound(request, runner);
-    this.dispatch.coordinate(Object.assign({ run }, request), done);
+    this.dispatch.coordinate(Object.assign({ run }, request), (error, replies) => {
+      if (error instanceof ReplyMemoryError)
+        waitForMemory(request, () => this.coordinate(request, done));
+      else done(error, replies);
+    });
   }
 
   private runInRound(request: RoutedJob, runner: RoundRunner): Promise<Replies> {
@@ -136,9 +147,19 @@ export class JobRouter {
     return this.blockedJobs
       .execute(request.job, request.call, runOnce)
       .catch(async (cause: unknown) => {
+        // A read that lacks memory waits on this node, instead of moving the load to its coordinator.
+        if (cause instanceof RoundInterrupted && cause.cause instanceof ReplyMemoryError)
+          throw cause.cause;
         if (!(cause instanceof ListingStalled)) throw cause;
         await cause.waitForPage();
         return this.runInRound(request, runner);
       });
   }
+}
+
+/** Calls `restart` once an aborted job has the memory for its reply, unless its request ends first. */
+function waitForMemory({ reservation, call }: RoutedJob, restart: () => void): void {
+  call.mayHaveApplied = false;
+  const requeue = call.suspend?.();
+  reservation?.wait(requeue === undefined ? restart : () => requeue(restart));
 }

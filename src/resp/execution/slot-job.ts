@@ -19,6 +19,7 @@ import {
 import { invalid } from '../../errors.js';
 import { checkKey, isValidKey, overLimitError } from '../../router/convert.js';
 import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
+import { ReplyReservation } from '../../router/reply-memory.js';
 import type { BlockingOptions } from '../../shard/executor/blocked-jobs.js';
 import {
   checkFieldExpiryLevel,
@@ -27,6 +28,7 @@ import {
 import { SlotNeededError } from '../../shard/values/key-source.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { rewriteSparseCollections } from '../../shard/values/sparse-collections.js';
+import { ElementBudget } from '../../shard/values/stored-elements.js';
 import { getDatabasePrefix } from '../../slots/databases.js';
 import { slotOf } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
@@ -71,6 +73,7 @@ import { measureArgv } from '../protocol/command-reader.js';
 interface JobRun {
   readonly keyspace: TransactionKeyspace;
   readonly job: JobContext | undefined;
+  readonly reservation: ReplyReservation | undefined;
   /** True while nothing that the job does or reports depends on the old state of its keys. */
   isBlind: boolean;
 }
@@ -281,6 +284,7 @@ export function buildJobRequest(
   const blocking = slotJob.wait && buildBlockingOptions(resolved, slotJob.wait);
   const reach = findReach(steps, database, slotJob.plainPort?.allowsAnyKeys === true);
   const first = reach === 'oneSlot' ? 0 : findFirstKey(slotJob, steps, keys);
+  const reservation = createReservation(slotJob, limits, origin?.host);
   let job: JobContext | undefined;
   let wasBlind = false;
   let appendReport: (() => void) | undefined;
@@ -302,11 +306,13 @@ export function buildJobRequest(
           outbox: new Outbox(origin.host.broker, origin.host.notifier, limits.redisRequestBytesMax),
         };
         keyspace.clusterLevel = origin?.host.clusterLevel?.() ?? 0;
-        const run = { keyspace, job, isBlind: false };
+        const run = { keyspace, job, reservation, isBlind: false };
         const endReport =
           slotJob.wantChanges === true ? await beginChangeReport(keys, keyspace) : undefined;
         const replies = await runJob(blocking?.findWaitingSteps?.() ?? steps, run, slotJob, limits);
         wasBlind = run.isBlind;
+        // A command that blocks has no reply to hold until it is woken.
+        if (blocking !== undefined && replies.every(isNil)) reservation?.release();
         checkChangedKeys(keys, keyspace, limits);
         checkFieldExpiryLevel(keyspace, origin?.host.clusterLevel?.() ?? Infinity);
         const buildReport =
@@ -326,12 +332,23 @@ export function buildJobRequest(
     timeoutMs: slotJob.timeoutMs,
     waitForRelay: () => job?.outbox.waitForRelay(),
     reach,
+    reservation,
     // Only the leader keeps blocked jobs, even those that only read.
     isRead:
       blocking === undefined && steps.every(({ command }) => command.flags.includes('readonly')),
     growsData: steps.some(({ command }) => command.kind === 'slot' && command.needsDiskSpace),
     buildForwarded: (terms) => buildForwardedRequest(slotJob, permissions?.grant, first, terms),
   };
+}
+
+function createReservation(
+  { wait }: SlotJob,
+  { largeReplyBytesMax }: ApiLimits,
+  host: JobHost | undefined,
+): ReplyReservation | undefined {
+  return (
+    host?.replyMemory && new ReplyReservation(host.replyMemory, largeReplyBytesMax, wait?.signal)
+  );
 }
 
 /** Throws KvError if a job declares too many keys. */
@@ -383,7 +400,8 @@ async function runJob(
   slotJob: SlotJob,
   limits: ApiLimits,
 ): Promise<Reply[]> {
-  const { keyspace, job } = run;
+  const { keyspace, job, reservation } = run;
+  const reads = keyspace.work instanceof ElementBudget ? keyspace.work : undefined;
   let replies: Reply[];
   keyspace.database = slotJob.database ?? 0;
   keyspace.limits = limits;
@@ -391,11 +409,15 @@ async function runJob(
   // A write is not blind if a notification or change report reveals whether its key existed.
   run.isBlind =
     keyspace.reach === 'anySlot' && keyspace.onEvent === undefined && slotJob.wantChanges !== true;
+  if (reads !== undefined) reads.reservation = reservation;
   try {
     replies = await executeJobCommands(steps, run, slotJob, limits.largeReplyBytesMax);
   } finally {
     keyspace.database = 0;
+    if (reads !== undefined) reads.reservation = undefined;
   }
+  // A large job ends its batch. Otherwise it would run again for each later job that finds no memory.
+  if (reservation !== undefined && reservation.bytes > 0) keyspace.chargeMemory(Infinity);
   keyspace.chargeMemory(job?.outbox.bytes ?? 0);
   checkSize(
     'size of a value in bytes',
@@ -501,9 +523,10 @@ async function executeJobCommands(
       requireWithinBudget('milliseconds', Math.floor(stopwatch.monotonicMs() - startMs));
     if (run.keyspace.work.charge()) await run.keyspace.work.pause();
     run.isBlind &&= isBlindWrite(step);
-    // The commands that scripts cannot call skip the expiry of fields. EVAL leaves it to the commands
-    // that it calls, and WATCH must return a committed revision. When EXEC repeats a WATCH to compare
-    // it with `expected`, the fields do expire, which aborts the transaction.
+    // Expired hash fields are deleted before a command sees its keys. EVAL and WATCH, which both have
+    // `forbiddenInScripts`, are exceptions: each command of a script deletes the fields itself, and WATCH
+    // must report the key's committed revision. EXEC runs each WATCH again to detect changes. That run
+    // does delete the fields, so a field that has expired since WATCH aborts the transaction.
     if (
       run.keyspace.mayHaveDueFields &&
       (!step.command.forbiddenInScripts || index < expected.length)
@@ -525,6 +548,7 @@ async function executeJobCommands(
       bytesMax,
       'read less in one transaction or command, for example with a smaller range or count',
     );
+    run.reservation?.require(bytes);
     if (bytes <= smallReplyBytesMax || !isAggregate(reply)) replies.push(reply);
     else
       replies.push({

@@ -3,7 +3,7 @@
  * clients: to this node's replica, or to the leader of the key's shard.
  */
 import { MiB } from '../../bytes.js';
-import type { ApiLimits } from '../../config/limits.js';
+import { recordValueBytesMax, type ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import { RunQueue } from '../../observe/run-queue.js';
@@ -24,6 +24,7 @@ import {
   type WriteOutcome,
   type WriteResults,
 } from '../../router/outcomes.js';
+import { ReplyMemoryError, type ReplyReservation } from '../../router/reply-memory.js';
 import { coordinateWrite } from '../../router/round-writes.js';
 import { readSnapshot, type SnapshotValues } from '../../router/snapshot-read.js';
 import type { CallContext } from '../../router/unary.js';
@@ -66,11 +67,13 @@ export type JobReach = 'oneSlot' | 'mayLeave' | 'leaves';
 
 export interface RoutedJob extends JobRequest<readonly Reply[]> {
   readonly reach: JobReach;
+  /** The job's memory for a large reply. Whoever submits the job releases it with the reply. */
+  readonly reservation?: ReplyReservation | undefined;
 }
 
 export type RedisJobRequest = Pick<
   RoutedJob,
-  'job' | 'reach' | 'isRead' | 'growsData' | 'buildForwarded'
+  'job' | 'reach' | 'reservation' | 'isRead' | 'growsData' | 'buildForwarded'
 > & {
   /** Returns true once the client cannot receive the reply. It is set only for a read, which then stops. */
   readonly isAbandoned?: () => boolean;
@@ -244,8 +247,10 @@ export class Store {
     const { dispatch, clock } = this.options;
     return this.callWithDeadline(this.describeWait(keys[0]), (call, done, fail) => {
       call.isMerged = keys.length > 1;
-      // A key whose value does not fit is read again alone.
-      if (call.isMerged) call.replyBudget = { bytes: 0, bytesMax: this.limits.largeReplyBytesMax };
+      // A key whose value does not fit is read again alone. If it is a string in chunks that still does
+      // not fit, a job reads it, because only a job can wait for memory.
+      const bytesMax = call.isMerged ? this.limits.largeReplyBytesMax : recordValueBytesMax;
+      call.replyBudget = { bytes: 0, bytesMax };
       const level = { kind: 'linearizable' } as const;
       dispatch.read(
         Object.assign(this.buildKeyRouting(call, keys), { keys, level }),
@@ -314,23 +319,19 @@ export class Store {
    * not applied or its outcome is unknown.
    */
   executeJob(request: RedisJobRequest): Promise<readonly Reply[]> {
-    const { dispatch, jobs, clock } = this.options;
-    const { keys, execute, onCommitted, blocking } = request.job;
+    const { dispatch, jobs } = this.options;
+    const { keys, blocking } = request.job;
+    const { reservation } = request;
     const [first] = keys;
-    const afterRelay = (replies: readonly Reply[]): Awaitable<readonly Reply[]> =>
-      request.waitForRelay?.()?.then(() => replies) ?? replies;
-    if (first === undefined)
-      return execute(
-        new TransactionKeyspace({
-          nowMs: clock.wallMs(),
-          found: [],
-          random: Math.random,
-          work: createWorkMeter(this),
-        }),
-      ).then((replies) => {
-        onCommitted?.();
-        return afterRelay(replies);
-      });
+    const afterRelay = (replies: readonly Reply[]): Awaitable<readonly Reply[]> => {
+      reservation?.release();
+      return request.waitForRelay?.()?.then(() => replies) ?? replies;
+    };
+    const onFailure = (cause: unknown): never => {
+      reservation?.release();
+      throw cause;
+    };
+    if (first === undefined) return this.executeWithoutKeys(request).then(afterRelay, onFailure);
     const destination = dispatch.findDestination(first);
     return this.callWithDeadline<readonly Reply[]>(
       Object.assign(this.describeWait(first, request.timeoutMs, blocking?.timeoutMs), {
@@ -349,7 +350,34 @@ export class Store {
           else done(result);
         });
       },
-    ).then(afterRelay);
+    ).then(afterRelay, onFailure);
+  }
+
+  private async executeWithoutKeys(request: RedisJobRequest): Promise<readonly Reply[]> {
+    const { job, reservation, isAbandoned } = request;
+    for (;;) {
+      const keyspace = new TransactionKeyspace({
+        nowMs: this.options.clock.wallMs(),
+        found: [],
+        random: Math.random,
+        work: createWorkMeter(this),
+      });
+      try {
+        const replies = await job.execute(keyspace);
+        job.onCommitted?.();
+        return replies;
+      } catch (cause) {
+        if (!(cause instanceof ReplyMemoryError) || reservation === undefined) throw cause;
+      }
+      await this.callWithDeadline<void>({ hasLeader: () => true, isAbandoned }, (call, done) => {
+        reservation.call = call;
+        reservation.wait(() => {
+          // The deadline covers only the wait, and its end must not release the memory.
+          reservation.call = undefined;
+          done();
+        });
+      });
+    }
   }
 
   /** Returns how long a request for this key waits for a leader. */

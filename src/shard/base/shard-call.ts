@@ -1,4 +1,4 @@
-import type { ReplyBudget } from './reply-budget.js';
+import type { MemoryReservation, ReplyBudget } from './reply-budget.js';
 
 /** The state of the request on whose behalf the shard works. */
 export interface ShardCall {
@@ -11,6 +11,8 @@ export interface ShardCall {
    * Limits the total size of the values in the reply. Undefined for a reply with a single value.
    */
   readonly replyBudget?: ReplyBudget;
+  /** The request's part of the node's memory, if it is counted. */
+  readonly reservation?: MemoryReservation | undefined;
   /** True for a read that only asks whether its keys exist, which need not join an expanded string. */
   readonly ignoresValues?: boolean;
   /** True if independent callers share the reply, so that a blocked slot must not delay it (D243). */

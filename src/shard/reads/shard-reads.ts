@@ -74,7 +74,7 @@ interface PendingRead {
   /** True if the keys have independent callers, who must not wait long for each other's locks. */
   readonly isMerged: boolean;
   /** The chunks of expanded strings are not read if this request has ended or ignores values. */
-  readonly call: Pick<ShardCall, 'ended' | 'ignoresValues'>;
+  readonly call: Pick<ShardCall, 'ended' | 'ignoresValues' | 'reservation'>;
   readonly done: ReadCallback;
 }
 
@@ -253,6 +253,9 @@ export class ShardReads {
     try {
       for (const lookup of read.lookups.filter(isUnjoined)) {
         if (read.call.ended === true) return failRead(read, abandonedError());
+        // Many calls start before the size of any value is known, so the memory is checked again (D261).
+        const { reservation } = read.call;
+        if (reservation?.isRefused === true) return failRead(read, reservation.createError());
         const { slot, state, key } = lookup;
         lookup.visible = undefined;
         releaseBudget(lookup);

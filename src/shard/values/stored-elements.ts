@@ -57,6 +57,8 @@ export interface ElementSource {
 export class ElementBudget extends WorkMeter {
   /** Shared by all collections of the keyspace, because their changes go into one commit. */
   readonly cleanup: CleanupBudget = { records: cleanupRecordsMax };
+  /** Reserves node-wide memory for all that the current job has read. Throws if there is none. */
+  reservation: { require(bytes: number): void } | undefined;
   private currentJobBytes = 0;
   private earlierJobsBytes = 0;
   private bytesMax = readBytesPerJobMax;
@@ -96,13 +98,14 @@ export class ElementBudget extends WorkMeter {
     return this.currentJobBytes + bytes <= this.bytesMax;
   }
 
-  /** Throws KvError if the job cannot read this many more bytes. */
+  /** Throws KvError if the job may not read this many more bytes, or the node has no memory for them. */
   requireRoom(bytes: number): void {
     if (!this.hasRoom(bytes))
       throw new KvError(
         `the elements that are read together have more than ${this.bytesMax} bytes: read fewer at once, for example with SCAN`,
         { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: this.bytesMax },
       );
+    this.reservation?.require(this.currentJobBytes + bytes);
   }
 }
 
@@ -210,9 +213,15 @@ class EngineElements implements StoredElements {
   private readonly reader: ElementReader;
   private readonly revision: number;
   private readonly decodeContent: ContentDecoder;
-  /** The job's view of the rank cache, which its first search opens. */
+  /**
+   * The cached ranks of this sorted set that are valid for the job's snapshot. They are looked up when
+   * the job first searches for a rank.
+   */
   private landmarks: KnownLandmarks | undefined;
-  /** The page that `prepareScorePage` has read, because `readScorePage` cannot yield. */
+  /**
+   * The page that the next `readScorePage` returns. That method is synchronous, so `prepareScorePage`
+   * reads the page in advance, and can yield to the event loop while it does.
+   */
   private prepared: { range: ElementRange; elements: readonly StoredElement[] } | undefined;
 
   constructor(

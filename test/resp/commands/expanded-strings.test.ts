@@ -8,6 +8,8 @@ import { writeInRound } from '../../../src/shard/transactions/grpc/txn-executor.
 import { chunkBytes } from '../../../src/shard/values/string/chunk-codec.js';
 import { ExpandedString } from '../../../src/shard/values/string/expanded-string.js';
 import { WorkMeter } from '../../../src/shard/values/work-meter.js';
+import type { KvError } from '../../../src/errors.js';
+import { CallMemory } from '../../../src/router/call-memory.js';
 import { RangeView } from '../../../src/router/views/range-view.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { slotOf } from '../../../src/slots/slot.js';
@@ -210,6 +212,16 @@ describe('gRPC calls on an expanded string', () => {
       cursor = page.cursor;
     }
     expect(listTexts(scanned)).to.deep.equal(['first', initial, 'plain']);
+  });
+
+  it("D261: fail instead of reading it while the node's memory is full", async () => {
+    const memory = new CallMemory(MiB, served.clock, () => undefined);
+    const call = { deadlineMs: Infinity, mayHaveApplied: false, reservation: memory.reserve(0) };
+    memory.reserve(2 * MiB);
+    const error = await new Promise<KvError | undefined>((resolve) => {
+      served.shard.read([bytes('k')], { kind: 'linearizable' }, call, resolve);
+    });
+    expect(error?.code).to.equal('KV_OVERLOADED');
   });
 
   it('D433: return it from a range as it was when the range began', async () => {

@@ -6,6 +6,7 @@ import { createCommandMethod } from '../../../src/resp/execution/command-service
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { Deadlines } from '../../../src/router/deadlines.js';
 import { connectionLostError } from '../../../src/router/forwarder.js';
+import type { ReplyMemory } from '../../../src/router/reply-memory.js';
 import type { UnaryDone, UnaryMethods } from '../../../src/router/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ShardRedis } from './shard-redis.js';
@@ -42,6 +43,7 @@ export interface ForwardingRedis {
 function createMethods(
   { dispatch, jobs, served }: ShardRedis,
   onPublish: () => void,
+  replyMemory: ReplyMemory | undefined,
 ): UnaryMethods {
   const { clock } = served;
   const batches = new BatchService({ dispatch, limits, clock, deadlines: new Deadlines(clock) });
@@ -49,6 +51,7 @@ function createMethods(
     dispatch,
     jobs,
     limits,
+    replyMemory,
     broker: new PubSubBroker(onPublish),
     info: () => ({}),
     onDenied: () => undefined,
@@ -63,9 +66,10 @@ function createMethods(
 
 export async function openForwardingRedis(
   onPublish = (): void => undefined,
+  leaderMemory?: ReplyMemory,
 ): Promise<ForwardingRedis> {
   const leader = await ShardRedis.open();
-  const methods = createMethods(leader, onPublish);
+  const methods = createMethods(leader, onPublish, leaderMemory);
   const links: Link[] = [];
   const requests: Uint8Array[] = [];
   const shard = { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined };

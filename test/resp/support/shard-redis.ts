@@ -1,6 +1,7 @@
 /** A Redis port on a single shard, whose Raft group and clock the test controls. */
 import { defaultLimits } from '../../../src/config/limits.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
+import type { BufferBudget } from '../../../src/resp/connection/buffers/buffer-budget.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
@@ -51,6 +52,7 @@ export class ShardRedis {
     routing: Partial<DispatchOptions> = {},
     connectionLimits: Partial<typeof limits> = {},
     served = ServedShard.leading(),
+    buffers?: BufferBudget,
   ): Promise<ShardRedis> {
     const { clock, shard, link } = served;
     const dispatch = new Dispatch({
@@ -97,6 +99,7 @@ export class ShardRedis {
         ...context,
       },
       limits: { ...limits, ...connectionLimits },
+      ...(buffers && { buffers }),
     });
     return new ShardRedis(served, listener, dispatch, jobs);
   }

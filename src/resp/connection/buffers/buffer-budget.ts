@@ -11,6 +11,7 @@ import type { Cancel, Clock } from '../../../observe/clock.js';
 import { redisFlowCounts } from '../../../observe/keyspace-counts.js';
 import type { Log } from '../../../observe/log.js';
 import type { AdmissionQueue } from '../../../router/admission/admission-queue.js';
+import { unreservedBytesMax, type ReplyMemory } from '../../../router/reply-memory.js';
 
 /**
  * What a connection can wait for: to start one small command, to start any commands, to receive the
@@ -28,6 +29,8 @@ export type Lane = 'start' | 'startOne' | 'exempt';
 export interface BudgetUser {
   /** The memory that closing the connection would free. */
   readonly heldBytes: number;
+  /** The part of `heldBytes` that consists of replies. */
+  readonly unreadBytes: number;
   /** The input that the connection holds, and the rest of the argument that it is receiving. */
   readonly expectedInputBytes: number;
   /** Called when it is the turn of a waiting connection. */
@@ -45,6 +48,8 @@ export interface BufferBudgetOptions {
   readonly log: Log;
   /** Shares CPU time fairly between the connections, as this budget does with memory. */
   readonly admission?: AdmissionQueue;
+  /** Limits large replies. Clients that do not read theirs are evicted while jobs wait for it. */
+  readonly replyMemory?: ReplyMemory | undefined;
 }
 
 /** A connection may hold this much whatever the others do, so small requests are always served (D77). */
@@ -94,6 +99,7 @@ export class BufferBudget {
     this.options = options;
     this.runningBytesMax = Math.floor(options.bytesMax * shares.running);
     this.ceilingBytes = options.ceilingBytes ?? Math.max(options.bytesMax, ceilingBytesMin);
+    if (options.replyMemory !== undefined) options.replyMemory.onWait = () => this.startSweeps();
   }
 
   get bytes(): number {
@@ -223,10 +229,10 @@ export class BufferBudget {
   }
 
   private sweep(): void {
-    const { clock, log, bytesMax } = this.options;
+    const { clock, log, bytesMax, replyMemory } = this.options;
     const nowMs = clock.monotonicMs();
     const waiters = new Set(needs.flatMap((need) => [...this.waiting[need]]));
-    if (waiters.size === 0 && !this.isFull) {
+    if (waiters.size === 0 && !this.isFull && replyMemory?.hasWaiters !== true) {
       this.stopSweeps?.();
       this.stopSweeps = undefined;
       return;
@@ -242,11 +248,17 @@ export class BufferBudget {
         user.checkProgress(nowMs) >= stalledMsMax &&
         (user.heldBytes > allowanceBytes || this.completing.has(user)),
     );
+    const reason = `it made no progress for ${stalledMsMax} ms while memory was short: ${remedy}`;
+    const blocksLargeReplies = replyMemory?.isWaitingForReaders === true;
     for (const user of stalled.sort((a, b) => b.heldBytes - a.heldBytes)) {
-      if (this.hasRoom('readAhead')) break;
+      if (blocksLargeReplies && user.unreadBytes > unreservedBytesMax) {
+        user.evict(reason);
+        continue;
+      }
+      if (this.hasRoom('readAhead')) continue;
       // A client that delays only itself has until the connection's own stall timeout.
       if (!this.isFull && waiters.size === Number(waiters.has(user))) continue;
-      user.evict(`it made no progress for ${stalledMsMax} ms while memory was short: ${remedy}`);
+      user.evict(reason);
     }
   }
 
