@@ -100,12 +100,13 @@ export class ClientServices {
     const limits = buildApiLimits(components.config, clusterLevel);
     const deadlines = new Deadlines(clock);
     const memory = (this.callMemory = createCallMemory(components));
-    this.replyMemory = new ReplyMemory(divideMemory(components.config).largeReplyBytes, clock);
+    const replyMemory = new ReplyMemory(divideMemory(components.config).largeReplyBytes, clock);
+    this.replyMemory = replyMemory;
     const dispatch = this.createDispatch();
     const txnAdmission = new TxnAdmission(memory.bytesMax / 2, clock);
     const { meters } = components.infrastructure;
     const onUnsafeRetry = createUnsafeRetryReporter(meters, components.log, clock);
-    const kv = new KvService({ dispatch, limits, clock, txnAdmission, onUnsafeRetry });
+    const kv = new KvService({ dispatch, limits, clock, txnAdmission, replyMemory, onUnsafeRetry });
     const admission = (this.admission = new AdmissionQueue(clock, () => measureIdleMs(clock)));
     const terms = { dispatch, limits, clock, deadlines, memory, admission, onUnsafeRetry };
     const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
@@ -142,7 +143,7 @@ export class ClientServices {
           jobs: this.jobs,
           limits,
           broker: messages,
-          replyMemory: this.replyMemory,
+          replyMemory,
           notifier: this.notifications.notifier,
           info: () => this.buildRedisInfo(),
           onDenied: components.accessControl.options.onDenied,

@@ -1,6 +1,6 @@
 /**
  * Bounds the memory of a node's large Redis replies, from the first page that a job reads until the
- * reply has left the process (rule D480).
+ * reply has left the process (rule D480). Read-only gRPC transactions use it too.
  *
  * The size of a reply is unknown until its job runs, so a job reserves memory while it runs. If there
  * is none, the job is aborted without any effect, waits in a queue, and runs again. For example, of
@@ -34,6 +34,12 @@ export class ReplyMemoryError extends KvError {
       outcome: 'notApplied',
     });
   }
+}
+
+/** The part of `CallContext` that a wait needs. */
+interface SuspendableCall {
+  mayHaveApplied: boolean;
+  suspend?(): (resume: () => void) => void;
 }
 
 interface Waiter {
@@ -179,11 +185,16 @@ export class ReplyReservation {
 
   /** Called by a running job with the bytes that it needs in total. Throws ReplyMemoryError. */
   require(bytes: number): void {
-    if (bytes <= unreservedBytesMax) return;
+    if (!this.tryRequire(bytes)) throw new ReplyMemoryError();
+  }
+
+  /** Works like `require`, but returns false instead of throwing. */
+  tryRequire(bytes: number): boolean {
+    if (bytes <= unreservedBytesMax) return true;
     this.grantedAtMs = undefined;
-    if (this.bytes >= Math.min(bytes, this.replyBytesMax)) return;
+    if (this.bytes >= Math.min(bytes, this.replyBytesMax)) return true;
     this.wantedBytes = Math.min(growthFactor * bytes, this.replyBytesMax);
-    if (!this.memory.tryResize(this, this.wantedBytes)) throw new ReplyMemoryError();
+    return this.memory.tryResize(this, this.wantedBytes);
   }
 
   /**
@@ -195,6 +206,13 @@ export class ReplyReservation {
     const hasWaitedBefore = this.waits++ > 0;
     const bytes = hasWaitedBefore ? this.replyBytesMax : this.wantedBytes;
     this.memory.enqueue({ reservation: this, bytes, resume }, hasWaitedBefore);
+  }
+
+  /** Works like `wait`. A forwarded call also gives up its place in its connection's flow control. */
+  suspendCall(call: SuspendableCall, resume: () => void): void {
+    call.mayHaveApplied = false;
+    const requeue = call.suspend?.();
+    this.wait(requeue === undefined ? resume : () => requeue(resume));
   }
 
   /** Frees the memory. The job may reserve it again if it runs once more. */

@@ -42,6 +42,7 @@ import { rpc } from '../../wire/rpc.js';
 import { sumValueBytes, writeKinds } from '../../wire/operations.js';
 import { expectKind, type WriteOutcome, type WriteResults } from '../../router/outcomes.js';
 import { readRequestOptions } from './request-header.js';
+import { ReplyMemoryError, ReplyReservation, type ReplyMemory } from '../../router/reply-memory.js';
 import { routeWrite } from '../../router/round-writes.js';
 
 /**
@@ -80,6 +81,15 @@ interface WriteCall {
   readonly reply: (result: WriteOutcome, header: ReplyHeader, send: UnaryDone) => void;
 }
 
+/** The memory of a read-only transaction's reply. */
+interface TxnMemory {
+  /** The size that admission assumes. */
+  readonly valueBytes: number;
+  /** The size that the caller accepts. */
+  readonly bytesMax: number;
+  readonly reservation: ReplyReservation;
+}
+
 /**
  * The RPC definitions of Put, Delete and Increment. Their replies are the same messages as the
  * results in a batch.
@@ -90,6 +100,7 @@ export class KvService {
   readonly unaryMethods: UnaryMethods;
   private readonly dispatch: Dispatch;
   private readonly txnAdmission: TxnAdmission | undefined;
+  private readonly replyMemory: ReplyMemory | undefined;
   private readonly limits: ApiLimits;
   private readonly clock: Clock;
   private readonly onUnsafeRetry: UnsafeRetryReporter | undefined;
@@ -99,10 +110,12 @@ export class KvService {
     readonly limits: ApiLimits;
     readonly clock: Clock;
     readonly txnAdmission?: TxnAdmission;
+    readonly replyMemory?: ReplyMemory;
     readonly onUnsafeRetry?: UnsafeRetryReporter;
   }) {
     this.dispatch = options.dispatch;
     this.txnAdmission = options.txnAdmission;
+    this.replyMemory = options.replyMemory;
     this.limits = options.limits;
     this.clock = options.clock;
     this.onUnsafeRetry = options.onUnsafeRetry;
@@ -203,7 +216,53 @@ export class KvService {
     const valueCount = [...(request.then ?? []), ...(request.else ?? [])].filter(
       returnsValue,
     ).length;
-    this.dispatchTxn(call, writeCall, Math.min(valueCount * assumedValueBytes, bytesMax), done);
+    const valueBytes = Math.min(valueCount * assumedValueBytes, bytesMax);
+    if (this.replyMemory === undefined || valueCount === 0 || hasWrites(operation))
+      this.dispatchTxn(call, writeCall, valueBytes, done);
+    else {
+      const reservation = new ReplyReservation(this.replyMemory, this.limits.largeReplyBytesMax);
+      reservation.call = call;
+      this.dispatchReadOnlyTxn(call, writeCall, { valueBytes, bytesMax, reservation }, done);
+    }
+  }
+
+  /**
+   * Runs a transaction that only reads. If the node has no memory for its values, they are not read, and
+   * the transaction waits and runs again (D480). That would not be safe for one that writes.
+   */
+  private dispatchReadOnlyTxn(
+    call: CallContext,
+    writeCall: WriteCall,
+    memory: TxnMemory,
+    done: UnaryDone,
+  ): void {
+    const { valueBytes, bytesMax, reservation } = memory;
+    let lacksMemory = false;
+    const tryRequire = (bytes: number): boolean => {
+      lacksMemory ||= !reservation.tryRequire(bytes);
+      return !lacksMemory;
+    };
+    call.replyBudget = { bytesMax, bytes: 0, tryRequire };
+    const reply: WriteCall['reply'] = (result, header, send) => {
+      if (lacksMemory) send(new ReplyMemoryError(), undefined);
+      // A node that has forwarded the call learns the size of the reply only now (D261).
+      else if (call.reservation?.isRefused === true)
+        send(call.reservation.createError(), undefined);
+      else writeCall.reply(result, header, send);
+    };
+    this.dispatchTxn(call, { ...writeCall, reply }, valueBytes, (error, encoded) => {
+      reservation.release();
+      if (!(error instanceof ReplyMemoryError)) return done(error, encoded);
+      // With its session, the next run would be taken for a retry, and get no values.
+      const again = { ...writeCall, write: { ...writeCall.write, session: undefined } };
+      reservation.suspendCall(call, () => {
+        try {
+          this.dispatchReadOnlyTxn(call, again, memory, done);
+        } catch (cause) {
+          done(toKvError(cause), undefined);
+        }
+      });
+    });
   }
 
   /** Dispatches a transaction as soon as the node has memory for `valueBytes` of values. */
@@ -296,7 +355,10 @@ export class KvService {
 
 /** Returns true if a write needs a session to be retried safely. A read-only transaction needs none. */
 function lacksSession({ session, operation }: Write): boolean {
-  if (session !== undefined) return false;
+  return session === undefined && hasWrites(operation);
+}
+
+function hasWrites(operation: Write['operation']): boolean {
   if (operation.kind !== 'transaction') return true;
   return [...operation.then, ...operation.else].some(({ kind }) => kind !== 'get');
 }

@@ -85,7 +85,7 @@ export class JobRouter {
     else
       this.dispatch.execute(request, (error, replies) => {
         if (error instanceof ReplyMemoryError)
-          waitForMemory(request, () => this.route(request, done));
+          request.reservation?.suspendCall(request.call, () => this.route(request, done));
         else if (error instanceof HeavyJobError) {
           // The job may wait for other heavy ones, and must not delay large replies meanwhile.
           request.reservation?.release();
@@ -113,7 +113,7 @@ export class JobRouter {
     const run = (runner: RoundRunner): Promise<Replies> => this.runInRound(request, runner);
     this.dispatch.coordinate(Object.assign({ run }, request), (error, replies) => {
       if (error instanceof ReplyMemoryError)
-        waitForMemory(request, () => this.coordinate(request, done));
+        request.reservation?.suspendCall(request.call, () => this.coordinate(request, done));
       else done(error, replies);
     });
   }
@@ -155,11 +155,4 @@ export class JobRouter {
         return this.runInRound(request, runner);
       });
   }
-}
-
-/** Calls `restart` once an aborted job has the memory for its reply, unless its request ends first. */
-function waitForMemory({ reservation, call }: RoutedJob, restart: () => void): void {
-  call.mayHaveApplied = false;
-  const requeue = call.suspend?.();
-  reservation?.wait(requeue === undefined ? restart : () => requeue(restart));
 }

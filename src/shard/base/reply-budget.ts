@@ -17,6 +17,8 @@ export interface ReplyBudget {
   bytes: number;
   /** If set, a read counts its values here, and fails its remaining keys when that is refused. */
   readonly reservation?: MemoryReservation | undefined;
+  /** If set, a value is left out unless the node has memory for a reply of this many bytes. */
+  readonly tryRequire?: ((bytes: number) => boolean) | undefined;
 }
 
 /**
@@ -25,6 +27,7 @@ export interface ReplyBudget {
 export function tryReserve(budget: ReplyBudget | undefined, bytes: number): boolean {
   if (budget === undefined) return true;
   if (budget.bytes >= budget.bytesMax) return false;
+  if (budget.tryRequire?.(budget.bytes + bytes) === false) return false;
   budget.bytes += bytes;
   return true;
 }

@@ -1,12 +1,14 @@
 import { expect } from 'chai';
+import { KvService } from '../../../src/api/services/kv-service.js';
 import { KiB, MiB } from '../../../src/bytes.js';
-import { recordValueBytesMax } from '../../../src/config/limits.js';
+import { defaultLimits, recordValueBytesMax } from '../../../src/config/limits.js';
 import { silentLog } from '../../../src/observe/log.js';
 import {
   BufferBudget,
   sweepIntervalMs,
 } from '../../../src/resp/connection/buffers/buffer-budget.js';
 import { ReplyMemory, ReplyReservation } from '../../../src/router/reply-memory.js';
+import { rpc } from '../../../src/wire/rpc.js';
 import { waitUntil } from '../../api/client-port.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
@@ -133,6 +135,28 @@ for (const entry of ['the leader', 'a follower'])
     it('D480: waits if it is a string that is too long for the fast path of GET', async () => {
       await client.ask(`SETRANGE long ${recordValueBytesMax} x`);
       expect(measure(await askWhileFull('GET', 'long'))).to.equal(recordValueBytesMax + 1);
+    });
+
+    it('D480: shares its memory with a read-only gRPC transaction, which waits too', async () => {
+      const [{ dispatch, served }] = ports;
+      const options = { dispatch, limits: defaultLimits, clock: served.clock, replyMemory: memory };
+      const txn = new KvService(options).unaryMethods.get(rpc.txn.path);
+      const request = rpc.txn.request.encode({
+        header: { mapVersion: 1 },
+        session: { clientId: Buffer.alloc(16, 1), sequence: 1 },
+        then: ['string', 'absent'].map((key) => ({ get: { key: Buffer.from(key) } })),
+      });
+      const call = { deadlineMs: Infinity, forwarded: true, ended: false, mayHaveApplied: false };
+      const other = fillMemory();
+      const reply = new Promise<Uint8Array>((resolve, reject) => {
+        txn?.(request, call, (error, bytes) =>
+          bytes ? resolve(bytes) : reject(error ?? new Error()),
+        );
+      });
+      await waitUntil('the transaction waits for memory', () => memory.hasWaiters);
+      other.release();
+      const { results } = rpc.txn.reply.decode(await reply);
+      expect(results?.[0]?.get?.kv?.value.length).to.equal(stringBytes);
     });
 
     it('D480: waits if a script without keys has generated it', async () => {
