@@ -32,15 +32,10 @@ export interface MemoryOptions extends CacheSizes {
 export interface MemoryBudget {
   /** Commands that the Redis ports have received, wholly or partly, and have not yet started. */
   readonly redisInputBytes: number;
-  /** The arguments and expected replies of the Redis commands that are running. */
+  /** The arguments and replies of the Redis commands that are running. It also sizes `ReplyMemory`. */
   readonly redisRunningBytes: number;
   /** Replies and messages that Redis clients have not yet read. */
   readonly redisOutputBytes: number;
-  /**
-   * Large Redis replies, from their first page until they are sent. This is no share of its own: they are
-   * built in the room for running commands and garbage, and then count as output.
-   */
-  readonly largeReplyBytes: number;
   /** Partially received gRPC requests. */
   readonly grpcInputBytes: number;
   /** The gRPC calls that are running, and the replies that their clients have not yet read. */
@@ -103,7 +98,6 @@ export function divideMemory(options: MemoryOptions): MemoryBudget {
     redisInputBytes: take(1),
     redisRunningBytes: take(2),
     redisOutputBytes: take(1),
-    largeReplyBytes: take(2),
     grpcInputBytes: take(1),
     grpcCallBytes: take(2.5),
     watchOutputBytes: take(1) / 2,

@@ -100,7 +100,7 @@ export class ClientServices {
     const limits = buildApiLimits(components.config, clusterLevel);
     const deadlines = new Deadlines(clock);
     const memory = (this.callMemory = createCallMemory(components));
-    const replyMemory = new ReplyMemory(divideMemory(components.config).largeReplyBytes, clock);
+    const replyMemory = new ReplyMemory(divideMemory(components.config).redisRunningBytes, clock);
     this.replyMemory = replyMemory;
     const dispatch = this.createDispatch();
     const txnAdmission = new TxnAdmission(memory.bytesMax / 2, clock);
