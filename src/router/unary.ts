@@ -57,7 +57,7 @@ export interface CallContext {
    * Limits the total size of the values in the reply. Undefined for a reply with a single value.
    */
   replyBudget?: ReplyBudget;
-  /** See `ShardCall.ignoresValues`. */
+  /** True for a read that only asks whether its keys exist, so that no large string is read for it. */
   ignoresValues?: boolean;
   /** True if independent callers share the reply, so that a blocked slot must not delay it (D243). */
   isMerged?: boolean;

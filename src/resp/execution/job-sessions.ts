@@ -77,7 +77,7 @@ function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<R
       writer.u32(replies.length);
       let size = 0;
       for (const reply of replies) {
-        // A long string is not encoded only to be measured, because the copy would stall the node.
+        // Check the length before encoding, because copying a string of many megabytes would block the event loop.
         if (reply.kind === 'bulk' && reply.value.length > receiptBytesMax) return new Uint8Array();
         const encoded = encodeReply(reply, version);
         if ((size += encoded.length) > receiptBytesMax) return new Uint8Array();

@@ -83,7 +83,8 @@ export async function decodeLargeRequest(
   received: Uint8Array,
   work: WorkMeter,
 ): Promise<readonly [CommandRequest, readonly Argv[]]> {
-  // The receive buffer is reused after this turn, but a request of megabytes has a buffer of its own.
+  // The request is copied, because the socket reuses its receive buffer while this function yields. A
+  // request of many megabytes needs no copy, because it was assembled in a buffer of its own.
   const bytes = received.length > recordValueBytesMax ? asBuffer(received) : Buffer.from(received);
   const rest = Buffer.alloc(bytes.length);
   let restLength = 0;

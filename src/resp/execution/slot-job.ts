@@ -311,8 +311,6 @@ export function buildJobRequest(
           slotJob.wantChanges === true ? await beginChangeReport(keys, keyspace) : undefined;
         const replies = await runJob(blocking?.findWaitingSteps?.() ?? steps, run, slotJob, limits);
         wasBlind = run.isBlind;
-        // A command that blocks has no reply to hold until it is woken.
-        if (blocking !== undefined && replies.every(isNil)) reservation?.release();
         checkChangedKeys(keys, keyspace, limits);
         checkFieldExpiryLevel(keyspace, origin?.host.clusterLevel?.() ?? Infinity);
         const buildReport =
@@ -365,7 +363,8 @@ function checkKeyCount(count: number, limits: ApiLimits, host: JobHost | undefin
 }
 
 function isHeavy(steps: readonly JobCommand[], keys: readonly Buffer[]): boolean {
-  // A light job writes all its key names into one log entry, even overlong ones, so their size must be bounded.
+  // A light job commits in one log entry, whose read set lists every key that the job names, even one
+  // that exceeds the key size limit. If the names would not fit, the job must commit in pieces.
   if (measureArgv(keys) > defaultRequestBytesMax) return true;
   return keys.length > lightJob.keys || steps.some(({ argv }) => argv.length > lightArgumentsMax);
 }
@@ -416,6 +415,8 @@ async function runJob(
     keyspace.database = 0;
     if (reads !== undefined) reads.reservation = undefined;
   }
+  // A command that blocks has no reply to hold until it is woken.
+  if (slotJob.wait !== undefined && replies.every(isNil)) reservation?.release();
   // A large job ends its batch. Otherwise it would run again for each later job that finds no memory.
   if (reservation !== undefined && reservation.bytes > 0) keyspace.chargeMemory(Infinity);
   keyspace.chargeMemory(job?.outbox.bytes ?? 0);

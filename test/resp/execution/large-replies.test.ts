@@ -121,6 +121,18 @@ for (const entry of ['the leader', 'a follower'])
       expect(measure(await askWhileFull('EVAL', script, '1', 'list'))).to.equal(2 * MiB);
     });
 
+    it('D480: keeps a blocked client waiting, without losing its element', async () => {
+      const other = fillMemory();
+      const popped = client.ask(`BLMPOP 0 1 {list}2 LEFT COUNT ${elementCount}`);
+      const producer = ports[0].client();
+      expect(await producer.ask('EXISTS {list}2')).to.equal(0);
+      expect(await producer.ask('RENAME list {list}2')).to.equal('OK');
+      await waitUntil('the pop waits for memory', () => memory.hasWaiters);
+      expect(await producer.ask('LLEN {list}2')).to.equal(elementCount);
+      other.release();
+      expect(measure(await popped)).to.equal('{list}2'.length + listBytes);
+    });
+
     it('reaches each of many clients, although the memory holds only one', async () => {
       const commands = ['LRANGE list 0 -1', 'GETEX string PERSIST'];
       const sent = [...commands, ...commands, ...commands];

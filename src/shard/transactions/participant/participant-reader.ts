@@ -150,8 +150,8 @@ export class ParticipantReader {
     const answers: SlotAnswer[] = [];
     let bytes = 0;
     for (const each of queries) {
-      // The change number may come from another replica. `isCurrent` would accept it while this replica
-      // is still writing that change, although the engine may not have it yet (D424).
+      // The caller may have learned this change number from a replica that is further ahead. `isCurrent`
+      // would accept it while this replica is still applying that change, which the engine may lack (D424).
       if (this.machine.live.slotState(each.slot).change < each.change) return undefined;
       const answer = await this.answerOne(each);
       if (answer === undefined || !this.isCurrent(each)) return undefined;
