@@ -51,6 +51,14 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/execution/large-replies')],
   },
   {
+    name: 'forwarded-job-keeps-reply-memory',
+    breaks: "Two nodes wait for each other's memory for large replies (D480)",
+    file: 'src/router/dispatch.ts',
+    find: 'routed.reservation?.release();',
+    replace: '',
+    checks: [tests('resp/execution/large-replies')],
+  },
+  {
     name: 'unread-large-reply-not-counted',
     breaks: 'Large Redis replies are built for clients that read none (D480)',
     file: 'src/resp/connection/reply-queue.ts',

@@ -10,6 +10,7 @@ import type { Slot } from '../slots/slot.js';
 import type { ForwardedRequest, ForwardingContext } from './forwarded-request.js';
 import type { PeerForwarder } from './peer-forwarder.js';
 import type { Level } from './read-level.js';
+import type { ReplyReservation } from './reply-memory.js';
 import type { CallContext } from './unary.js';
 
 export type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
@@ -132,6 +133,8 @@ export interface RoutedRequest extends RequestContext {
   readonly spansSlots?: boolean;
   /** True once a follower has found the slot of a read locked. */
   readonly needsLeader?: boolean;
+  /** The request's memory for a large reply. Whoever submits the request releases it with the reply. */
+  readonly reservation?: ReplyReservation | undefined;
 }
 
 export interface WriteRequest extends RoutedRequest {

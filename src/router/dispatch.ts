@@ -454,6 +454,8 @@ export class Dispatch {
     buildForwarded: () => ForwardedRequest<T>,
     done: Done<T>,
   ): void {
+    // The other node may wait for memory that a request on its way to this node holds (rule D480).
+    routed.reservation?.release();
     const { redirect, destination } = routed;
     const { deadlineMs, forwarded, ended } = routed.call;
     const address = node === undefined ? undefined : this.options.findAddress(node);

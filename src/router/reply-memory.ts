@@ -7,7 +7,8 @@
  * 200 concurrent GETs of a 32 MiB string, three read it, and the others wait until those replies are sent.
  *
  * A waiting job holds no memory, lock or snapshot. It waits only for running jobs, which never wait
- * for memory, and for sockets, which are closed if they stall. So the wait cannot deadlock.
+ * for memory, and for sockets, which are closed if they stall. A job releases its memory before it is
+ * forwarded, because it may wait for memory on the other node. So the wait cannot deadlock.
  */
 import { MiB } from '../bytes.js';
 import { KvError } from '../errors.js';

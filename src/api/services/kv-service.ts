@@ -79,6 +79,7 @@ interface WriteCall {
   readonly key: Uint8Array;
   /** Encodes the RPC's reply from the write's outcome, and passes it to `send`. */
   readonly reply: (result: WriteOutcome, header: ReplyHeader, send: UnaryDone) => void;
+  readonly reservation?: ReplyReservation;
 }
 
 /** The memory of a read-only transaction's reply. */
@@ -250,7 +251,7 @@ export class KvService {
         send(call.reservation.createError(), undefined);
       else writeCall.reply(result, header, send);
     };
-    this.dispatchTxn(call, { ...writeCall, reply }, valueBytes, (error, encoded) => {
+    this.dispatchTxn(call, { ...writeCall, reply, reservation }, valueBytes, (error, encoded) => {
       reservation.release();
       if (!(error instanceof ReplyMemoryError)) return done(error, encoded);
       // With its session, the next run would be taken for a retry, and get no values.
@@ -319,7 +320,7 @@ export class KvService {
   }
 
   private dispatchWrite(call: CallContext, writeCall: WriteCall, done: UnaryDone): void {
-    const { header, write, key, reply } = writeCall;
+    const { header, write, key, reply, reservation } = writeCall;
     if (call.previousAttempts && lacksSession(write)) this.onUnsafeRetry?.(call.access?.user);
     if (readsLeaseMembers(write.operation)) this.dispatch.requireLeases();
     // A write ignores the positions in a session token, but must still reject a token from another
@@ -327,7 +328,8 @@ export class KvService {
     decodeToken(header, this.dispatch.clusterId);
     const destination = this.dispatch.findDestination(key);
     const { redirect, mapVersion, wantPositions } = readRequestOptions(header, call);
-    const request = { call, redirect, mapVersion, wantPositions, destination, writes: [write] };
+    const writes = [write];
+    const request = { call, redirect, mapVersion, wantPositions, destination, writes, reservation };
     const onWritten: Done<WriteResults> = (error, result) => {
       const first = result?.results[0];
       const failed = first?.kind === 'failed' ? first.error : error;

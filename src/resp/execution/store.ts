@@ -24,7 +24,7 @@ import {
   type WriteOutcome,
   type WriteResults,
 } from '../../router/outcomes.js';
-import { ReplyMemoryError, type ReplyReservation } from '../../router/reply-memory.js';
+import { ReplyMemoryError } from '../../router/reply-memory.js';
 import { coordinateWrite } from '../../router/round-writes.js';
 import { readSnapshot, type SnapshotValues } from '../../router/snapshot-read.js';
 import type { CallContext } from '../../router/unary.js';
@@ -67,8 +67,6 @@ export type JobReach = 'oneSlot' | 'mayLeave' | 'leaves';
 
 export interface RoutedJob extends JobRequest<readonly Reply[]> {
   readonly reach: JobReach;
-  /** The job's memory for a large reply. Whoever submits the job releases it with the reply. */
-  readonly reservation?: ReplyReservation | undefined;
 }
 
 export type RedisJobRequest = Pick<

@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { KvService } from '../../../src/api/services/kv-service.js';
 import { KiB, MiB } from '../../../src/bytes.js';
 import { defaultLimits, recordValueBytesMax } from '../../../src/config/limits.js';
+import { invalid } from '../../../src/errors.js';
 import { silentLog } from '../../../src/observe/log.js';
 import {
   BufferBudget,
@@ -10,6 +11,7 @@ import {
 import { ReplyMemory, ReplyReservation } from '../../../src/router/reply-memory.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { waitUntil } from '../../api/client-port.js';
+import { ServedShard } from '../../shard/support/served-shard.js';
 import { ManualClock } from '../../support/manual-clock.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import { openForwardingRedis } from '../support/forwarding-redis.js';
@@ -194,3 +196,64 @@ for (const entry of ['the leader', 'a follower'])
       expect(measure(await reply)).to.equal(listBytes);
     });
   });
+
+describe('a request that has reserved reply memory and is then forwarded', () => {
+  let memory: ReplyMemory;
+  let port: ShardRedis;
+  let isLocal: boolean;
+  let bytesAtForwarding: number | undefined;
+
+  beforeEach(async () => {
+    memory = new ReplyMemory(MiB, new ManualClock());
+    [isLocal, bytesAtForwarding] = [true, undefined];
+    const served = ServedShard.leading();
+    const remote = { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined };
+    port = await ShardRedis.open(
+      { replyMemory: memory },
+      {
+        findRoute: () =>
+          isLocal ? { kind: 'local', shard: served.shard } : { kind: 'remote', shard: remote },
+        findAddress: () => 'leader',
+        forwarder: {
+          forward: (_, done) => {
+            bytesAtForwarding = memory.bytes;
+            done(invalid('the test has no other node'), undefined);
+          },
+        },
+      },
+      {},
+      served,
+    );
+    await storeLargeKeys(port.client());
+  });
+
+  afterEach(() => port.close());
+
+  /** Moves the shard away while a request waits, and returns the memory in use when it follows. */
+  async function measureAtForwarding(send: () => void): Promise<number | undefined> {
+    const other = new ReplyReservation(memory, 40 * MiB);
+    other.require(40 * MiB);
+    send();
+    await waitUntil('the request waits for memory', () => memory.hasWaiters);
+    isLocal = false;
+    other.release();
+    await waitUntil('the request is forwarded', () => bytesAtForwarding !== undefined);
+    return bytesAtForwarding;
+  }
+
+  it('D480: holds none while the other node may wait for its own: a Redis command', async () => {
+    const send = (): void => void port.client().ask('LRANGE list 0 -1');
+    expect(await measureAtForwarding(send)).to.equal(0);
+  });
+
+  it('D480: holds none while the other node may wait for its own: a gRPC transaction', async () => {
+    const { dispatch, served } = port;
+    const options = { dispatch, limits: defaultLimits, clock: served.clock, replyMemory: memory };
+    const txn = new KvService(options).unaryMethods.get(rpc.txn.path);
+    const request = rpc.txn.request.encode({
+      then: ['string', 'absent'].map((key) => ({ get: { key: Buffer.from(key) } })),
+    });
+    const call = { deadlineMs: Infinity, forwarded: false, ended: false, mayHaveApplied: false };
+    expect(await measureAtForwarding(() => txn?.(request, call, () => undefined))).to.equal(0);
+  });
+});
