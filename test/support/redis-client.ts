@@ -4,6 +4,9 @@ import { connect, type Socket } from 'node:net';
 /** A decoded reply. An error is a string that begins with '-'. */
 export type RedisValue = string | number | null | readonly RedisValue[];
 
+/** The reply to each command that was unanswered when the server closed the connection. */
+export const closedByServer = '-the server closed the connection';
+
 export class RedisClient {
   readonly socket: Socket;
   private text = '';
@@ -19,12 +22,12 @@ export class RedisClient {
       this.text += piece.toString('latin1');
       this.take();
     });
-    const fail = (cause: string): void => {
-      this.failure ??= `-the connection failed: ${cause}`;
+    const fail = (failure: string): void => {
+      this.failure ??= failure;
       this.take();
     };
-    this.socket.on('error', ({ message }) => fail(message));
-    this.socket.on('end', () => fail('the server closed it'));
+    this.socket.on('error', ({ message }) => fail(`-the connection failed: ${message}`));
+    this.socket.on('end', () => fail(closedByServer));
   }
 
   static encode(words: readonly string[]): string {

@@ -1,8 +1,7 @@
-import { once } from 'node:events';
 import { expect } from 'chai';
 import { monitorsMax } from '../../../src/resp/connection/monitors.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
-import type { RedisClient } from '../../support/redis-client.js';
+import { closedByServer, type RedisClient } from '../../support/redis-client.js';
 import { logIn } from '../support/admin-port.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
@@ -73,10 +72,10 @@ describe('MONITOR', () => {
   });
 
   it('shows no command after a permission is revoked (D450)', async () => {
-    const outcome = Promise.race([monitor.reply(), once(monitor.socket, 'end').then(() => 'end')]);
+    const outcome = monitor.reply();
     setAdmin(users.operator);
     await app.ask('SET k secret');
-    expect(await outcome).to.equal('end');
+    expect(await outcome).to.equal(closedByServer);
   });
 
   it('ends after a revocation even if no command follows', async () => {

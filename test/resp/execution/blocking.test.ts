@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { RedisClient, RedisValue } from '../../support/redis-client.js';
+import { closedByServer, type RedisClient, type RedisValue } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
 describe('a Redis client in a blocking command such as BLPOP', () => {
@@ -194,6 +194,6 @@ describe('a Redis client in a blocking command such as BLPOP', () => {
     const { client, replies } = await waiting('BLPOP l 0');
     const ended = new Promise((resolve) => client.socket.once('end', resolve));
     await Promise.all([redis.listener.close(), ended]);
-    expect(replies).to.deep.equal([]);
+    expect(replies).to.deep.equal([closedByServer]);
   });
 });

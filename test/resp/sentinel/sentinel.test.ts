@@ -4,6 +4,7 @@ import { PubSubBroker, type SubscriptionKind } from '../../../src/resp/pubsub/br
 import { Sentinel, type ShardPlacement } from '../../../src/resp/sentinel/sentinel.js';
 import { nodeId } from '../../../raft/index.js';
 import { waitUntil } from '../../api/client-port.js';
+import { closedByServer } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 import { ManualClock } from '../../support/manual-clock.js';
 
@@ -167,7 +168,8 @@ describe('closing the connections of an open port', () => {
       await waitUntil('the first reply', () => replies.length > 0);
       await redis.listener.closeConnections(0);
       await waitUntil('the end of the connection', () => client.socket.readableEnded);
-      expect(await redis.client().ask('GET count')).to.equal(String(replies.length));
+      const answered = replies.filter((reply) => reply !== closedByServer);
+      expect(await redis.client().ask('GET count')).to.equal(String(answered.length));
     } finally {
       await redis.close();
     }
