@@ -48,12 +48,17 @@ export function createCodec<T extends object>(name: string): Codec<T> {
  */
 let sharedWriter: protobuf.Writer | undefined;
 const sharedWriterBytesMax = 256 * 1024;
+/**
+ * A longer message keeps the writer's buffer, because one more copy would block the event loop. The
+ * unused end of that buffer was never written, so it takes no physical memory.
+ */
+const copiedMessageBytesMax = 4 * 1024 * 1024;
 
 function encodeMessage(type: protobuf.Type, message: object): Uint8Array {
   const writer = sharedWriter ?? protobuf.Writer.create();
   // If encoding throws, the writer holds a partial message and must not be reused.
   sharedWriter = undefined;
-  const bytes = type.encode(message, writer).finish();
+  const bytes = type.encode(message, writer).finish(writer.len > copiedMessageBytesMax);
   if (bytes.length <= sharedWriterBytesMax) sharedWriter = writer.reset();
   return bytes;
 }

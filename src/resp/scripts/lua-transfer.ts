@@ -4,6 +4,7 @@
  * serialized in chunks. For example, `{ 'a' }` becomes the tokens `[1]`, `1` and `'a'`.
  */
 import { deserialize, serialize } from 'node:v8';
+import { MiB } from '../../bytes.js';
 import { isTable, type LuaTable, type LuaValue } from './lua-values.js';
 
 /** An array stands for a table, and holds the number of its entries. */
@@ -28,6 +29,8 @@ export function* packValue(root: LuaValue): Steps<PackedValue> {
     if (isTable(value)) tables.push(value);
     rest.push(isTable(value) ? [value.size] : value);
   };
+  // Creating a long string and posting it to a thread each copy it, so they take separate steps.
+  if (typeof root === 'string' && root.length >= MiB) yield;
   add(root);
   for (const table of tables)
     for (const [key, value] of table) {

@@ -4,6 +4,7 @@
  */
 import { status as statusCodes } from '@grpc/grpc-js';
 import { copyBytes, copyIfShared, KiB } from '../../../bytes.js';
+import { recordValueBytesMax } from '../../../config/limits.js';
 import type { KvError } from '../../../errors.js';
 import { framePrefixBytes, parseUnaryBody } from '../../../wire/grpc-frame.js';
 import { ErrorCode } from '../../http2/frames.js';
@@ -201,7 +202,7 @@ export class MessageStream implements StreamConsumer, StreamResponder, Evictable
 function frameParts(parts: readonly Uint8Array[]): readonly Uint8Array[] {
   let length = 0;
   for (const part of parts) length += part.length;
-  const isCopied = parts.length === 1 || length < sharedBytesMin;
+  const isCopied = parts.length === 1 ? length <= recordValueBytesMax : length < sharedBytesMin;
   const first = Buffer.allocUnsafe(framePrefixBytes + (isCopied ? length : 0));
   first[0] = 0;
   first.writeUInt32BE(length, 1);
