@@ -401,6 +401,12 @@ const connections: readonly Row[] = [
     'Its commands wait, and a subscriber is disconnected',
   ],
   [
+    'Redis replies above 1 MiB that are being built or sent, per node',
+    size(memory.redisRunningBytes),
+    'Their commands [wait](../develop/redis.md#large-replies)',
+    '--memory-mib',
+  ],
+  [
     'unauthenticated connections per node, with access control',
     count(anonymousConnectionsMax),
     'The oldest one of the address that has the most is closed',
