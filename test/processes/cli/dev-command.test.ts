@@ -23,7 +23,7 @@ async function expectDashboard(out: string, nodeCount: number): Promise<void> {
 
 /** Runs the suggested commands in a shell, and returns their output. */
 async function runHints(commands: string): Promise<string> {
-  const env = { ...process.env, NODE: process.execPath, QUORATE: quorate };
+  const env = { ...process.env, NO_COLOR: '1', NODE: process.execPath, QUORATE: quorate };
   const script = commands.replaceAll('npx quorate', '"$NODE" "$QUORATE"');
   return (await promisify(execFile)('sh', ['-ec', script], { env })).stdout;
 }

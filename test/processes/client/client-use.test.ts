@@ -127,11 +127,14 @@ describe('a client of a three-node cluster', function () {
     }
   });
 
-  it('gets an error that suggests quorate redis import when it sends RESTORE with a Redis DUMP payload', async () => {
-    // This is the reply of Redis 7.0 to DUMP of the string "v", with zeros as its checksum.
-    const payload = Buffer.from([0, 1, 0x76, 10, 0, ...Buffer.alloc(8)]);
-    const reply = await client.command(bytes('r'), ['RESTORE', 'r', '0', payload]);
-    expect(text(reply)).to.match(/^-ERR DUMP payload version .* quorate redis import/);
+  it("restores a payload of Redis' DUMP, unless its checksum is wrong", async () => {
+    // This is the reply of Redis 7.0 to DUMP of the string "v".
+    const payload = Buffer.from('0001760a009108ceb219388ace', 'hex');
+    const restore = async (dumped: Buffer): Promise<string | undefined> =>
+      text(await client.command(bytes('r'), ['RESTORE', 'r', '0', dumped]));
+    expect(await restore(Buffer.from(payload).fill(0, 5))).to.match(/^-ERR DUMP payload version/);
+    expect(await restore(payload)).to.equal('+OK\r\n');
+    expect(text((await client.get({ key: bytes('r') })).kv?.value)).to.equal('v');
   });
 
   it('gets a report from redis import about the data that was not imported', async function () {
