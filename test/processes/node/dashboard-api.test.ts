@@ -216,7 +216,7 @@ describe("the dashboard's API on a node without replicas", function () {
     });
     expect(await show('empty-stream')).to.deep.include({ length: 0, elements: [] });
     const huge = await show('huge');
-    expect([huge.length, huge.elements.length]).to.deep.equal([12, 2]);
+    expect([huge.length, huge.elements.length]).to.deep.equal([12, 3]);
     expect(await page.outcome('POST api/key', { key: base64('missing') })).to.match(/^notFound/);
     await redis.askAll(['DEL huge', 'SET {p}ab 1', 'SET {p}b 2']);
     expect(await page.outcome('POST api/key', { key: base64('{p}a') })).to.match(/^notFound/);
