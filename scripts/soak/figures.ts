@@ -11,14 +11,16 @@ import { computeTrend, type GrowthTolerance } from './trend.js';
 
 interface MetricSpec extends GrowthTolerance {
   readonly unit: string;
+  /** Derives the series whose trend is judged from the samples. By default, they are judged as they are. */
+  readonly derive?: (samples: readonly number[]) => readonly number[];
 }
 
 /** The tolerated growth of each metric. On a shared machine, timings vary far more than memory. */
 const metricSpecs = {
-  // Heap usage is a coarse leak check, because garbage collections can be further apart than one
-  // trend window. The object counts in heap-census.ts are more sensitive.
-  heap: { unit: 'MiB', share: 0.2, least: 8 },
-  memory: { unit: 'MiB', share: 0.1, least: 16 },
+  // A short run has too few major collections for a trend. The object counts in heap-census.ts find
+  // its leaks.
+  'live heap': { unit: 'MiB', share: 0.2, least: 8, derive: estimateLiveHeap },
+  'native memory': { unit: 'MiB', share: 0.1, least: 16 },
   handles: { unit: '', share: 0, least: 4 },
   descriptors: { unit: '', share: 0, least: 8 },
   disk: { unit: 'MiB', share: 0.05, least: 8 },
@@ -44,8 +46,11 @@ export async function sampleNode({ httpAddress, directory }: LocalNode): Promise
   };
   const late = /^quorate_event_loop_delay_seconds\{quantile="0.99"\} (\S+)/m.exec(text);
   return {
-    heap: read('nodejs_heap_size_used_bytes') / MiB,
-    memory: read('process_resident_memory_bytes') / MiB,
+    'live heap': read('nodejs_heap_space_size_used_bytes\\{space="(?:old|large_object)"\\}') / MiB,
+    'native memory': computeNativeMib(
+      read('process_resident_memory_bytes'),
+      read('nodejs_heap_size_total_bytes'),
+    ),
     handles: read('nodejs_active_handles_total'),
     descriptors: read('process_open_fds'),
     disk: measureDirectoryBytes(directory) / MiB,
@@ -56,15 +61,39 @@ export async function sampleNode({ httpAddress, directory }: LocalNode): Promise
 }
 
 export function sampleClients(report: LoadReport): MetricSample {
-  const { heapBytes, rssBytes, handles, descriptors, p50Ms, p99Ms } = report;
+  const { oldGenerationBytes, heapTotalBytes, rssBytes, handles, descriptors, p50Ms, p99Ms } =
+    report;
   return {
-    heap: heapBytes / MiB,
-    memory: rssBytes / MiB,
+    'live heap': oldGenerationBytes / MiB,
+    'native memory': computeNativeMib(rssBytes, heapTotalBytes),
     handles,
     descriptors,
     'latency p50': p50Ms,
     'latency p99': p99Ms,
   };
+}
+
+/**
+ * Returns the resident memory outside the JavaScript heap. The heap's total size is no evidence of a
+ * leak: V8 enlarges it over the first few major collections, and these are about a minute apart under
+ * this load. Leaks within the heap show in `live heap` and in the object counts.
+ */
+function computeNativeMib(rssBytes: number, heapTotalBytes: number): number {
+  return (rssBytes - heapTotalBytes) / MiB;
+}
+
+/**
+ * Replaces each sample of the old generation with its size after the latest major collection. Between
+ * two collections, garbage makes it grow steadily, and on a slow machine that can last for the whole
+ * last third of a short run. Only a major collection shrinks the old generation.
+ */
+function estimateLiveHeap(samples: readonly number[]): readonly number[] {
+  let [previous, live] = [Infinity, 0];
+  return samples.map((sample) => {
+    if (sample < 0.9 * previous) live = sample;
+    previous = sample;
+    return live;
+  });
 }
 
 /** Returns the size of a directory, tolerating files that are deleted meanwhile. */
@@ -88,13 +117,23 @@ export function evaluateMetrics(
   process: string,
   samples: readonly MetricSample[],
 ): MetricVerdict[] {
-  return Object.entries(metricSpecs).flatMap(([name, { unit, ...tolerance }]) => {
-    const values = samples.flatMap((sample) => sample[name as MetricName] ?? []);
-    if (values.length === 0) return [];
-    const { before, after, rises } = computeTrend(values, tolerance);
-    const highest = Math.max(...values);
-    const shown = [before, after, highest].map((value) => `${value.toFixed(value < 100 ? 1 : 0)}`);
-    const row = [process, unit === '' ? name : `${name}, ${unit}`, ...shown, rises ? 'RISES' : ''];
-    return [{ row, rises }];
-  });
+  return Object.entries<MetricSpec>(metricSpecs).flatMap(
+    ([name, { unit, derive, ...tolerance }]) => {
+      const sampled = samples.flatMap((sample) => sample[name as MetricName] ?? []);
+      const values = derive?.(sampled) ?? sampled;
+      if (values.length === 0) return [];
+      const { before, after, rises } = computeTrend(values, tolerance);
+      const highest = Math.max(...values);
+      const shown = [before, after, highest].map(
+        (value) => `${value.toFixed(value < 100 ? 1 : 0)}`,
+      );
+      const row = [
+        process,
+        unit === '' ? name : `${name}, ${unit}`,
+        ...shown,
+        rises ? 'RISES' : '',
+      ];
+      return [{ row, rises }];
+    },
+  );
 }

@@ -4,6 +4,7 @@
  */
 import { readdirSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { getHeapSpaceStatistics } from 'node:v8';
 import { Redis } from 'ioredis';
 import { QuorateClient } from '../../src/client/index.js';
 
@@ -27,7 +28,10 @@ export interface LoadReport {
   readonly firstFailure: string;
   readonly p50Ms: number;
   readonly p99Ms: number;
-  readonly heapBytes: number;
+  /** The used part of V8's old generation, including its garbage. */
+  readonly oldGenerationBytes: number;
+  /** The size of the JavaScript heap, including its free space. */
+  readonly heapTotalBytes: number;
   readonly rssBytes: number;
   /** Number of active Node.js resources, such as sockets and timers. */
   readonly handles: number;
@@ -102,7 +106,7 @@ class SoakLoad {
     const sorted = this.latenciesMs.sort((a, b) => a - b);
     this.latenciesMs = [];
     const at = (share: number): number => sorted[Math.floor(share * sorted.length)] ?? 0;
-    const { heapUsed: heapBytes, rss: rssBytes } = process.memoryUsage();
+    const { heapTotal: heapTotalBytes, rss: rssBytes } = process.memoryUsage();
     const { writes, operations, failures, firstFailure } = this;
     return {
       isPaused: this.lastControlMessage === 'pause' && this.operationsInFlight === 0,
@@ -112,7 +116,10 @@ class SoakLoad {
       firstFailure,
       p50Ms: at(0.5),
       p99Ms: at(0.99),
-      heapBytes,
+      oldGenerationBytes: getHeapSpaceStatistics()
+        .filter(({ space_name: name }) => name === 'old_space' || name === 'large_object_space')
+        .reduce((sum, space) => sum + space.space_used_size, 0),
+      heapTotalBytes,
       rssBytes,
       handles: process.getActiveResourcesInfo().length,
       descriptors: readdirSync('/proc/self/fd').length,
