@@ -83,14 +83,7 @@ export class WatchStarts {
   async readWithMetadata(key: Uint8Array, stringId: Uint8Array): Promise<KeyValue | undefined> {
     const query = { range: singleKeyInterval(key), stringId };
     const view = await this.views.open(query, { ended: false });
-    try {
-      for (;;) {
-        const { kvs, done } = await view.read();
-        if (done || kvs.length > 0) return kvs[0];
-      }
-    } finally {
-      view.close();
-    }
+    return view.readFirstAndClose();
   }
 
   private async search(keys: WatchedKeys): Promise<WatchPosition> {

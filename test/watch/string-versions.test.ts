@@ -58,14 +58,7 @@ describe('the events of an expanded string', function () {
 
   async function readFirst(query: ViewQuery): Promise<KeyValue | undefined> {
     const view = new RangeView([await served.shard.views.open(query)], query, served.clock);
-    try {
-      for (;;) {
-        const { kvs, done } = await view.read();
-        if (done || kvs.length > 0) return kvs[0];
-      }
-    } finally {
-      view.close();
-    }
+    return view.readFirstAndClose();
   }
 
   const sources: StringSources = {

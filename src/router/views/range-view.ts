@@ -78,6 +78,18 @@ export class RangeView {
     return this.sources.every(({ isDone }) => isDone);
   }
 
+  /** Returns the first key with its value, or undefined if the view is empty. */
+  async readFirstAndClose(): Promise<KeyValue | undefined> {
+    try {
+      for (;;) {
+        const { kvs, done } = await this.read();
+        if (done || kvs.length > 0) return kvs[0];
+      }
+    } finally {
+      this.close();
+    }
+  }
+
   /** Returns the next page. Rejects with KV_UNAVAILABLE if the view was lost or revoked. */
   async read(): Promise<ViewPage> {
     if (this.isClosed) throw viewLostError('it was not read for too long');
