@@ -454,7 +454,8 @@ export class Dispatch {
     buildForwarded: () => ForwardedRequest<T>,
     done: Done<T>,
   ): void {
-    // The other node may wait for memory that a request on its way to this node holds (rule D480).
+    // A request releases its reply memory before it is forwarded. Otherwise two nodes could
+    // deadlock, each holding memory for a request that waits on the other (rule D480).
     routed.reservation?.release();
     const { redirect, destination } = routed;
     const { deadlineMs, forwarded, ended } = routed.call;

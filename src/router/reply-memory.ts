@@ -19,7 +19,10 @@ import { redisFlowCounts } from '../observe/keyspace-counts.js';
 export const unreservedBytesMax = MiB;
 /** A job reserves this multiple of what it has needed so far, so that it is rarely aborted halfway. */
 const growthFactor = 4;
-/** While jobs wait, the reservations of ended requests and unused grants are reclaimed at this interval. */
+/**
+ * While jobs wait, memory is reclaimed at this interval from requests that have ended, and from
+ * jobs that have not used their grant (the memory that they were given after a wait).
+ */
 export const reclaimIntervalMs = 250;
 /**
  * A job that has not used its grant within this time loses it, because it probably waits for a lock or
@@ -74,7 +77,10 @@ export class ReplyMemory {
     return this.waiters.length > 0;
   }
 
-  /** Returns whether the next job could not start even if all running jobs ended. */
+  /**
+   * True if unsent replies alone leave no room for the first waiting job. That job can then start
+   * only when clients read their replies or are disconnected.
+   */
   get isWaitingForReaders(): boolean {
     const [next] = this.waiters;
     return next !== undefined && !this.fits(next.bytes, this.unsentBytes);
@@ -86,7 +92,10 @@ export class ReplyMemory {
     if (bytes < 0) this.scheduleGrants();
   }
 
-  /** Returns false if there is no room. A job without a reservation does not overtake waiting ones. */
+  /**
+   * Changes the size of a reservation, or returns false if there is no room. While jobs wait, it
+   * also refuses a job that has no memory yet, so that the queue is fair.
+   */
   tryResize(reservation: ReplyReservation, bytes: number): boolean {
     if (reservation.bytes === 0 && this.hasWaiters) return false;
     if (!this.fits(bytes, this.bytes - reservation.bytes)) return false;
@@ -102,7 +111,7 @@ export class ReplyMemory {
     else this.holders.delete(reservation);
   }
 
-  /** Queues a job. One that has had its turn before does not wait for the whole queue again. */
+  /** Queues a job until its memory is free. A job that has waited before goes to the front. */
   enqueue(waiter: Waiter, hasWaitedBefore: boolean): void {
     if (hasWaitedBefore) this.waiters.unshift(waiter);
     else this.waiters.push(waiter);
@@ -119,7 +128,10 @@ export class ReplyMemory {
     return otherBytes === 0 || otherBytes + bytes <= this.bytesMax;
   }
 
-  /** Grants wait for the end of the tick, by when a finished reply is counted as unsent. */
+  /**
+   * Gives free memory to the waiting jobs, in order. This happens at the end of the tick, because a
+   * finished job releases its reservation just before its reply is counted as unsent.
+   */
   private scheduleGrants(): void {
     if (this.isGrantScheduled || !this.hasWaiters) return;
     this.isGrantScheduled = true;
@@ -152,12 +164,18 @@ export class ReplyMemory {
   }
 }
 
-/** One job's part of `ReplyMemory`. It is empty unless the job reads or returns much. */
+/**
+ * The memory that one job has reserved in `ReplyMemory`. It is zero until the job needs more than
+ * `unreservedBytesMax`.
+ */
 export class ReplyReservation {
   bytes = 0;
   /** The time at which the job was granted memory that it has not yet used. */
   grantedAtMs: number | undefined;
-  /** The job's request. Executors drop a job whose request has ended, and do not report that. */
+  /**
+   * The job's request. An executor silently drops a job whose request has ended, so `ReplyMemory`
+   * polls this to reclaim the job's memory.
+   */
   call: { readonly ended: boolean } | undefined;
   private readonly memory: ReplyMemory;
   private readonly replyBytesMax: number;

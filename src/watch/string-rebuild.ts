@@ -64,7 +64,8 @@ export async function rebuildString(
       version = readStringVersion(event.value);
       if (version === storedVersion) return content;
     }
-    // A final value is the last event of the log entry that removes its string.
+    // A final value is in the same log entry as the removal of its string, so no later entry can
+    // supply it.
     if (isRemoved) return undefined;
   }
   return undefined;

@@ -42,7 +42,7 @@ export class StringVersions {
   private readonly cache = new Map<string, CachedVersion>();
   private cachedBytes = 0;
   private runningRebuilds = 0;
-  /** Starts each waiting rebuild. A watcher waits for at most one. */
+  /** The functions that start the waiting rebuilds. Each watcher has at most one here. */
   private readonly waitingRebuilds: (() => void)[] = [];
 
   constructor(sources: StringSources, bytesMax: number) {
@@ -59,7 +59,8 @@ export class StringVersions {
     let cached = shared ?? this.addVersion(name, change);
     let value = await cached.content;
     if (value === undefined && shared !== undefined) {
-      // Another watcher began that attempt, perhaps from an earlier event that has left the history.
+      // The shared rebuild has failed. Another watcher may have started it from an earlier event
+      // that has left the history, so it is tried again from this event.
       cached = this.cache.get(name) ?? this.addVersion(name, change);
       value = await cached.content;
     }

@@ -128,7 +128,9 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
   generation = 0;
   private isAnswered = false;
   private isSuspended = false;
-  /** Continues the handler of a suspended call that has entered flow control again. */
+  /**
+   * While a suspended call waits in flow control again, `run` calls this instead of the handler.
+   */
   private resume: (() => void) | undefined;
   private readonly server: ChannelServer;
   private readonly request: CallRecord;

@@ -152,7 +152,10 @@ export class ReplyFlowControl {
    * not wait behind those with large ones. Most connections never need them.
    */
   private waitingCalls: Record<'large' | 'small', Set<ThrottledCall>> | undefined;
-  /** This connection's part of `ReplyMemory`, if it leads to another node. */
+  /**
+   * The reply bytes that this connection has added to the node's `ReplyMemory`. Only connections
+   * from other nodes add any, because a client that does not read is disconnected instead.
+   */
   private unsentBytes = 0;
   private isRunScheduled = false;
   private isParkingScheduled = false;
@@ -192,7 +195,7 @@ export class ReplyFlowControl {
     this.scheduleWaitingCalls();
   }
 
-  /** Records the reply of a call that does not count as running. */
+  /** Counts the reply of a queued or suspended call as unread. A running call uses `end`. */
   addUnreadBytes(bytes = 0): void {
     this.budget.unreadBytes += bytes;
   }

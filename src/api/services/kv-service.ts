@@ -82,11 +82,11 @@ interface WriteCall {
   readonly reservation?: ReplyReservation;
 }
 
-/** The memory of a read-only transaction's reply. */
+/** The sizes and the memory reservation for the reply of a read-only transaction. */
 interface TxnMemory {
-  /** The size that admission assumes. */
+  /** The estimated size of the values, which admission control uses before they are read. */
   readonly valueBytes: number;
-  /** The size that the caller accepts. */
+  /** The largest reply that the caller accepts. */
   readonly bytesMax: number;
   readonly reservation: ReplyReservation;
 }
@@ -254,7 +254,8 @@ export class KvService {
     this.dispatchTxn(call, { ...writeCall, reply, reservation }, valueBytes, (error, encoded) => {
       reservation.release();
       if (!(error instanceof ReplyMemoryError)) return done(error, encoded);
-      // With its session, the next run would be taken for a retry, and get no values.
+      // The next run has no session. With one, it would be deduplicated as a retry, and its reply
+      // would have no values.
       const again = { ...writeCall, write: { ...writeCall.write, session: undefined } };
       reservation.suspendCall(call, () => {
         try {

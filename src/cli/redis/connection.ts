@@ -105,7 +105,8 @@ export class RedisConnection {
     const cluster = new Cluster([{ host, port }], {
       redisOptions: options,
       lazyConnect: true,
-      // With this check, `connect` never settles if the cluster reports `cluster_state:fail`.
+      // The ready check is disabled, because with it `connect` never settles while the cluster
+      // reports `cluster_state:fail`.
       enableReadyCheck: false,
       slotsRefreshTimeout: timeoutMs,
       clusterRetryStrategy: retry,

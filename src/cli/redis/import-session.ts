@@ -23,10 +23,13 @@ export interface ImportSession {
   readonly openTarget: (nodes: readonly ServerOptions[]) => Promise<RedisConnection>;
 }
 
-/** What the user can do about a failed connection, for each side of the import. */
+/**
+ * Advice that is appended to a connection error whose message matches `error`. `source` is the
+ * advice for the Redis server, and `target` that for Quorate.
+ */
 interface Remedy {
   readonly error: RegExp;
-  /** If set, the remedy applies only to connections with or without TLS. */
+  /** True restricts the advice to TLS connections, and false to plaintext connections. */
   readonly isEncrypted?: boolean;
   readonly source?: string;
   readonly target?: string;

@@ -38,7 +38,7 @@ interface ImportFlags extends ClientFlags {
   /** A directory with the CA of the source, and optionally a client certificate. */
   readonly sourceTls?: string;
   readonly follow?: boolean;
-  /** With `--follow`, the limit on the writes that wait on disk. */
+  /** With `--follow`, the most bytes of the replication stream that are buffered on disk. */
   readonly queueSize?: string;
   readonly concurrency?: string;
 }
@@ -168,7 +168,8 @@ function addSourceTls(
 ): ServerOptions | undefined {
   if (sourceTls === undefined) return server;
   if (server?.isEncrypted !== true) throw new UsageError('--source-tls needs a rediss:// URL');
-  // `readTlsFiles` does not fit, because it requires that one CA has issued both sides' certificates.
+  // `readTlsFiles` cannot be used here, because it requires that the same CA has issued the
+  // server's and the client's certificates.
   const read = (name: string): Buffer => {
     const path = join(sourceTls, name);
     if (!existsSync(path)) throw new UsageError(`--source-tls: no such file: ${path}`);

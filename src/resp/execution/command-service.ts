@@ -141,7 +141,8 @@ function executeJob(
   const destination = dispatch.findDestination(key);
   const routed = { call, redirect: false, mapVersion, wantPositions: false, destination };
   const unregisterWait = registerWait();
-  // From here on, the connection that carries the reply accounts for it.
+  // The reservation ends with the answer, because the connection that sends the reply then counts
+  // its bytes.
   const answer: UnaryDone = (error, reply) => {
     built.reservation?.release();
     done(error, reply);

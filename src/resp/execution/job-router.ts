@@ -87,7 +87,8 @@ export class JobRouter {
         if (error instanceof ReplyMemoryError)
           request.reservation?.suspendCall(request.call, () => this.route(request, done));
         else if (error instanceof HeavyJobError) {
-          // The job may wait for other heavy ones, and must not delay large replies meanwhile.
+          // A heavy job may queue behind other heavy jobs. It releases its reply memory first, so
+          // that other large replies need not wait for it.
           request.reservation?.release();
           this.coordinate({ ...request, job: { ...job, isHeavy: true } }, done);
         } else if (error !== undefined && reach !== 'oneSlot' && needsRound(job, error))
@@ -147,7 +148,8 @@ export class JobRouter {
     return this.blockedJobs
       .execute(request.job, request.call, runOnce)
       .catch(async (cause: unknown) => {
-        // A read that lacks memory waits on this node, instead of moving the load to its coordinator.
+        // A read that lacks reply memory waits for it on this node. Forwarding the read to its
+        // coordinator would only overload that node.
         if (cause instanceof RoundInterrupted && cause.cause instanceof ReplyMemoryError)
           throw cause.cause;
         if (!(cause instanceof ListingStalled)) throw cause;

@@ -415,9 +415,10 @@ async function runJob(
     keyspace.database = 0;
     if (reads !== undefined) reads.reservation = undefined;
   }
-  // A command that blocks has no reply to hold until it is woken.
+  // A blocking command that starts to wait has no reply yet, so it releases its reply memory.
   if (slotJob.wait !== undefined && replies.every(isNil)) reservation?.release();
-  // A large job ends its batch. Otherwise it would run again for each later job that finds no memory.
+  // A job with a large reply ends its batch. A batch runs again if one of its jobs gets no reply
+  // memory, so each later job could otherwise make this one repeat its work.
   if (reservation !== undefined && reservation.bytes > 0) keyspace.chargeMemory(Infinity);
   keyspace.chargeMemory(job?.outbox.bytes ?? 0);
   checkSize(

@@ -370,7 +370,8 @@ export class Store {
       await this.callWithDeadline<void>({ hasLeader: () => true, isAbandoned }, (call, done) => {
         reservation.call = call;
         reservation.wait(() => {
-          // The deadline covers only the wait, and its end must not release the memory.
+          // This call exists only to give the wait a deadline. It is detached before it ends,
+          // because the reservation of an ended call is reclaimed.
           reservation.call = undefined;
           done();
         });

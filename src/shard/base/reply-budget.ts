@@ -17,7 +17,10 @@ export interface ReplyBudget {
   bytes: number;
   /** If set, a read counts its values here, and fails its remaining keys when that is refused. */
   readonly reservation?: MemoryReservation | undefined;
-  /** If set, a value is left out unless the node has memory for a reply of this many bytes. */
+  /**
+   * Tries to reserve the node's memory for a reply of this size. If it returns false, the value is
+   * omitted from the reply.
+   */
   readonly tryRequire?: ((bytes: number) => boolean) | undefined;
 }
 

@@ -11,7 +11,10 @@ export interface ShardCall {
    * Limits the total size of the values in the reply. Undefined for a reply with a single value.
    */
   readonly replyBudget?: ReplyBudget;
-  /** The request's part of the node's memory, if it is counted. */
+  /**
+   * The memory that the request has reserved on this node. It is undefined if the request is not
+   * subject to a memory limit.
+   */
   readonly reservation?: MemoryReservation | undefined;
   /** True for a read that only asks whether its keys exist, which need not join an expanded string. */
   readonly ignoresValues?: boolean;

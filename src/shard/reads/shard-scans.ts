@@ -328,7 +328,8 @@ export class ShardScans {
           const { userKey } = decodeSlotKey(key);
           const { kv, expiredAtMs: hiddenMs } = decodeVisibleValue(userKey, stored, logTimeMs);
           if (kv?.unjoined !== undefined && !keysOnly) {
-            // The chunks are read from a new snapshot, so the page holds no other key of this slot.
+            // An expanded string gets a page of its own, because its chunks are read from a newer
+            // snapshot than the keys before it.
             if (last !== undefined) return { kvs, leftOut, bytes, done: false, last, expiredAtMs };
             return await this.readExpandedString(slotInstance, userKey);
           }

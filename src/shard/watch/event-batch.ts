@@ -19,11 +19,14 @@ import type { StringStatusChange } from './recent-strings.js';
 import { readStringLength } from '../values/string/chunk-codec.js';
 
 /**
- * The final values of one log entry take at most this much, and those of one batch four times as much.
- * A short DEL can name any number of large strings, and their values would displace the whole history.
+ * A *final value* is the content that an expanded string had when it was removed. This limits the
+ * final values of one log entry, and an apply batch may have four times as much. Without a limit,
+ * one DEL of many large strings would displace the whole history.
  */
 export const finalValueBytesMax = 4 * MiB;
-/** The event of a final value has a kind and two lengths. */
+/**
+ * The encoded size of a final value without its key and value: a kind byte and two 32-bit lengths.
+ */
 const finalValueHeaderBytes = 9;
 
 interface RemovedString {
@@ -122,8 +125,9 @@ export class EventBatch {
   }
 
   /**
-   * Called before `endEntry`. The chunks of a removed string never change, and only a later log entry
-   * collects them, so they still hold the content that the string had last (D437).
+   * Adds the final values of the strings that the current log entry has removed. It is called
+   * before `endEntry`. The chunks of a removed string never change, and only a later log entry
+   * deletes them, so they still hold the string's last content (D437).
    */
   async addFinalValues(state: {
     joinString(slot: Slot, metadata: Uint8Array): Promise<Uint8Array>;
@@ -132,7 +136,8 @@ export class EventBatch {
     for (const { slot, key, metadata } of this.removedStrings.splice(0)) {
       const bytes =
         finalValueHeaderBytes + key.length + metadata.length + readStringLength(metadata);
-      // A lost entry would be a gap for every watcher of the shard, and not only for those of this key.
+      // The final value is omitted if it would make the entry too large for the history. Dropping
+      // the whole entry would reset every watcher of the shard, and not only those of this key.
       if (this.writer.size - entryStart + bytes > this.entryBytesMax) continue;
       const value = Buffer.concat([metadata, await state.joinString(slot, metadata)]);
       encodeEvent(this.writer, { kind: 'finalValue', key, value });

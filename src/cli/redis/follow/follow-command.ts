@@ -20,7 +20,10 @@ import { UserConsole } from './user-console.js';
 const quietMs = 1000;
 const statusIntervalMs = 250;
 
-/** `queueBytesMax` limits the writes of each source server that wait on disk until Quorate takes them. */
+/**
+ * Runs `redis import --follow`. `queueBytesMax` limits the part of each source server's replication
+ * stream that is buffered on disk until Quorate applies it.
+ */
 export function runFollowingImport(
   request: ImportRequest<ServerOptions>,
   queueBytesMax: number,

@@ -44,7 +44,10 @@ export class ReplicaLink {
   private socket: Socket | undefined;
   private isStreaming = false;
   private isClosed = false;
-  /** The arrival time and end offset of each unapplied part of the stream, oldest first. They yield the lag. */
+  /**
+   * The arrival time and end offset of each unapplied part of the stream, oldest first. The
+   * replication lag is computed from them.
+   */
   private arrivals: { readonly timeMs: number; endOffset: number }[] = [];
 
   constructor(server: ServerOptions, queueBytesMax: number) {

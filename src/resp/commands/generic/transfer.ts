@@ -81,8 +81,9 @@ function loadElements(value: Exclude<Value, Buffer>): Promise<Value> {
 
 /**
  * Moves a value to the target and reports both events. The elements of a large collection belong to
- * its slot, so they are copied if the target is in another (rule D176). A string in chunks is also
- * copied if the watch history can keep its final value, which needs the old chunks unchanged (D437).
+ * its slot, so they are copied if the target is in another (rule D176). An expanded string of up to
+ * `finalValueBytesMax` is always copied, because the watch history reads the removed key's last
+ * content from its old chunks (D437).
  */
 async function moveValue(
   keyspace: TransactionKeyspace,

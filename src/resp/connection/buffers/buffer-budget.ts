@@ -63,7 +63,10 @@ const shares = { running: 1 / 16, unread: 1 / 8, read: 1 / 2, start: 5 / 8 } as 
  * commands could fill the budget and wait for each other.
  */
 const completingMax = 4;
-/** No further connection may finish receiving a command once those that do expect this many bytes together. */
+/**
+ * No further connection may complete a command while the commands that are being completed add up
+ * to this size.
+ */
 const completingBytesMax = 16 * MiB;
 export const sweepIntervalMs = 250;
 /** While others wait for memory, a client that has been stalled for this long is evicted. */

@@ -94,7 +94,10 @@ export class StoredHistory {
     );
   }
 
-  /** A log entry with more events than this, in bytes, cuts off the chains that it concerns. */
+  /**
+   * The most bytes of events that are stored for one log entry. A larger entry leaves a gap in the
+   * history, so watches cannot resume from before it.
+   */
   get entryBytesMax(): number {
     return this.host.prefixes.length > 0 ? this.host.entryBytesMax : Infinity;
   }
