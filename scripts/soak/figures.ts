@@ -17,8 +17,8 @@ interface MetricSpec extends GrowthTolerance {
 
 /** The tolerated growth of each metric. On a shared machine, timings vary far more than memory. */
 const metricSpecs = {
-  // A short run has too few major collections for a trend. The object counts in heap-census.ts find
-  // its leaks.
+  // A run of a few minutes has too few major garbage collections to show a trend in the live heap.
+  // There, only the object counts in heap-census.ts detect a heap leak.
   'live heap': { unit: 'MiB', share: 0.2, least: 8, derive: estimateLiveHeap },
   'native memory': { unit: 'MiB', share: 0.1, least: 16 },
   handles: { unit: '', share: 0, least: 4 },
@@ -85,7 +85,7 @@ function computeNativeMib(rssBytes: number, heapTotalBytes: number): number {
 /**
  * Replaces each sample of the old generation with its size after the latest major collection. Between
  * two collections, garbage makes it grow steadily, and on a slow machine that can last for the whole
- * last third of a short run. Only a major collection shrinks the old generation.
+ * last third of a short run. A drop of over 10 % between two samples counts as a major collection.
  */
 function estimateLiveHeap(samples: readonly number[]): readonly number[] {
   let [previous, live] = [Infinity, 0];
