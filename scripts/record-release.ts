@@ -6,8 +6,9 @@
  * NAME.json, with the state that clients observed. The tests in test/release/ open them with the
  * current build.
  */
-import { execFileSync } from 'node:child_process';
+import { execFileSync, spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
+import { once } from 'node:events';
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -18,6 +19,7 @@ import {
   bytesOf,
   incrementInSession,
   latin1,
+  readBackupSchedule,
   stateOf,
   takeHashes,
   type Recorded,
@@ -25,10 +27,18 @@ import {
 } from '../test/release/recorded-state.js';
 import {
   createRoundSuspender,
+  leaveCommitStaged,
   leaveTransactionsPrepared,
   writeCoordination,
 } from '../test/release/recorded-coordination.js';
-import { readRedisEntries, withRedis, writeRedisValues } from '../test/release/recorded-redis.js';
+import { historyFlags, writeHistory } from '../test/release/recorded-history.js';
+import { writeLockQueue } from '../test/release/recorded-lock-queue.js';
+import {
+  readRedisEntries,
+  withRedis,
+  writeLargeCommit,
+  writeRedisValues,
+} from '../test/release/recorded-redis.js';
 import { basePort, recordsFolder } from '../test/release/recorded-directory.js';
 import { projectRoot } from './project-root.js';
 
@@ -83,6 +93,22 @@ async function leaveMigrationPaused(cluster: LocalCluster, client: QuorateClient
   await client.changeCluster({ kind: 'setMigration', id, action: 'pause', reason: 'recorded' });
 }
 
+/** Runs `quorate backup run` until it has reported its first backup to the cluster. */
+async function takeScheduledBackup(cluster: LocalCluster, cli: string, to: string): Promise<void> {
+  mkdirSync(to);
+  const words = ['backup', 'run', to, '--every', '6h', '-e', cluster.node(1).clientAddress];
+  const child = spawn(process.execPath, [cli, ...words], { stdio: 'inherit' });
+  const exited = once(child, 'exit');
+  try {
+    await cluster.waitFor('a backup is reported', 120_000, async () =>
+      Boolean((await readBackupSchedule(cluster)).name),
+    );
+  } finally {
+    child.kill();
+    await exited;
+  }
+}
+
 async function recordRelease(checkout: string, directory: string): Promise<Recorded> {
   const cluster = await LocalCluster.start({
     nodes: 1,
@@ -90,15 +116,16 @@ async function recordRelease(checkout: string, directory: string): Promise<Recor
     directory,
     basePort,
     redis: true,
-    flags: { 'segment-mib': '1', 'redis-flush': 'true' },
+    flags: { 'segment-mib': '1', 'redis-flush': 'true', ...historyFlags },
     program: join(checkout, 'dist/src/main.js'),
     environment: { QUORATE_UNBUNDLED: '1' },
     execArguments: ['--import', createRoundSuspender(checkout)],
   });
   const client = new QuorateClient({ endpoints: cluster.endpoints });
   const [endpoint = ''] = cluster.endpoints;
+  const cli = join(checkout, 'dist/src/cli/quorate.js');
   const quorate = (...words: string[]): string => {
-    const command = [join(checkout, 'dist/src/cli/quorate.js'), ...words, '-e', endpoint];
+    const command = [cli, ...words, '-e', endpoint];
     return execFileSync(process.execPath, command, { encoding: 'utf8' });
   };
   try {
@@ -112,29 +139,39 @@ async function recordRelease(checkout: string, directory: string): Promise<Recor
     quorate('slot', 'pin', 'first-empty', '--shard', '3', '--wait');
     quorate('slot', 'unpin', 'first-empty', '--wait');
     quorate('cluster', 'settings', 'migrationsMax', '3');
+    quorate('cluster', 'settings', 'autopilot', 'advise');
+    quorate('cluster', 'settings', 'shardMibMax', '4096');
+    quorate('cluster', 'settings', 'mergeAfterMs', `${2 * dayMs}`);
     quorate('slot', 'pin', 'first-large-zset', '--shard', '3', '--wait');
     quorate('auth', 'role', 'set', 'first', '--read', 'first-', '--write', 'first-');
     quorate('auth', 'user', 'add', 'ann', '--role', 'first');
     const made = quorate('auth', 'token', 'add', 'ann', '--days', '0', '-o', 'json');
     const { token } = JSON.parse(made) as { readonly token: string };
     const listed: unknown = JSON.parse(quorate('auth', 'list', '-o', 'json'));
-    quorate('backup', 'create', join(directory, 'backup'));
+    await takeScheduledBackup(cluster, cli, join(directory, 'backup'));
+    const historyToken = await writeHistory(cluster);
     // A clean shutdown makes the engine flush its SST files.
     await cluster.terminate(1);
     cluster.startNode(1);
     await cluster.waitUntilReady(30_000);
     await performEveryWriteKind(client, 'second-');
     await withRedis(cluster, (redis) => writeRedisValues(redis, 'second-'));
+    await withRedis(cluster, writeLargeCommit);
     await leaveMigrationPaused(cluster, client);
+    await writeLockQueue(cluster);
     const coordination = await writeCoordination(cluster);
     const session = await writeInSession(endpoint);
     quorate('backup', 'create', join(directory, 'backup'), '--since', 'latest');
     const redis = await withRedis(cluster, readRedisEntries);
-    const state = await leaveTransactionsPrepared(cluster, client, await stateOf(client));
+    const level6 = { historyToken, schedule: await readBackupSchedule(cluster) };
+    const backedUp = await stateOf(client);
+    await leaveCommitStaged(cluster);
+    const state = await leaveTransactionsPrepared(cluster, client, backedUp);
     const hashes = await takeHashes(client, endpoint);
     const recordedMs = Date.now();
     await cluster.kill(1);
-    return { recordedMs, state, session, hashes, redis, users: { listed, token }, coordination };
+    const users = { listed, token };
+    return { recordedMs, state, session, hashes, redis, users, coordination, level6 };
   } finally {
     client.close();
     await cluster.stop();

@@ -42,6 +42,7 @@ import { BufferedSession } from '../../src/shard/apply/sessions/session-buffer.j
 import * as rounds from '../../src/shard/apply/transactions/commands.js';
 import { encodePrepare } from '../../src/shard/apply/transactions/part-codec.js';
 import type { Part } from '../../src/shard/apply/transactions/part.js';
+import type { StageStep } from '../../src/shard/apply/transactions/stage.js';
 import { firstNode } from '../meta/clusters.js';
 import { encodeCommit } from '../../src/shard/apply/commands/optimistic-commit.js';
 import { encodeElement, encodeGarbageMarker } from '../../src/shard/values/element-codec.js';
@@ -225,6 +226,11 @@ const commands: Readonly<
     ],
     timeMs,
   ),
+};
+
+const stageSteps: ByKind<Exclude<StageStep, { readonly kind: 'piece' }>> = {
+  lock: { kind: 'lock', slots: [{ slot: home, change: 5, lastPin: 2 }], footprint: [6] },
+  time: { kind: 'time', logTimeMs: 9 },
 };
 
 const birth = Buffer.alloc(12, 7);
@@ -487,6 +493,9 @@ export function codesNow(): Codes {
     ...numbered('engine key', KeyKind),
     ...named('shard command writes:', writes, (write) => codec.encodeWrites([write], timeMs)),
     ...named('shard command', commands, (bytes) => bytes),
+    ...named('shard command stage:', stageSteps, (each) =>
+      rounds.encodeStageCommand({ round, number: 0, step: each }, timeMs),
+    ),
     ...named('shard command of elements:', ofElements, (bytes) => bytes),
     ...named('shard command step:', stepKinds, (kind) => step(kind as SlotStepKind)),
     ...named('shard command step:', { 'importBegin with pins': 0, chunk: 1 }, (which) =>

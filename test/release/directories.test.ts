@@ -12,15 +12,26 @@ import {
   recordedTopology,
   releases,
   withRecordedDirectory,
+  withUnpackedArchive,
   type Opened,
 } from './recorded-directory.js';
 import { expectLeaseAndLock, expectResumedWatch, isLeasedKey } from './recorded-coordination.js';
-import { readRedisEntries, recordedDatabases, withRedis } from './recorded-redis.js';
+import { countStoredForms } from './recorded-engine.js';
+import { expectHistory, historyFlags } from './recorded-history.js';
+import { expectLockQueue } from './recorded-lock-queue.js';
 import {
+  expectExpiredFields,
+  readRedisEntries,
+  recordedDatabases,
+  withRedis,
+} from './recorded-redis.js';
+import {
+  abbreviate,
   bytesOf,
   hashAt,
   incrementInSession,
   latin1,
+  readBackupSchedule,
   stateOf,
   type ClusterState,
 } from './recorded-state.js';
@@ -57,7 +68,9 @@ async function expectDump({ recorded, cluster, directory }: Opened): Promise<voi
   };
   const isDumped = ({ key }: { readonly key: string }): boolean => !isLeasedKey(key);
   const strings = items.filter((item) => item['type'] === undefined);
-  expect(strings.map((item) => `${field(item, 'key')}=${field(item, 'value')}`)).to.have.members(
+  expect(
+    strings.map((item) => `${field(item, 'key')}=${abbreviate(field(item, 'value'))}`),
+  ).to.have.members(
     recorded.state.entries.filter(isDumped).map(({ key, value }) => `${key}=${value}`),
   );
   expect([...new Set(items.map((item) => field(item, 'key')))]).to.have.members(
@@ -109,10 +122,26 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
     const backups = join(directory, 'backup');
     expect(await command.json(argv`backup list ${backups}`)).to.have.length(2);
     await command.expect(argv`backup verify ${backups}`, 0, /complete/);
-    await command.expect(argv`backup restore ${backups} --shards 3 --replicas 1`, 0, /restored/);
+    await command.expect(
+      argv`backup restore ${backups} --shards 3 --replicas 1 --with-tokens --timeout 45s`,
+      0,
+      /restored/,
+    );
     expect(await withRedis(cluster, readRedisEntries)).to.deep.equal(recorded.redis);
     if (recorded.coordination !== undefined)
       await expectLeaseAndLock(cluster, recorded.coordination);
+    if (recorded.level6 === undefined) return;
+    await expectLockQueue(cluster);
+    // The version of the listing is that of the cluster's topology.
+    const omitVersion = (listed: unknown): object => ({ ...(listed as object), version: 0 });
+    expect(omitVersion(await command.json('auth list'))).to.deep.equal(
+      omitVersion(recorded.users?.listed),
+    );
+    // A restore chooses its own layout.
+    const settings = recorded.state.settings.filter(
+      ({ name }) => !['replicas', 'shardsMin'].includes(name),
+    );
+    expect((await stateOf(cluster.admin)).settings).to.include.deep.members(settings);
   } finally {
     await cluster.stop();
   }
@@ -136,7 +165,7 @@ async function expectUsers({ recorded, cluster, client }: Opened): Promise<void>
 }
 
 describe('a data directory written by a release and opened by the current code', function () {
-  this.timeout(120_000);
+  this.timeout(300_000);
 
   for (const release of releases) {
     it(`keeps its keys, expiry times, counters, pins (keys with their own slot), slots and sessions: ${release}`, () =>
@@ -180,7 +209,31 @@ describe('a data directory written by a release and opened by the current code',
           },
         ));
 
-    const { coordination } = readRecord(release);
+    const { coordination, level6 } = readRecord(release);
+    if (level6 !== undefined) {
+      it(`holds every stored form of cluster level 6: ${release}`, () =>
+        withUnpackedArchive(release, async (directory) => {
+          expect(await countStoredForms(join(directory, 'node-1'))).to.include.keys(
+            'string element',
+            'expiringField element',
+            'key index entry',
+            'watch history record',
+            'staged piece',
+          );
+        }));
+
+      it(`keeps its watch history, lock queue and backup schedule: ${release}`, () =>
+        withRecordedDirectory(
+          release,
+          { wallMs: ({ recordedMs }) => recordedMs, flags: historyFlags },
+          async ({ cluster }) => {
+            await expectHistory(cluster, level6.historyToken);
+            await expectLockQueue(cluster);
+            expect(await readBackupSchedule(cluster)).to.deep.equal(level6.schedule);
+          },
+        ));
+    }
+
     if (coordination !== undefined)
       it(`keeps its numbered databases, its lease and its held lock after \`cluster upgrade\`: ${release}`, () =>
         withRecordedDirectory(
@@ -228,6 +281,7 @@ describe('a data directory written by a release and opened by the current code',
             entries.map(({ key }) => key);
           expect(kept.length).to.be.lessThan(recorded.state.entries.length);
           expect(keysOf((await stateOf(client)).entries)).to.deep.equal(keysOf(kept));
+          if (recorded.level6 !== undefined) await withRedis(cluster, expectExpiredFields);
           const count = { key: bytesOf('first-count'), delta: 1 };
           expect((await client.increment(count)).value).to.equal(36);
           const command = new ReusedQuorateCommand(cluster.endpoints);

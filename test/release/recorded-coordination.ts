@@ -1,18 +1,24 @@
 /** Writes and checks the lease, held lock, resume token and prepared transactions of a recorded release. */
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { expect } from 'chai';
 import { connect, slotOf, type QuorateClient } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
+import { lockQueuePrefix } from './recorded-lock-queue.js';
+import { largeCommitKeys, withRedis, writeLargeCommit } from './recorded-redis.js';
 import { bytesOf, latin1, type ClusterState, type RecordedCoordination } from './recorded-state.js';
 
 const dayMs = 24 * 3_600_000;
 const leasedKeys = ['leased-a', 'leased-b', 'leased-c', 'leased-d'];
 const lockName = 'held';
 const watchedPrefix = 'watched/';
+const pieceMessage = 'suspended after one piece';
 
 export const isLeasedKey = (key: string): boolean =>
-  leasedKeys.includes(key) || key.startsWith(`lock/{${lockName}}`);
+  leasedKeys.includes(key) ||
+  key.startsWith(`lock/{${lockName}}`) ||
+  key.startsWith(lockQueuePrefix);
 
 export async function writeCoordination(cluster: LocalCluster): Promise<RecordedCoordination> {
   const kv = connect({ endpoints: cluster.endpoints });
@@ -72,14 +78,26 @@ export async function expectResumedWatch(
 
 /**
  * Returns a module for --import that suspends two-phase commit in an unbundled node. After one
- * SIGUSR2 no participant finishes a round, and after a second no coordinator commits one.
+ * SIGUSR2 each shard applies only one more piece of a staged round. After a second no participant
+ * finishes a round, and after a third no coordinator commits one.
  */
 export function createRoundSuspender(checkout: string): string {
-  const file = join(checkout, 'dist/src/shard/transactions/participant/participant.js');
+  const folder = pathToFileURL(join(checkout, 'dist/src/shard/transactions/participant')).href;
   const code = `
-    import { Participant } from '${pathToFileURL(file).href}';
-    const steps = ['finish', 'commit'];
-    process.on('SIGUSR2', () => { Participant.prototype[steps.shift()] = () => new Promise(() => {}); });`;
+    import { Participant } from '${folder}/participant.js';
+    import { RoundLog } from '${folder}/round-log.js';
+    const hang = () => new Promise(() => {});
+    const { finishPiece } = RoundLog.prototype;
+    function finishLastPiece(request) {
+      this.finishPiece = hang;
+      return finishPiece.call(this, request).finally(() => console.error('${pieceMessage}'));
+    }
+    const steps = [
+      () => (RoundLog.prototype.finishPiece = finishLastPiece),
+      () => (Participant.prototype.finish = hang),
+      () => (Participant.prototype.commit = hang),
+    ];
+    process.on('SIGUSR2', () => steps.shift()());`;
   return `data:text/javascript,${encodeURIComponent(code)}`;
 }
 
@@ -87,6 +105,27 @@ async function countLockedSlots(cluster: LocalCluster): Promise<number> {
   const page = await (await fetch(`http://${cluster.node(1).httpAddress}/metrics`)).text();
   const samples = [...page.matchAll(/^quorate_shard_locked_slots\S* (\d+)$/gm)];
   return samples.reduce((sum, [, count]) => sum + Number(count), 0);
+}
+
+async function suspendNextStep(cluster: LocalCluster): Promise<void> {
+  process.kill(Number(cluster.pid(1)), 'SIGUSR2');
+  await cluster.status(1);
+}
+
+/**
+ * Deletes the keys of the large commit, and writes them again in a staged round that is committed
+ * but only partly applied. So they equal those of the last backup only if recovery applies every piece.
+ */
+export async function leaveCommitStaged(cluster: LocalCluster): Promise<void> {
+  await withRedis(cluster, async (redis) => {
+    for (const key of largeCommitKeys) await redis.del(key);
+    await suspendNextStep(cluster);
+    // This call gets no reply, and fails when the client disconnects.
+    writeLargeCommit(redis).catch(() => undefined);
+    await cluster.waitFor('a piece is applied', 60_000, () =>
+      Promise.resolve(readFileSync(cluster.node(1).logFile, 'utf8').includes(pieceMessage)),
+    );
+  });
 }
 
 /**
@@ -108,25 +147,22 @@ export async function leaveTransactionsPrepared(
       ...new Map(entries.map((each) => [findShard(slotOf(bytesOf(each.key))), each])).values(),
     ];
   };
-  const suspendNextStep = async (): Promise<void> => {
-    process.kill(Number(cluster.pid(1)), 'SIGUSR2');
-    await cluster.status(1);
-  };
+  const stagedSlots = await countLockedSlots(cluster);
 
-  await suspendNextStep();
+  await suspendNextStep(cluster);
   const committed = pickOnePerShard('first-text-');
   const { results = [] } = await client.txn({
     then: committed.map(({ key, value }) => ({
       put: { key: bytesOf(key), value: bytesOf(value) },
     })),
   });
-  await suspendNextStep();
+  await suspendNextStep(cluster);
   const undecided = pickOnePerShard('second-text-');
   const deletes = undecided.map(({ key }) => ({ delete: { key: bytesOf(key) } }));
   // This call gets no reply, and fails when the client closes.
   client.txn({ then: deletes }).catch(() => undefined);
   // A coordinator does not lock its own slot.
-  const lockedSlots = committed.length + undecided.length - 2;
+  const lockedSlots = stagedSlots + committed.length + undecided.length - 2;
   await cluster.waitFor(
     `${lockedSlots} locked slots`,
     10_000,

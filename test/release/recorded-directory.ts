@@ -37,6 +37,21 @@ export function readRecord(release: string): Recorded {
   return JSON.parse(readFileSync(file, 'utf8')) as Recorded;
 }
 
+/** Runs a callback on a temporary copy of a release's archive. */
+export async function withUnpackedArchive(
+  release: string,
+  run: (directory: string) => Promise<void>,
+): Promise<void> {
+  const archive = join(projectRoot, recordsFolder, `${release}.tar.gz`);
+  const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+  try {
+    execFileSync('tar', ['--no-same-owner', '-xzf', archive, '-C', directory]);
+    await run(directory);
+  } finally {
+    rmSync(directory, { recursive: true, force: true });
+  }
+}
+
 /** Runs the current build on a release's data. The node's wall clock starts at `wallMs`. */
 export async function withRecordedDirectory(
   release: string,
@@ -46,14 +61,9 @@ export async function withRecordedDirectory(
   }: Partial<LocalClusterOptions> & { readonly wallMs: (recorded: Recorded) => number },
   run: (opened: Opened) => Promise<void>,
 ): Promise<void> {
-  const file = join(projectRoot, recordsFolder, release);
   const recorded = readRecord(release);
-  const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
-  let cluster: LocalCluster | undefined;
-  let client: QuorateClient | undefined;
-  try {
-    execFileSync('tar', ['-xzf', `${file}.tar.gz`, '-C', directory]);
-    cluster = await LocalCluster.start({
+  await withUnpackedArchive(release, async (directory) => {
+    const cluster = await LocalCluster.start({
       nodes: 1,
       directory,
       basePort,
@@ -61,13 +71,14 @@ export async function withRecordedDirectory(
       execArguments: [...process.execArgv, '--import', clockFrom(wallMs(recorded))],
       ...options,
     });
-    client = new QuorateClient({ endpoints: cluster.endpoints });
-    await run({ recorded, cluster, client, endpoint: cluster.endpoints[0] ?? '', directory });
-  } finally {
-    client?.close();
-    await cluster?.stop();
-    rmSync(directory, { recursive: true, force: true });
-  }
+    const client = new QuorateClient({ endpoints: cluster.endpoints });
+    try {
+      await run({ recorded, cluster, client, endpoint: cluster.endpoints[0] ?? '', directory });
+    } finally {
+      client.close();
+      await cluster.stop();
+    }
+  });
 }
 
 /**

@@ -1,5 +1,6 @@
 /** Writes and reads back the Redis values of every type that a recorded release contains. */
 import { createHash } from 'node:crypto';
+import { expect } from 'chai';
 import { Redis } from 'ioredis';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 
@@ -18,6 +19,10 @@ export interface RedisEntry {
  * element.
  */
 const sizes = { small: 3, large: 400 } as const;
+
+/** The end of the names of hashes with expiring fields. Only their digests cover the fields' expiry times. */
+const expiringSuffix = '-expiring-fields';
+const year2100Ms = Date.UTC(2100, 0, 1);
 
 export const recordedDatabases: readonly number[] = [1, 15];
 
@@ -57,11 +62,53 @@ export async function writeRedisValues(redis: Redis, prefix: string): Promise<vo
   await redis.pfadd(`${prefix}sparse-hyperloglog`, 'a', 'b');
   await redis.pfadd(`${prefix}dense-hyperloglog`, ...Array.from({ length: 5000 }, (_, n) => n));
   await redis.geoadd(`${prefix}geo`, 11.57, 48.14, 'Munich', -70.67, -33.45, 'Santiago');
+  await writeLargeStrings(redis, prefix);
+  for (const [size, count] of Object.entries(sizes))
+    await writeExpiringFields(redis, `${prefix}${size}${expiringSuffix}`, count);
   for (const database of recordedDatabases) {
     await redis.select(database);
     await redis.set(`${prefix}database`, database);
     await writeCollections(redis, `${prefix}large`, sizes.large);
   }
+}
+
+/** Writes a string above 1 MiB in one record, and strings in chunks, of which one has holes. */
+async function writeLargeStrings(redis: Redis, prefix: string): Promise<void> {
+  await redis.set(`${prefix}one-record`, 'whole '.repeat(200_000));
+  for (const bit of [5, 3_000_001, 9_000_002]) await redis.setbit(`${prefix}sparse-chunks`, bit, 1);
+  for (const key of [`${prefix}chunks`, `${prefix}chunks-for-a-day`]) {
+    for (const word of ['one ', 'two ', 'three ']) await redis.append(key, word.repeat(12_000));
+    await redis.setrange(key, 65_530, 'across two chunks');
+  }
+  await redis.expire(`${prefix}chunks-for-a-day`, 24 * 3600);
+}
+
+async function writeExpiringFields(redis: Redis, key: string, count: number): Promise<void> {
+  const numbered = Array.from({ length: count }, (_, n) => `field ${n}`);
+  const fields = [...numbered, 'gone', 'for-a-day', 'until-2100', 'persisted'];
+  await redis.hset(key, ...fields.flatMap((field) => [field, field]));
+  await redis.call('HPEXPIRE', key, 1, 'FIELDS', 1, 'gone');
+  await redis.call('HEXPIRE', key, 24 * 3600, 'FIELDS', 2, 'for-a-day', 'persisted');
+  await redis.call('HPEXPIREAT', key, year2100Ms, 'FIELDS', 1, 'until-2100');
+  await redis.call('HPERSIST', key, 'FIELDS', 1, 'persisted');
+}
+
+/** Checks the hashes with expiring fields, more than a day after they were written. */
+export async function expectExpiredFields(redis: Redis): Promise<void> {
+  const fields = ['gone', 'for-a-day', 'until-2100', 'persisted'];
+  for (const [size, count] of Object.entries(sizes)) {
+    const key = `first-${size}${expiringSuffix}`;
+    const times = await redis.call('HPEXPIRETIME', key, 'FIELDS', fields.length, ...fields);
+    expect([times, await redis.hlen(key)]).to.deep.equal([[-2, -2, year2100Ms, -1], count + 2]);
+  }
+}
+
+export const largeCommitKeys = ['a', 'b', 'c', 'd', 'e', 'f'].map((name) => `staged-${name}`);
+
+/** Writes sorted sets on several shards, in a transaction that is too large for one log entry. */
+export async function writeLargeCommit(redis: Redis): Promise<void> {
+  const members = Array.from({ length: 2000 }, (_, n) => [n, `m${n}`]).flat();
+  await redis.multi(largeCommitKeys.map((key) => ['zadd', key, ...members])).exec();
 }
 
 async function writeCollections(
@@ -111,7 +158,12 @@ async function readValue(redis: Redis, key: Buffer, type: string): Promise<reado
     return parts.map((part) => JSON.stringify(part));
   }
   const values = await read('HVALS');
-  return (await read('HKEYS')).map((field, n) => `${field}=${values[n]}`).sort();
+  const fields = await read('HKEYS');
+  const pairs = fields.map((field, n) => `${field}=${values[n]}`);
+  if (!key.toString().endsWith(expiringSuffix)) return pairs.sort();
+  const names = fields.map((field) => Buffer.from(field, 'hex'));
+  const times = await redis.call('HPEXPIRETIME', key, 'FIELDS', names.length, ...names);
+  return pairs.map((pair, n) => `${pair}@${(times as number[])[n]}`).sort();
 }
 
 export async function readRedisEntries(redis: Redis): Promise<readonly RedisEntry[]> {

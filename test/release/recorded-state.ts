@@ -2,9 +2,11 @@
  * The client-visible state of a cluster, recorded once with a release and compared with later
  * builds.
  */
+import { createHash } from 'node:crypto';
 import type { SessionMessage } from '../../proto/messages.js';
 import { Connections } from '../../src/client/connections.js';
 import type { QuorateClient } from '../../src/client/index.js';
+import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { callUnary } from '../../src/client/unary-call.js';
 import type { RedisEntry } from './recorded-redis.js';
@@ -27,6 +29,24 @@ export interface Recorded {
   readonly users?: { readonly listed: unknown; readonly token: string };
   /** This is absent before 0.3.0, as are streams, numbered databases and prepared transactions. */
   readonly coordination?: RecordedCoordination;
+  /**
+   * This is absent before 0.4.0, as are strings in chunks, expiring hash fields, the key index, the
+   * staged commit and the lock queue.
+   */
+  readonly level6?: RecordedLevel6;
+}
+
+export interface RecordedLevel6 {
+  /** A resume token whose events only the watch history on disk still has. */
+  readonly historyToken: string;
+  /** What `backup run` has reported to the cluster. */
+  readonly schedule: BackupSchedule;
+}
+
+interface BackupSchedule {
+  readonly name: string | undefined;
+  readonly takenMs: number | undefined;
+  readonly intervalMs: number | undefined;
 }
 
 export interface ClusterState {
@@ -40,6 +60,7 @@ export interface ClusterState {
 
 interface Entry {
   readonly key: string;
+  /** The value, or its digest if it is long. */
   readonly value: string;
   readonly revision: number;
   /** Expiry time, or 0 if the key does not expire. */
@@ -73,11 +94,21 @@ export interface GroupHash {
 export const latin1 = (bytes: Uint8Array): string => Buffer.from(bytes).toString('latin1');
 export const bytesOf = (text: string): Buffer => Buffer.from(text, 'latin1');
 
+/** Replaces a value of more than 64 KiB by its digest, which keeps the recordings small. */
+export function abbreviate(value: string): string {
+  return value.length <= 65_536 ? value : createHash('sha256').update(value).digest('hex');
+}
+
+export async function readBackupSchedule(cluster: LocalCluster): Promise<BackupSchedule> {
+  const { backups } = await cluster.admin.status(cluster.node(1).clientAddress);
+  return { name: backups?.name, takenMs: backups?.takenMs, intervalMs: backups?.intervalMs };
+}
+
 export async function stateOf(client: QuorateClient): Promise<ClusterState> {
   const entries: Entry[] = [];
   for await (const { kvs } of client.scan({}))
     for (const { key, value, revision = 0, expiresAtMs = 0 } of kvs ?? [])
-      entries.push({ key: latin1(key), value: latin1(value), revision, expiresAtMs });
+      entries.push({ key: latin1(key), value: abbreviate(latin1(value)), revision, expiresAtMs });
   const { slots, shards, pins, migrations, settings } = await client.topology();
   return {
     entries,
