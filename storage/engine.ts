@@ -51,6 +51,11 @@ export interface EngineIterator {
   close(): Promise<void>;
 }
 
+/** Returns the total size of the keys and values of `pairs`. */
+export function measurePairs(pairs: readonly Pair[]): number {
+  return pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+}
+
 export interface SnapshotPageOptions extends KeyRange {
   readonly reverse?: boolean;
   /** The maximum number of key-value pairs to return. */

@@ -211,9 +211,7 @@ export class RocksEngine implements Engine {
     this.counts['iterators-opened']++;
     return this.db.iterator({
       gte: start,
-      // A reverse seek to an exclusive upper bound finds nothing in this binding, so make the bound
-      // inclusive.
-      ...(reverse ? { lte: end } : { lt: end }),
+      lt: end,
       reverse,
       keyEncoding: 'buffer',
       valueEncoding: 'buffer',

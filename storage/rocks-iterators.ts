@@ -4,6 +4,7 @@ import { noBytes } from './buffers.js';
 import {
   EngineClosed,
   fullPageBytesMin,
+  measurePairs,
   type EngineIterator,
   type EngineSnapshot,
   type IterateOptions,
@@ -13,6 +14,7 @@ import {
   type SnapshotPageOptions,
 } from './engine.js';
 import { toKeyText } from './key-text.js';
+import { getNextKey } from './keys.js';
 import { countPageKeys, type KeyCount } from './reads/disk-monitor.js';
 import type { PagePacer } from './reads/page-pacer.js';
 import type { TombstoneSamples } from './reads/tombstone-samples.js';
@@ -21,6 +23,8 @@ import { UndoLog } from './undo-log.js';
 const noOptions = {};
 /** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
 const pageLengthMax = 1000;
+/** The binding takes the length of a page modulo 2^32. */
+const bindingLengthMax = 2 ** 32 - 1;
 
 /** Selects whether a RocksDB iterator returns keys, values or both. */
 export type PairParts = 'both' | 'keys' | 'values';
@@ -78,7 +82,11 @@ export class RocksSnapshot implements EngineSnapshot {
   holdIterators(): void {
     const { fillsCache = true, isForwardOnly = false } = this.options;
     const open = (reverse: boolean): RocksIterator =>
-      this.engine.openNativeIterator(this.range, reverse, fillsCache);
+      this.engine.openNativeIterator(
+        reverse ? includeEnd(this.range) : this.range,
+        reverse,
+        fillsCache,
+      );
     this.heldIterators ??= isForwardOnly ? [open(false)] : [open(false), open(true)];
   }
 
@@ -121,7 +129,8 @@ export class RocksSnapshot implements EngineSnapshot {
     if (undoLog?.values.has(toKeyText(key)) === true) return undoLog.values.get(toKeyText(key));
     return this.runRead(1, () => {
       if (heldIterators === undefined) return this.engine.getSync(key);
-      const [first] = seekAndReadPage(heldIterators[0], key, 1);
+      heldIterators[0]._seekSync(key);
+      const [first] = rowsToPairs(readRows(heldIterators[0], 1).rows);
       return first !== undefined && Buffer.compare(first.key, key) === 0 ? first.value : undefined;
     });
   }
@@ -184,7 +193,7 @@ export class RocksSnapshot implements EngineSnapshot {
   }
 
   private readPage(options: SnapshotPageOptions): readonly Pair[] {
-    const { start, end, reverse = false, lengthMax, mayOmitKeys = false } = options;
+    const { reverse = false, lengthMax, mayOmitKeys = false } = options;
     if (reverse && this.options.isForwardOnly === true)
       throw new Error('a forward-only engine snapshot was read in reverse');
     const held = this.heldIterators?.[reverse ? 1 : 0];
@@ -192,21 +201,12 @@ export class RocksSnapshot implements EngineSnapshot {
     if (held === undefined) this.engine.flushBuffer();
     if (held === undefined && mayOmitKeys && !reverse)
       return this.runRead(countPageKeys, () => this.readValuesFirst(options));
-    // A reverse read may include the exclusive end key, so read one extra pair.
-    const length = lengthMax + (reverse ? 1 : 0);
-    const found = this.runRead(countPageKeys, () =>
+    const parts = options.mayOmitValues === true ? 'keys' : 'both';
+    return this.runRead(countPageKeys, () =>
       held === undefined
-        ? rowsToPairs(
-            this.readLiveRows(options, length, options.mayOmitValues === true ? 'keys' : 'both'),
-          )
-        : seekAndReadPage(held, reverse ? end : start, length),
+        ? rowsToPairs(this.readLiveRows(options, lengthMax, parts))
+        : readHeldPage(held, options),
     );
-    // The pairs are sorted, so those outside the range are at the ends of the page.
-    const isInRange = ({ key }: Pair): boolean =>
-      Buffer.compare(key, end) < 0 && Buffer.compare(key, start) >= 0;
-    const first = found.findIndex(isInRange);
-    if (first < 0) return [];
-    return found.slice(first, Math.min(found.findLastIndex(isInRange) + 1, first + lengthMax));
   }
 
   /** Reads a page's values. Its keys are read too only if it has fewer than `lengthMax` pairs. */
@@ -228,7 +228,7 @@ export class RocksSnapshot implements EngineSnapshot {
       parts,
     );
     try {
-      return iterator._nextvSync(length, noOptions).rows;
+      return readRows(iterator, length).rows;
     } finally {
       this.engine.closeNativeIterator(iterator);
     }
@@ -252,19 +252,39 @@ export class RocksSnapshot implements EngineSnapshot {
 
 /** Returns true if a page has reached one of its limits, so that its range may have further pairs. */
 function isFullPage(pairs: readonly Pair[], { lengthMax }: SnapshotPageOptions): boolean {
-  if (pairs.length >= lengthMax) return true;
-  return (
-    pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0) > fullPageBytesMin
-  );
+  return pairs.length >= lengthMax || measurePairs(pairs) > fullPageBytesMin;
 }
 
-function seekAndReadPage(
+/** Reads up to `length` pairs. The binding stops after the pair that takes them beyond its byte limit. */
+function readRows(
   iterator: RocksIterator,
-  from: Uint8Array,
   length: number,
-): readonly Pair[] {
-  iterator._seekSync(from);
-  return rowsToPairs(iterator._nextvSync(length, noOptions).rows);
+): ReturnType<RocksIterator['_nextvSync']> {
+  return iterator._nextvSync(Math.min(length, bindingLengthMax), noOptions);
+}
+
+/** Widens the range of a held reverse iterator, because the binding cannot seek to an exclusive bound. */
+function includeEnd({ start, end }: KeyRange): KeyRange {
+  return { start, end: getNextKey(end) };
+}
+
+/** Reads a page from a held iterator, whose bounds are those of the whole snapshot. */
+function readHeldPage(iterator: RocksIterator, page: SnapshotPageOptions): readonly Pair[] {
+  const { start, end, reverse = false, lengthMax } = page;
+  iterator._seekSync(reverse ? end : start);
+  // A reverse seek lands on the end key if that exists, so such a read needs one more pair.
+  const { rows, finished } = readRows(iterator, lengthMax + (reverse ? 1 : 0));
+  let pairs = rowsToPairs(rows);
+  if (reverse && pairs[0] !== undefined && Buffer.compare(pairs[0].key, end) === 0) {
+    pairs = pairs.slice(1);
+    // The pair at the end key is no part of the page, so its bytes must not end the page (D540).
+    if (!finished && !isFullPage(pairs, page))
+      pairs = pairs.concat(rowsToPairs(readRows(iterator, lengthMax - pairs.length).rows));
+  }
+  const last = pairs.findLastIndex(({ key }) =>
+    reverse ? Buffer.compare(key, start) >= 0 : Buffer.compare(key, end) < 0,
+  );
+  return pairs.slice(0, Math.min(last + 1, lengthMax));
 }
 
 export class RocksEngineIterator implements EngineIterator {

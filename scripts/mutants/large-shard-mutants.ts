@@ -75,6 +75,15 @@ export const largeShardMutants: readonly Mutant[] = [
     checks: [tests('storage/engine/rocks-engine', 'omits keys')],
   },
   {
+    name: 'end-key-ends-a-held-reverse-page',
+    section: 'storage',
+    breaks: 'A large pair at the end key leaves a reverse page of a held iterator empty (D540)',
+    file: 'storage/rocks-iterators.ts',
+    find: 'if (!finished && !isFullPage(pairs, page))',
+    replace: 'if (!finished && lengthMax < 0)',
+    checks: [tests('storage/engine/rocks-engine', 'D540')],
+  },
+  {
     name: 'page-reads-never-yield',
     section: 'storage',
     breaks: 'Reads across many tombstones stall the event loop (R83)',

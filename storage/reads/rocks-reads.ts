@@ -292,7 +292,8 @@ export class RocksReads {
       bytesMax: number,
     ) => readonly LookupResult[] | undefined,
   ): boolean {
-    let bytesLeft = bytesMax;
+    // At least one key is read, whatever the limit.
+    let bytesLeft = Math.max(1, bytesMax);
     let count = keysPerFirstCall;
     while (values.length < keys.length && bytesLeft > 0) {
       const missed: Uint8Array[] = [];

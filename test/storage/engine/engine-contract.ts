@@ -1,7 +1,13 @@
 /** The contract tests of the state engine, which run against both RocksDB and the memory engine. */
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { EngineClosed, type Engine, type KeyRange, type Pair } from '../../../storage/index.js';
+import {
+  EngineClosed,
+  fullPageBytesMin,
+  type Engine,
+  type KeyRange,
+  type Pair,
+} from '../../../storage/index.js';
 
 export const bytes = (text: string): Uint8Array => Buffer.from(text, 'latin1');
 export const everything: KeyRange = { start: bytes(''), end: bytes('\xff\xff\xff') };
@@ -51,6 +57,16 @@ async function rejection(promise: Promise<unknown>): Promise<unknown> {
   );
 }
 
+/** Keys with this prefix lie in one slot, whose snapshots RocksDB preserves with an undo log. */
+const slot = 'replica1s1';
+
+/** Each of these changes makes a snapshot of RocksDB read in another way. */
+const changesAfterSnapshot: Readonly<Record<string, (engine: Engine) => Promise<void>>> = {
+  'without a later change': () => Promise.resolve(),
+  'after a write': (engine) => put(engine, { [`${slot}b`]: 'changed' }),
+  'after a range delete': (engine) => engine.clear(everything),
+};
+
 /** Defines the tests. `open` returns a new, empty engine each time, and also cleans it up. */
 export function engineContract(open: () => Promise<Engine>): void {
   const using = async (run: (engine: Engine) => Promise<void>): Promise<void> => {
@@ -80,9 +96,10 @@ export function engineContract(open: () => Promise<Engine>): void {
       const some = await engine.getManyWithinBytes(asked, 10_500);
       expect(some.length).to.equal(101);
       expect(some.filter((value) => value?.byteLength === 1000).length).to.equal(11);
-      expect((await engine.getManyWithinBytes(asked, 1)).some((value) => value !== null)).to.equal(
-        true,
-      );
+      for (const bytesMax of [0, 1]) {
+        const values = await engine.getManyWithinBytes(asked, bytesMax);
+        expect(values.some((value) => value !== null)).to.equal(true);
+      }
       expect(await engine.getManyWithinBytes(asked, manyBytes)).to.deep.equal(
         await engine.getMany(asked),
       );
@@ -221,6 +238,39 @@ export function engineContract(open: () => Promise<Engine>): void {
         await put(engine, { a: 'changed', bb: 'new' });
       }
       view.close();
+    }));
+
+  for (const [state, change] of Object.entries(changesAfterSnapshot))
+    it(`D540: does not count the pair at the end key toward a reverse page, ${state}`, () =>
+      using(async (engine) => {
+        const small = { [`${slot}a`]: '1', [`${slot}b`]: '2', [`${slot}c`]: '3' };
+        const [start, end] = [bytes(`${slot}a`), bytes(`${slot}d`)];
+        const expected = [`${slot}c=3`, `${slot}b=2`, `${slot}a=1`];
+        for (const endBytes of [fullPageBytesMin + 1, manyBytes - 20, manyBytes + 1]) {
+          await put(engine, { ...small, [`${slot}d`]: 'x'.repeat(endBytes) });
+          expect(await list(engine, { start, end, reverse: true })).to.deep.equal(expected);
+          const views = [end, bytes(`${slot}z`)].map((to) =>
+            engine.openSnapshot({ start, end: to }),
+          );
+          await change(engine);
+          for (const view of views) {
+            for (const lengthMax of [1, 3, 9, Infinity])
+              expect(view.page({ start, end, reverse: true, lengthMax }).map(shown)).to.deep.equal(
+                expected.slice(0, lengthMax),
+              );
+            view.close();
+          }
+        }
+      }));
+
+  it('D540: continues a reverse page below a large pair that is newer than the snapshot', () =>
+    using(async (engine) => {
+      await put(engine, { [`${slot}a`]: '1', [`${slot}c`]: '3' });
+      const range = { start: bytes(`${slot}a`), end: bytes(`${slot}z`) };
+      const view = engine.openSnapshot(range);
+      await put(engine, { [`${slot}b`]: 'x'.repeat(2 * manyBytes) });
+      const page = view.page({ ...range, reverse: true, lengthMax: 9 });
+      expect(page.map(shown)).to.deep.equal([`${slot}c=3`, `${slot}a=1`]);
     }));
 
   it('D26: deletes a key range at once, and keeps later writes to it', () =>

@@ -87,6 +87,17 @@ describe('R83: a page read across many tombstones', () => {
     }
   });
 
+  it('D540: leaves out no pair if a large one lies where two reverse segments meet', async () => {
+    const key = engine.tombstones.findSplitKey({ ...range, reverse: true }) ?? expect.fail();
+    const splitAt = all.findIndex((n) => Buffer.compare(toKey(n), key) === 0);
+    await write([splitAt - 2, splitAt - 1], 6);
+    const view = engine.openSnapshot(range);
+    await write([splitAt], 2 * MiB);
+    const expected = [...live.filter((n) => n >= splitAt).toReversed(), splitAt - 1];
+    const pairs = view.page({ ...range, reverse: true, lengthMax: expected.length });
+    expect(pairs.map(toNumber)).to.deep.equal(expected);
+  });
+
   it('divides its range, and goes backward only through the first segment', () => {
     const directions: boolean[] = [];
     const open = engine.openNativeIterator.bind(engine);
