@@ -52,7 +52,7 @@ export interface ApiLimits extends ValueLimits {
    * The maximum size of a Batch or Txn reply. It equals the default receive limit of gRPC clients.
    */
   readonly replyBytesMax: number;
-  /** The larger reply limit for Pipeline streams and for clients that route by the slot map. */
+  /** The maximum size of a Redis reply, and of a Batch or Txn reply to a client that states a higher receive limit. */
   readonly largeReplyBytesMax: number;
   /** The maximum number of RPCs in flight on one connection. */
   readonly streamsMax: number;

@@ -6,6 +6,7 @@
  */
 import type { ErrorDetail } from '../../proto/messages.js';
 import { checkClusterLevel, features, hasFeature, type Feature } from '../config/level.js';
+import { defaultLimits } from '../config/limits.js';
 import { KvError, type ErrorCode } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
 import { growsData, listWriteKeys } from '../shard/apply/commands/write-slot.js';
@@ -374,7 +375,14 @@ export class Dispatch {
     const onMapVersion = (version: number | undefined): void => {
       this.onMapVersion(version);
     };
-    return { clusterId, mapVersion, wantPositions, isMerged: call.isMerged === true, onMapVersion };
+    return {
+      clusterId,
+      mapVersion: Math.max(mapVersion, this.mapVersion()),
+      replyBytesMax: call.replyBudget?.bytesMax ?? defaultLimits.largeReplyBytesMax,
+      wantPositions,
+      isMerged: call.isMerged === true,
+      onMapVersion,
+    };
   }
 
   /** Retries until success, a permanent error or the timeout, rerouting each attempt. */

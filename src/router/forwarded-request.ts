@@ -51,8 +51,13 @@ export interface ForwardedRequest<T> {
 /** The context that every forwarded request carries. */
 export interface ForwardingContext {
   readonly clusterId: string;
-  /** The version of the client's slot map, or 0 if it has none. */
+  /**
+   * The newest version of the slot map that the client or this node has. It is above 0, so a node
+   * before 0.5.0, which ignores `replyBytesMax`, sends large replies too.
+   */
   readonly mapVersion: number;
+  /** The size limit of the reply to a batch or transaction. */
+  readonly replyBytesMax: number;
   /** True if the reply must include slot positions for a session token. */
   readonly wantPositions: boolean;
   /** True for a part of a merged batch. Even one operation then travels as a batch, which has that flag. */
@@ -283,8 +288,9 @@ export function buildForwardedScan(
   };
 }
 
-function buildHeader({ mapVersion, wantPositions }: ForwardingContext): RequestHeader {
-  return { mapVersion, returnToken: wantPositions };
+function buildHeader(context: ForwardingContext): RequestHeader {
+  const { mapVersion, replyBytesMax, wantPositions } = context;
+  return { mapVersion, replyBytesMax, returnToken: wantPositions };
 }
 
 function buildTokenField(

@@ -8,7 +8,7 @@ import type { NodeConnection } from './node-connection.js';
 import { explainTlsFailure } from './tls-problem.js';
 
 /** The size limit of a received message. */
-const messageBytesMax = 64 * 1024 * 1024;
+export const receivedMessageBytesMax = 64 * 1024 * 1024;
 
 /**
  * A longer message is written in chunks of this size, and the arrival of each chunk counts as
@@ -201,7 +201,7 @@ export class GrpcCall {
       const all = first?.length === this.bufferedBytes ? first : Buffer.concat(this.chunks);
       this.chunks = [all];
       const length = framePrefixBytes + all.readUInt32BE(1);
-      if (all[0] !== 0 || length > messageBytesMax) {
+      if (all[0] !== 0 || length > receivedMessageBytesMax) {
         this.stream.destroy(new Error('a reply is compressed, or larger than 64 MiB'));
         return;
       }

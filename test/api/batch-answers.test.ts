@@ -6,8 +6,10 @@ import {
   type BatchRequest,
   type OperationMessage,
   type OperationResultMessage,
+  type RequestHeader,
 } from '../../proto/messages.js';
 import { BatchService } from '../../src/api/services/batch-service.js';
+import { getReplyBytesMax } from '../../src/api/services/reply-size.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { Dispatch, type ShardAccess } from '../../src/router/dispatch.js';
 import { Forwarder } from '../../src/router/forwarder.js';
@@ -95,13 +97,13 @@ class SlowShard implements ShardAccess {
 interface Asked {
   readonly shardOf: (slot: Slot) => ShardAccess;
   readonly isDiskFull?: boolean;
-  readonly mapVersion?: number;
+  readonly header?: RequestHeader;
 }
 
 /** Sends a batch to a node that leads all shards, and collects the reply. */
 function ask(
   operations: OperationMessage[],
-  { shardOf, isDiskFull = false, mapVersion = 0 }: Asked,
+  { shardOf, isDiskFull = false, header }: Asked,
 ): Promise<BatchReply> {
   const clock = systemClock;
   const nowhere = slotOf(key(''));
@@ -124,11 +126,11 @@ function ask(
   const deadlineMs = clock.monotonicMs() + 10_000;
   const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
   return new Promise((resolve, reject) => {
-    const request = requests.encode({ operations, header: { mapVersion } });
+    const request = requests.encode({ operations, header: header ?? {} });
     service.handleUnaryBatch(request, call, (error, bytes) => {
       if (bytes === undefined) reject(error instanceof Error ? error : new Error('no reply'));
       else {
-        if (mapVersion === 0) expect(bytes.byteLength).to.be.at.most(4 * 1024 * 1024);
+        if (header === undefined) expect(bytes.byteLength).to.be.at.most(4 * 1024 * 1024);
         resolve(replies.decode(bytes));
       }
     });
@@ -163,9 +165,24 @@ describe("a node's reply to a batch of key-value operations", () => {
     const operations = ['a', 'b', 'c', 'd', 'e', 'f'].map((name) => ({ get: { key: key(name) } }));
     const reply = await ask(operations, { shardOf: () => shard });
     expect(codes(reply)).to.deep.equal(['', '', '', '', 'KV_TOO_LARGE', 'KV_TOO_LARGE']);
-    // A client with a slot map accepts larger replies.
-    const all = await ask(operations, { shardOf: () => shard, mapVersion: 7 });
-    expect(codes(all)).to.deep.equal(['', '', '', '', '', '']);
+  });
+
+  /** Asks for 7 values of a million bytes, and counts those in the reply. */
+  async function countReturnedValues(header: RequestHeader): Promise<number> {
+    const shard = new SlowShard(1, 1_000_000);
+    const operations = Array.from({ length: 7 }, (_, n) => ({ get: { key: key(`k${n}`) } }));
+    const reply = await ask(operations, { shardOf: () => shard, header });
+    return codes(reply).filter((code) => code === '').length;
+  }
+
+  it('is as large as the client says it accepts, up to 40 MiB, whether or not it has a slot map', async () => {
+    expect(await countReturnedValues({ replyBytesMax: 6_500_000 })).to.equal(6);
+    expect(await countReturnedValues({ replyBytesMax: 2_500_000, mapVersion: 7 })).to.equal(2);
+    expect(getReplyBytesMax({ replyBytesMax: 2 ** 32 - 1 }, defaultLimits)).to.equal(40 * 2 ** 20);
+  });
+
+  it('exceeds 4 MiB for a client before 0.5.0, which sends only the version of its slot map', async () => {
+    expect(await countReturnedValues({ mapVersion: 7 })).to.equal(7);
   });
 
   it('returns as many small values as fit in the reply', async () => {

@@ -7,6 +7,7 @@ import { Dispatch } from '../../src/router/dispatch.js';
 import { Forwarder, type ForwardRequest } from '../../src/router/forwarder.js';
 import type { CallContext } from '../../src/router/unary.js';
 import { slotOf } from '../../src/slots/slot.js';
+import { rpc } from '../../src/wire/rpc.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const key = Buffer.from('k');
@@ -107,6 +108,13 @@ describe('a request for a shard on another node', () => {
     const { sent, errors } = readAtAnotherNode(new ManualClock(), callOf(false));
     expect(sent.map(({ address }) => address)).to.deep.equal(['node-2:7400']);
     expect(errors).to.deep.equal([]);
+  });
+
+  it('asks for as large a reply as its client accepts, in a way that nodes before 0.5.0 understand too', () => {
+    const call = { ...callOf(false), replyBudget: { bytes: 0, bytesMax: 5_000_000 } };
+    const { sent } = readAtAnotherNode(new ManualClock(), call);
+    const headers = sent.map(({ request }) => rpc.get.request.decode(request).header);
+    expect(headers[0]).to.include({ replyBytesMax: 5_000_000, mapVersion: 1 });
   });
 
   it('D41: is not forwarded twice: the second node returns a leader hint instead', () => {

@@ -20,6 +20,7 @@ import { anyResult, anyWrite } from '../shard/support/arbitraries.js';
 const terms = {
   clusterId: 'test',
   mapVersion: 3,
+  replyBytesMax: 1000,
   wantPositions: false,
   onMapVersion: () => undefined,
 };

@@ -17,6 +17,7 @@ import type { Routes } from '../routing/routes.js';
 import type { BatchSender } from './senders.js';
 import { PerSlotWriteLimiter } from './slot-windows.js';
 import { WriteLinger } from './write-linger.js';
+import { receivedMessageBytesMax } from '../../wire/grpc-call.js';
 import { detailToError } from '../../wire/status.js';
 import { unwrapResult } from '../../wire/operations.js';
 
@@ -216,7 +217,11 @@ export class Batcher {
       deadline = Math.max(deadline, operation.deadline);
     }
     const request = {
-      header: { redirect: queue.redirect, mapVersion: routes.mapVersion },
+      header: {
+        redirect: queue.redirect,
+        mapVersion: routes.mapVersion,
+        replyBytesMax: receivedMessageBytesMax,
+      },
       operations: batch.map(({ message }) => message),
       // Even a batch of one must not wait long, because its stream has few batches in flight.
       merged: queue.lengthMax > 1,

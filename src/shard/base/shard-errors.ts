@@ -199,10 +199,10 @@ export function wrongTypeError(type: string): KvError {
   return new KvError(message, { code: 'KV_WRONG_TYPE', outcome: 'notApplied' });
 }
 
-/** Builds the error for a value that was not read because earlier values fill the reply. */
+/** Builds the error for a value that was not read because it does not fit in the reply. */
 export function replyFullError(bytes: number, bytesMax: number): KvError {
   return new KvError(
-    `value not read: the values before it have ${bytes} bytes, the limit of the reply is ${bytesMax}; read fewer at once`,
+    `value not read: the reply would exceed its limit of ${bytesMax} bytes; read fewer values at once, or this one with Get`,
     { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: bytesMax, size: bytes },
   );
 }
