@@ -3,6 +3,7 @@
  * holds its elements as RESP bulk strings.
  */
 import type { KeyValueMessage } from '../../../proto/messages.js';
+import { noBytes } from '../../bytes.js';
 import type { QuorateClient } from '../../client/index.js';
 import { hasFeature } from '../../config/level.js';
 import { toBytes } from '../../rdb/format.js';
@@ -101,7 +102,7 @@ export async function createElementServer(client: QuorateClient): Promise<Elemen
 export class CollectionPartWriter {
   private readonly client: QuorateClient;
   private queueTail: Promise<unknown> = Promise.resolve();
-  private previousPart = { key: Buffer.alloc(0), number: 0, offset: 0 };
+  private previousPart = { key: noBytes, copy: noBytes, number: 0, offset: 0 };
 
   constructor(client: QuorateClient) {
     this.client = client;
@@ -124,11 +125,9 @@ export class CollectionPartWriter {
     const { previousPart } = this;
     if (number > 1 && !(previousPart.key.equals(key) && previousPart.number === number - 1))
       throw new UsageError(`${formatKey(key)}: part ${number} does not follow part ${number - 1}`);
-    const [name, copy, strings] = [
-      Buffer.from(key),
-      deriveTemporaryKey(key),
-      parseBulkStrings(Buffer.from(value)),
-    ];
+    const name = Buffer.from(key);
+    const copy = number === 1 ? deriveTemporaryKey(key) : previousPart.copy;
+    const strings = parseBulkStrings(Buffer.from(value));
     if (fieldExpiriesMs !== undefined && 2 * fieldExpiriesMs.length !== strings.length)
       throw new UsageError(`${formatKey(key)}: part ${number} needs one expiry for each field`);
     let offset = number === 1 ? 0 : previousPart.offset;
@@ -149,7 +148,7 @@ export class CollectionPartWriter {
         throw new UsageError(`${formatKey(key)}: ${temporaryKeyExpiredMessage}`);
       offset += step.length;
     }
-    this.previousPart = { key: name, number, offset };
+    this.previousPart = { key: name, copy, number, offset };
     if (!isLast) return false;
     const commands = buildRenameCommands(name, copy, type, expiresAtMs);
     return (await this.executeTransaction(key, commands, true)).includes('+OK');

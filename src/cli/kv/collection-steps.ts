@@ -4,7 +4,8 @@
  * until the new one is complete. The commands of a step run in one transaction, which is safe to
  * retry.
  */
-import { randomUUID } from 'node:crypto';
+import { createHash, randomUUID } from 'node:crypto';
+import { defaultLimits } from '../../config/limits.js';
 import type { Element, ValueType } from '../../rdb/format.js';
 import { slotOf } from '../../slots/slot.js';
 import { decodeRows, type CollectionType } from '../../backup/dump-item.js';
@@ -88,22 +89,36 @@ export function sumByteLengths(strings: readonly Pick<Buffer, 'byteLength'>[]): 
 /** Caches, by slot, the lowest number `n` for which the hash tag `{n}` maps to that slot. */
 const knownTags = new Map<number, number>();
 
+/** The room for the end of a temporary key's name, which is `{n}copy`. */
+const suffixBytesMax = 16;
+
 /**
  * Returns the deterministic name of a key's temporary copy. RENAME needs both keys in the same
  * slot. The name therefore ends with a hash tag that maps to the key's hash slot. It also starts
- * with the key, in case a prefix of the key is pinned to a slot of its own.
+ * with the key, or with as much of it as fits, because a prefix selects the key's database, its
+ * permissions and its pin.
  */
 export function deriveTemporaryKey(key: Uint8Array): Buffer {
   const slot = slotOf(key);
-  const hasBrace = key.includes('{'.charCodeAt(0));
-  // If the key already has a hash tag, the first candidate matches. Otherwise about 16,384
+  const stem = shortenKey(key);
+  const hasBrace = stem.includes('{'.charCodeAt(0));
+  // If the stem has a complete hash tag, the first candidate matches. Otherwise about 16,384
   // candidates are tried on average.
   for (let number = hasBrace ? 0 : (knownTags.get(slot) ?? 0); ; number++) {
-    const name = Buffer.concat([key, Buffer.from(`{${number}}copy`)]);
+    const name = Buffer.concat([stem, Buffer.from(`{${number}}copy`)]);
     const nameSlot = slotOf(name);
     if (!hasBrace && !knownTags.has(nameSlot)) knownTags.set(nameSlot, number);
     if (nameSlot === slot) return name;
   }
+}
+
+/** Makes room for the suffix in a key near the size limit, by replacing its end with a digest of the whole key. */
+function shortenKey(key: Uint8Array): Uint8Array {
+  // A key above the default limit shows that the cluster's limit is at least that high.
+  const bytesMax = Math.max(defaultLimits.keyBytesMax, key.length) - suffixBytesMax;
+  if (key.length <= bytesMax) return key;
+  const digest = Buffer.from(createHash('sha256').update(key).digest('hex').slice(0, 32));
+  return Buffer.concat([key.subarray(0, bytesMax - digest.length), digest]);
 }
 
 /** Returns whether a row of a stream describes a consumer and includes its active time. */

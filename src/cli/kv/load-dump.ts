@@ -187,17 +187,19 @@ export async function loadDump(
   const startBatch = (items: readonly DumpItem[], bytesRead: number): void => {
     const before = inFlight.at(-1) ?? Promise.resolve();
     const written = writer.write(items);
-    inFlight.push(
-      Promise.all([before, written]).then(([, count]) => {
-        progress = {
-          records: progress.records + count,
-          expired: progress.expired + items.filter(isLastItemOfKey).length - count,
-          bytesRead,
-          lastKey: items.findLast(isLastItemOfKey)?.key ?? progress.lastKey,
-        };
-        options.onProgress?.(progress);
-      }),
-    );
+    const reported = Promise.all([before, written]).then(([, count]) => {
+      progress = {
+        records: progress.records + count,
+        expired: progress.expired + items.filter(isLastItemOfKey).length - count,
+        bytesRead,
+        lastKey: items.findLast(isLastItemOfKey)?.key ?? progress.lastKey,
+      };
+      options.onProgress?.(progress);
+    });
+    // A batch may fail while the loop waits for input, which from a pipe can take any time.
+    // Destroying the input ends that wait.
+    reported.catch(() => input.destroy());
+    inFlight.push(reported);
   };
   try {
     for await (const { items, bytesRead } of readBatches(input, options.after)) {
@@ -206,11 +208,10 @@ export async function loadDump(
       if (items.some(({ value }) => value.length > recordValueBytesMax)) await inFlight.at(-1);
       if (inFlight.length >= batchesInFlightMax) await inFlight.shift();
     }
-    await Promise.all(inFlight);
   } finally {
-    // After an invalid line, wait for the batches in flight, so that they complete and the reported
-    // progress is accurate.
-    await Promise.allSettled(inFlight);
+    // The batches in flight complete even after an invalid line, so that the reported progress is
+    // accurate. The error of a batch takes precedence, because it concerns an earlier line.
+    await Promise.all(inFlight);
   }
   return progress;
 }

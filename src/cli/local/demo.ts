@@ -118,7 +118,11 @@ async function measureWriteGap(client: QuorateClient, kill: () => Promise<void>)
     const now = performance.now();
     gap = Math.max(gap, now - last);
     last = now;
-    if (n === 20) killed = kill();
+    if (n === 20) {
+      killed = kill();
+      // A failure is reported after the loop, and must not count as unhandled until then.
+      killed.catch(() => undefined);
+    }
     // A write that took far longer than usual shows that the failover is over.
     if (killed !== undefined && gap > 100 && n > 30) break;
     await sleep(probeIntervalMs);
