@@ -45,6 +45,7 @@ import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-balancing.js';
 import { isMembershipReconciled, nextMembershipStep } from './membership-reconciler.js';
 import type { RankMemory } from '../shard/values/ranks/rank-cache.js';
+import type { ValueThresholds } from '../shard/values/thresholds.js';
 
 export interface LocalShardsOptions {
   readonly node: NodeId;
@@ -68,6 +69,8 @@ export interface LocalShardsOptions {
   /** Carries the transaction calls of all local shards. */
   readonly link?: TransactionLink;
   readonly roundLimits?: RoundLimits | undefined;
+  readonly valueThresholds?: ValueThresholds | undefined;
+  readonly random?: (() => number) | undefined;
   /**
    * Called when a local shard learns a slot's owner, which happens before the slot map shows it
    * (D31).
@@ -437,6 +440,8 @@ export class LocalShards {
       isDiskFull,
       getSlotsMax: () => getSetting(this.topology?.settings ?? {}, 'transactionSlotsMax'),
       roundLimits: this.options.roundLimits,
+      valueThresholds: this.options.valueThresholds,
+      random: this.options.random,
       ...(link && { link }),
     });
     const local = { id, group, shard, machine };

@@ -125,7 +125,8 @@ export class ClientServices {
     this.dispatch = dispatch;
     const { transactionLink: link } = components;
     const atEndOfTick = clock.atEndOfTick.bind(clock);
-    this.jobs = new JobRouter(dispatch, { clock, link, atEndOfTick, random: Math.random });
+    const { random, valueThresholds: thresholds } = components.infrastructure.platform;
+    this.jobs = new JobRouter(dispatch, { clock, link, atEndOfTick, random, thresholds });
     this.deadlines = deadlines;
     this.locks = this.createLockService();
     this.unaryMethods = new Map([

@@ -211,6 +211,8 @@ function createLocalShards(
     metadata,
     link: transactionLink,
     roundLimits: platform?.roundLimits,
+    valueThresholds: platform?.valueThresholds,
+    random: platform?.random,
     rankMemory: new RankMemory(divideMemory(config).rankCacheBytes),
     historyRing: new HistoryRing(config.watchHistoryMib * MiB),
     retention,

@@ -25,6 +25,7 @@ import type { RoundLimits } from '../shard/transactions/round-limits.js';
 import { TcpTransport, type TcpTransportOptions } from '../transport/tcp-transport.js';
 import type { Transport } from '../transport/transport.js';
 import { recordCacheMib } from '../config/memory-budget.js';
+import type { ValueThresholds } from '../shard/values/thresholds.js';
 
 /**
  * The Raft transport, extended with peer address updates and the status that nodes share with their
@@ -70,6 +71,8 @@ export interface Platform {
   readonly raftLog: RaftLogDependencies;
   /** The simulator lowers these limits, so that its small transactions take several log entries. */
   readonly roundLimits?: RoundLimits | undefined;
+  /** The simulator lowers these thresholds, so that its small values take every stored form. */
+  readonly valueThresholds?: ValueThresholds | undefined;
   /** Reads the topology that an earlier run saved. */
   readTopology(config: Config): Topology | undefined;
   writeTopology(config: Config, topology: Topology): void;
@@ -86,6 +89,8 @@ export interface Platform {
   createTransport(options: TcpTransportOptions): PeerTransport;
   /** Returns a random unsigned 32-bit integer. */
   randomSeed(): number;
+  /** Returns a number in [0, 1), for collection ids and for Redis commands that choose randomly. */
+  readonly random: () => number;
 }
 
 /** An in-memory engine that holds the lock on the data directory. */
@@ -153,4 +158,5 @@ export const realPlatform: Platform = {
   watchTopology,
   createTransport: (options) => new TcpTransport(options),
   randomSeed: () => randomInt(2 ** 32),
+  random: Math.random,
 };

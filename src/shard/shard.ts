@@ -61,6 +61,7 @@ export type { ScanPage, ScanPageRequest } from './reads/shard-scans.js';
 export type { AppliedWrites } from './writes/write-request.js';
 export type { ShardCall } from './base/shard-call.js';
 export type { Job, JobCall } from './executor/optimistic-executor.js';
+import type { ValueThresholds } from './values/thresholds.js';
 
 export interface ShardOptions {
   readonly group: Group<CommandResult>;
@@ -76,7 +77,7 @@ export interface ShardOptions {
   /** Returns the cluster's feature level (see level.ts), as far as this node knows. */
   readonly level: () => number;
   /** Returns a number in [0, 1), for Redis commands that choose randomly. */
-  readonly random?: () => number;
+  readonly random?: (() => number) | undefined;
   /** Reaches the other shards of a transaction. */
   readonly link?: TransactionLink;
   /** Returns true if too few replicas of the shard have free disk space. */
@@ -84,6 +85,7 @@ export interface ShardOptions {
   /** Returns the setting `transactionSlotsMax`. */
   readonly getSlotsMax?: () => number;
   readonly roundLimits?: RoundLimits | undefined;
+  readonly valueThresholds?: ValueThresholds | undefined;
 }
 
 const backupFence = 'backup';
@@ -150,7 +152,8 @@ export class Shard {
     const commitLogTime = (): Promise<void> =>
       this.commands.propose(encodeTimeCommand).then(() => undefined);
     const base = { group, machine, clock, log, onFatal, level, random, turns, reservations };
-    const common = { ...base, nowMs, now, isLeading, commitLogTime };
+    const thresholds = options.valueThresholds;
+    const common = { ...base, nowMs, now, isLeading, commitLogTime, thresholds };
     const gate = (this.gate = new ReadGate(common));
     const slotLoad = (this.slotLoad = new SlotLoad(clock));
     const atEndOfTick = clock.atEndOfTick.bind(clock);

@@ -28,6 +28,7 @@ import {
   type ElementSource,
   ElementBudget,
 } from '../values/stored-elements.js';
+import type { ValueThresholds } from '../values/thresholds.js';
 
 /** Limits the total size of the values read, to bound memory use and event-loop delay. */
 const snapshotBytesMax = 40 * MiB;
@@ -166,10 +167,10 @@ export class KeySnapshot {
   }
 
   /** Creates a fresh, mutable `TransactionKeyspace` over the snapshot's values. */
-  createKeyspace(random: () => number): TransactionKeyspace {
+  createKeyspace(random: () => number, thresholds?: ValueThresholds): TransactionKeyspace {
     const { source } = this;
     const { history, yieldToLoop, checkLookups } = this.support;
-    const reader = source && new ElementReader(source);
+    const reader = source && new ElementReader(source, thresholds);
     const { wallMs } = this.now;
     const decode = ({ key, stored, expired }: SnapshotEntry): FoundKey => [
       key,
@@ -193,7 +194,7 @@ export class KeySnapshot {
         isInSlot: source.isInSlot,
       });
     const found = this.declared.map(decode);
-    const work = reader ?? new ElementBudget(yieldToLoop);
+    const work = reader ?? new ElementBudget(yieldToLoop, thresholds);
     return new TransactionKeyspace({
       nowMs: wallMs,
       found,

@@ -39,6 +39,7 @@ import { readTooMuchError } from './snapshot-loader.js';
 import { sizeChecks, type SizeCheck } from './write-set.js';
 
 export type { Job, JobCall } from './job.js';
+import type { ValueThresholds } from '../values/thresholds.js';
 
 interface QueuedJob extends Job<unknown> {
   readonly startedAtMs: number;
@@ -106,6 +107,7 @@ export interface OptimisticExecutorOptions {
   readonly commit: (run: OptimisticCommit) => Promise<ProposeOutcome<CommitResult>>;
   readonly now: () => ShardTime;
   readonly random: () => number;
+  readonly thresholds?: ValueThresholds | undefined;
   /**
    * Returns the cluster's feature level, which determines the newest data format that may be
    * written.
@@ -453,7 +455,8 @@ export class OptimisticExecutor {
     let commit: ExecutedBatch['commit'];
     try {
       await yieldIfManyKeys(lane, declaredKeys);
-      const begin = (): BatchState => (batch = createBatchState(values.createKeyspace(random)));
+      const begin = (): BatchState =>
+        (batch = createBatchState(values.createKeyspace(random, this.options.thresholds)));
       batch = await turns.trackExecution(slot, () =>
         this.executeSkippingFailures(slot, jobs, begin),
       );

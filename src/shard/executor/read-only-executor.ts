@@ -17,11 +17,13 @@ import { abandonedError, readError } from '../base/shard-errors.js';
 import { checkOwnershipAfterRead } from '../reads/shard-reads.js';
 import { TimeScale, type ShardTime } from '../base/time-scale.js';
 import { keysPerTick } from '../apply/state/overlay.js';
+import type { ValueThresholds } from '../values/thresholds.js';
 
 export interface ReadOnlyExecutorOptions {
   readonly machine: ShardMachine;
   readonly gate: ReadGate;
   readonly random: () => number;
+  readonly thresholds?: ValueThresholds | undefined;
   /** Returns the shard's current time, or undefined on a follower. */
   readonly now: () => ShardTime | undefined;
   /** Returns this node's wall-clock time, from which a follower suspects that a key has expired. */
@@ -79,7 +81,7 @@ export class ReadOnlyExecutor {
         // An unlock releases all of the slot's readers at once, so they must queue again.
         await (wasLocked ? lane.wait() : yieldIfManyKeys(lane, keys));
         if (values.expiredAtMs <= logTimeMs) {
-          const keyspace = values.createKeyspace(random);
+          const keyspace = values.createKeyspace(random, this.options.thresholds);
           keyspace.isReadOnly = true;
           if (keys.length > keysPerTick) {
             await keyspace.load(keys);

@@ -12,21 +12,13 @@ import type { CollectionValue } from '../values/collection-value.js';
 import { oneEntryLimits, requireWithinBudget, upgradeRemedy } from '../../config/job-budget.js';
 import { KvError } from '../../errors.js';
 import type { TimeScale } from '../base/time-scale.js';
+import type { ValueThresholds } from '../values/thresholds.js';
 import type { Value } from '../values/value.js';
 import { HeavyJobError, lightJob } from './job-size.js';
 import { cheapStepUnits } from '../values/work-meter.js';
 import { ExpandedString } from '../values/string/expanded-string.js';
-import {
-  recordValueBytesMax,
-  defaultRequestBytesMax,
-  type ValueLimits,
-} from '../../config/limits.js';
+import { defaultRequestBytesMax, type ValueLimits } from '../../config/limits.js';
 
-/**
- * A collection within these limits is stored as one record, which is fast to read and delete. A
- * larger one gets one record per element, and is converted back only by sparse-collections.ts.
- */
-const [packedLengthMax, packedBytesMax] = [128, 2048];
 /**
  * The allowance for data that accompanies a single large value, such as its collection's metadata.
  */
@@ -123,13 +115,18 @@ export class WriteSetBuilder {
       const { value } = change.entry;
       const expiresAtMs = scale.toLogExpiry(change.entry.expiresAtMs);
       const { limits, work } = this.keyspace;
-      if (Buffer.isBuffer(value) && value.length > recordValueBytesMax && limits.canExpandStrings)
+      const { recordStringBytesMax } = work.thresholds;
+      if (Buffer.isBuffer(value) && value.length > recordStringBytesMax && limits.canExpandStrings)
         return ExpandedString.expand(value, work).then((expanded) =>
           this.addExpanded({ writeSet, scale }, key, expanded, expiresAtMs),
         );
       if (Buffer.isBuffer(value))
         this.add(writeSet, { kind: 'store', key, type: undefined, value, expiresAtMs });
-      else if (value.type !== 'stream' && value.type !== 'string' && fitsOneRecord(value)) {
+      else if (
+        value.type !== 'stream' &&
+        value.type !== 'string' &&
+        fitsOneRecord(value, work.thresholds)
+      ) {
         this.keyspace.work.charge(value.size * cheapStepUnits);
         this.add(writeSet, {
           kind: 'store',
@@ -212,7 +209,10 @@ function buildRemoval(key: Uint8Array, isTransient: boolean): readonly Mutation[
   return [{ kind: 'store', key, type: undefined, value: noBytes, expiresAtMs: 0 }, removal];
 }
 
-function fitsOneRecord({ stored, size, byteLength, expiringCount = 0 }: CollectionValue): boolean {
+function fitsOneRecord(
+  { stored, size, byteLength, expiringCount = 0 }: CollectionValue,
+  { packedLengthMax, packedBytesMax }: ValueThresholds,
+): boolean {
   if (expiringCount > 0) return false;
   return stored === undefined && size <= packedLengthMax && byteLength <= packedBytesMax;
 }

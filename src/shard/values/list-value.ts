@@ -18,8 +18,6 @@ const initialSequence = 0x10_80_80_80_80_80_80;
 const idBytes = 7;
 /** The number of elements to `skim` at a time. They are in memory together, and may be large. */
 export const skimLength = 100;
-/** More removals than this exceed one log entry, so it may be cheaper to rewrite what remains. */
-const cheapRemovalsMax = 10_000;
 
 /** A half-open range of sequence numbers, [from, to). */
 interface SequenceRange {
@@ -176,7 +174,7 @@ export class ListValue implements CollectionValue {
     const removed = size - length;
     if (removed === 0) return;
     // Rewriting a few remaining elements is cheaper than reading all the removed ones.
-    const isRestShort = 10 * length < removed && removed <= cheapRemovalsMax;
+    const isRestShort = 10 * length < removed && removed <= this.work.thresholds.listRemovalsMax;
     if (isRestShort || this.isRewriteCheaper(this.removedLength + removed, length))
       return this.rebuildFromRange(from, to);
     requireWithinBudget('records', removed);
@@ -194,7 +192,8 @@ export class ListValue implements CollectionValue {
 
   /** Returns whether to store `length` elements as a new list instead of deleting `removed` records. */
   private isRewriteCheaper(removed: number, length: number): boolean {
-    if (removed <= cheapRemovalsMax || length > Math.min(removed, jobBudget.records)) return false;
+    const { listRemovalsMax } = this.work.thresholds;
+    if (removed <= listRemovalsMax || length > Math.min(removed, jobBudget.records)) return false;
     // Removals write no data, so large elements stay in place if the budget allows that.
     const bytes = (length * this.byteLength) / Math.max(1, this.size);
     return bytes <= jobBudget.bytes / 2 || removed > jobBudget.records;

@@ -55,8 +55,6 @@ const randomPickCandidates = 16;
 const [scanLengthMax, scanBytesMax] = [5000, MiB];
 /** A larger collection is not rewritten, because the rewrite must fit into one commit. */
 const [rewrittenLengthMax, rewrittenBytesMax] = [1000, 256 * KiB];
-/** A rewrite follows at least this many removals, in all and per element, which amortizes its cost. */
-const [removalsMin, removalsPerElementMin] = [512, 8];
 /** A rewrite sizes its pages so that each skips about this many tombstones. */
 const tombstonesPerPage = 5000;
 
@@ -284,7 +282,9 @@ export abstract class NamedElements {
     if (this.expiredCount > 0) return false;
     const { size, byteLength, removedCount } = this;
     const isSmall = size > 0 && size <= rewrittenLengthMax && byteLength <= rewrittenBytesMax;
-    return isSmall && removedCount >= Math.max(removalsMin, removalsPerElementMin * size);
+    const { sparseRemovalsMin: min, sparseRemovalsPerElementMin: perElement } =
+      this.work.thresholds;
+    return isSmall && removedCount >= Math.max(min, perElement * size);
   }
 
   /** Moves all elements into memory, so that the commit stores them as a new collection. */

@@ -20,6 +20,7 @@ import { jobBudget } from '../../config/job-budget.js';
 import { KvError } from '../../errors.js';
 import { mapAwaitable, type Awaitable } from './awaitable.js';
 import { decodeElementContent } from './element-codec.js';
+import type { ValueThresholds } from './thresholds.js';
 import { WorkMeter, bytesPerUnit } from './work-meter.js';
 import type { LandmarkOpener } from './ranks/rank-cache.js';
 import { advanceSearch, type KnownLandmarks, type RankSearch } from './ranks/rank-search.js';
@@ -126,8 +127,8 @@ export interface ElementOpener {
 export class ElementReader extends ElementBudget implements ElementOpener {
   readonly source: ElementSource;
 
-  constructor(source: ElementSource) {
-    super(source.yieldToLoop);
+  constructor(source: ElementSource, thresholds?: ValueThresholds) {
+    super(source.yieldToLoop, thresholds);
     this.source = source;
   }
 

@@ -51,8 +51,6 @@ interface UnreadPage {
 }
 
 const pageLengthMin = 8;
-/** An offset up to this size is skipped by reading, which is as fast as a rank search. */
-const shortOffsetMax = 64;
 /** A longer score bound is truncated, and then covers all ids with that prefix. */
 const boundBytesMax = 128;
 
@@ -120,7 +118,7 @@ export class StoredScores {
       from = lowestBound,
       to = highestBound,
       offset = 0,
-    } = await this.shortenOffset(selection);
+    } = await this.shortenOffset(selection, work.thresholds.shortOffsetMax);
     const end = offset + count;
     let passed = 0;
     for await (const page of this.iterateMerged({ from, to, isReversed, length: end }, work)) {
@@ -144,7 +142,7 @@ export class StoredScores {
    * stored entries. If the job has added members among them, a step may exceed the offset, and is
    * then repeated with fewer entries.
    */
-  private async shortenOffset(selection: Selection): Promise<Selection> {
+  private async shortenOffset(selection: Selection, shortOffsetMax: number): Promise<Selection> {
     const { from = lowestBound, to = highestBound, isReversed = false } = selection;
     const [near, far] = isReversed ? (['to', 'from'] as const) : (['from', 'to'] as const);
     const rest = { from, to, offset: selection.offset ?? 0 };

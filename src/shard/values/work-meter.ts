@@ -12,6 +12,7 @@
  * unit stands for up to about 10 µs, which is the cost of reading or changing one small element.
  */
 import type { Awaitable } from './awaitable.js';
+import { defaultValueThresholds, type ValueThresholds } from './thresholds.js';
 
 export const unitsPerTurn = 1000;
 /** Copying, comparing or hashing this many bytes counts as one unit. */
@@ -25,10 +26,13 @@ const runLength = 512;
 const sliceLength = 65_536;
 
 export class WorkMeter {
+  /** The job's thresholds. They are kept here because every value that a job holds has its meter. */
+  readonly thresholds: ValueThresholds;
   private unitsSinceYield = 0;
   private readonly yieldToLoop: () => Promise<void>;
 
-  constructor(yieldToLoop: () => Promise<void>) {
+  constructor(yieldToLoop: () => Promise<void>, thresholds = defaultValueThresholds) {
+    this.thresholds = thresholds;
     this.yieldToLoop = yieldToLoop;
   }
 

@@ -4,10 +4,7 @@ import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { CommandError } from '../../command.js';
 import { noBytes } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
-import {
-  ExpandedString,
-  rewrittenStringBytesMax,
-} from '../../../shard/values/string/expanded-string.js';
+import { ExpandedString } from '../../../shard/values/string/expanded-string.js';
 import type { StringValue } from '../../../shard/values/value.js';
 
 /**
@@ -72,6 +69,7 @@ export async function makeWritable(
 ): Promise<StringValue> {
   checkStringLength(length);
   const newLength = Math.max(old.byteLength, length);
+  const { rewrittenStringBytesMax } = work.thresholds;
   if (Buffer.isBuffer(old) && (newLength <= rewrittenStringBytesMax || !limits.canExpandStrings))
     return Buffer.concat([old], newLength);
   return Buffer.isBuffer(old) ? ExpandedString.expand(old, work) : old;

@@ -28,6 +28,7 @@ import { RoundSource, type ConfinedJob, type KeyLister, type RoundEntry } from '
 import { BatchSize } from '../../executor/job-size.js';
 import { sizeChecks } from '../../executor/write-set.js';
 import { cheapStepUnits } from '../../values/work-meter.js';
+import type { ValueThresholds } from '../../values/thresholds.js';
 
 export interface RedisRoundJob extends ConfinedJob {
   readonly job: Job<unknown>;
@@ -38,6 +39,7 @@ export interface RedisRoundJob extends ConfinedJob {
 
 export interface RedisRoundExecutorOptions {
   readonly random: () => number;
+  readonly thresholds?: ValueThresholds | undefined;
   /** Schedules `run` after other pending work, to yield to the event loop. */
   readonly atEndOfTick: (run: () => void) => void;
   readonly listKeys: KeyLister;
@@ -113,7 +115,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
     entries: Map<string, RoundEntry>,
     fetchesMax: number,
   ): RoundKeyspace {
-    const { random, atEndOfTick, listKeys } = this.options;
+    const { random, thresholds, atEndOfTick, listKeys } = this.options;
     const yieldToLoop = async (): Promise<void> => {
       await new Promise<void>(atEndOfTick);
       if (reader.signal.aborted) throw new RoundInterrupted('the round was interrupted');
@@ -124,6 +126,7 @@ export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
       reader,
       entries,
       yieldToLoop,
+      thresholds,
       listKeys,
       fetchesMax,
       isPrediction: fetchesMax === Infinity,

@@ -22,6 +22,7 @@ import { LoadedKeys, readTooMuchError, scannedKeysMax } from '../../executor/sna
 import { PredictionDue } from './reconnaissance.js';
 import { RoundElements } from './round-elements.js';
 import { RoundStreamRecords } from './round-stream-records.js';
+import type { ValueThresholds } from '../../values/thresholds.js';
 
 export interface RoundEntry extends SnapshotEntry {
   readonly slot: SlotSnapshot;
@@ -41,6 +42,7 @@ export interface RoundSourceOptions {
   readonly entries: Map<string, RoundEntry>;
   /** Yields to the event loop, and rejects if the execution must stop. */
   readonly yieldToLoop: () => Promise<void>;
+  readonly thresholds?: ValueThresholds | undefined;
   readonly listKeys: KeyLister;
   /** A job that needs more calls for its undeclared keys is stopped with `PredictionDue`. */
   readonly fetchesMax: number;
@@ -61,7 +63,7 @@ export class RoundSource implements KeySource, ReadBudget {
   constructor(options: RoundSourceOptions) {
     this.reader = options.reader;
     this.options = options;
-    this.budget = new ElementBudget(options.yieldToLoop);
+    this.budget = new ElementBudget(options.yieldToLoop, options.thresholds);
   }
 
   beginJob(): void {

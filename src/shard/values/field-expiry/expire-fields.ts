@@ -7,8 +7,8 @@ import type { TransactionKeyspace } from '../keyspace.js';
 import type { Value } from '../value.js';
 import { cheapStepUnits } from '../work-meter.js';
 
-/** A client's command purges a hash's expired fields up to these limits, and the sweep purges the rest. */
-const commandPurgeLimits = { fields: 16, bytes: 4 * KiB };
+/** A client's command purges a hash's expired fields up to this size, and the sweep purges the rest. */
+const purgedBytesMax = 4 * KiB;
 
 /** Stops a read-only job that has found due fields, so that `JobRouter` restarts it as a write (D440). */
 export class FieldsDueError extends KvError {
@@ -41,8 +41,9 @@ export async function expireDueFields(
     if (keyspace.isReadOnly)
       throw new FieldsDueError(keyspace.toStoredKey(key), hash.size + hash.expiredCount);
     await hash.expireDueFields();
-    const hasSmallFields = hash.visibleBytes <= hash.size * commandPurgeLimits.bytes;
-    if (hasSmallFields) await hash.purge(commandPurgeLimits);
+    const hasSmallFields = hash.visibleBytes <= hash.size * purgedBytesMax;
+    const fields = keyspace.work.thresholds.purgedFieldsMax;
+    if (hasSmallFields) await hash.purge({ fields, bytes: purgedBytesMax });
     keyspace.notify('hexpired', key);
   }
 }

@@ -47,18 +47,12 @@ export interface EntryQuery {
   readonly bytesMax?: number;
 }
 
-/** One command deletes at most this many garbage records, in addition to its own work. */
-const sweptRecordsMax = 1000;
 /** Writes delete this many records of garbage for each entry that they add or trim. */
 const sweptPerEntry = 2;
 /** XADD sweeps once in this many calls, because one engine read then serves them all. */
 const appendsPerSweep = 50;
-/** Up to this many entries are counted from the front only. */
-const shortCountMax = 1000;
 /** Sweeping stops at this many changed records, to leave room for the rest of the transaction. */
 const changesWhileSweepingMax = 5000;
-/** A stream with garbage is rewritten if what remains of it is within this limit. */
-const rewrittenRecordsMax = 2000;
 /** In a rewrite, an entry counts as one more record for each this many bytes. */
 const rewrittenBytesPerRecord = 512;
 /** Approximate trimming removes blocks of this many entries, or fewer if they exceed this size. */
@@ -255,6 +249,7 @@ export class StreamValue implements CollectionValue {
     if (id > lastId) return Math.min(length, countMax);
     const below = this.scanEntries(0n, id - 1n, { expected: blockLengthMax });
     const others = this.scanEntries(id, lastId);
+    const shortCountMax = this.work.thresholds.streamShortCountMax;
     // A long count also runs over the other entries, and ends with the shorter side.
     for (let count = 0; count < countMax; count++) {
       if ((await below.next()).done === true) return count;
@@ -284,7 +279,7 @@ export class StreamValue implements CollectionValue {
     const end = newFirstId === undefined ? lastId : newFirstId - 1n;
     this.update({ length: left });
     this.setFirstId(newFirstId);
-    const swept = Math.min(sweptRecordsMax, sweptPerEntry * count);
+    const swept = Math.min(this.sweptRecordsMax, sweptPerEntry * count);
     await this.discard(toIdRange(entryPrefix(generation), firstId, end), swept);
   }
 
@@ -377,7 +372,7 @@ export class StreamValue implements CollectionValue {
    * Marks a range as garbage and starts to delete it. The stream may be rewritten, so its
    * `ConsumerGroup` objects must not be used afterwards.
    */
-  async discard(range: KeyRange, sweptMax = sweptRecordsMax): Promise<void> {
+  async discard(range: KeyRange, sweptMax = this.sweptRecordsMax): Promise<void> {
     const { garbage } = this.head;
     // Successive trims extend one range, which keeps the head small.
     const prefix = entryPrefix(this.head.generation);
@@ -394,7 +389,7 @@ export class StreamValue implements CollectionValue {
   }
 
   /** Deletes up to `recordsMax` records of garbage. */
-  async sweep(recordsMax = sweptRecordsMax): Promise<void> {
+  async sweep(recordsMax = this.sweptRecordsMax): Promise<void> {
     const budget = this.cleanupBudget;
     const room = this.stored ? changesWhileSweepingMax - this.records.changeCount : Infinity;
     const allowed = Math.min(recordsMax, room, budget.records);
@@ -429,7 +424,7 @@ export class StreamValue implements CollectionValue {
   /** Returns whether the stream without its garbage is small enough to rewrite, and pays for that. */
   private async reserveRewrite(): Promise<boolean> {
     const budget = this.cleanupBudget;
-    const costMax = Math.min(rewrittenRecordsMax, budget.records);
+    const costMax = Math.min(this.work.thresholds.streamRewrittenRecordsMax, budget.records);
     let cost = this.head.length + this.head.groupCount;
     if (cost > costMax) return false;
     for (const { state } of await this.listGroups())
@@ -440,6 +435,10 @@ export class StreamValue implements CollectionValue {
     }
     if (cost <= costMax) budget.records -= cost;
     return cost <= costMax;
+  }
+
+  private get sweptRecordsMax(): number {
+    return this.work.thresholds.streamSweptRecordsMax;
   }
 
   /** A stream that is only in memory has no limit, because its cleanup makes the commit smaller. */

@@ -5,7 +5,7 @@
  * Invariant (D430): reading or writing a range touches only the chunks in that range. For example,
  * SETBIT logs one chunk and the metadata, however long the bitmap is.
  */
-import { KiB, noBytes } from '../../../bytes.js';
+import { noBytes } from '../../../bytes.js';
 import type { CollectionMetadata, CollectionValue, ElementChange } from '../collection-value.js';
 import { type StoredElements, ElementBudget } from '../stored-elements.js';
 import { bytesPerUnit, nonYieldingMeter, type WorkMeter } from '../work-meter.js';
@@ -17,9 +17,6 @@ import {
   measureRanges,
   type XorRange,
 } from './string-delta.js';
-
-/** A command that changes part of a string rewrites all of it up to this size. It divides a longer one into chunks. */
-export const rewrittenStringBytesMax = 64 * KiB;
 
 const zeroChunk = Buffer.alloc(chunkBytes);
 const chunkUnits = chunkBytes / bytesPerUnit;
