@@ -27,7 +27,7 @@ x-environment: &environment
   QUORATE_DASHBOARD: full
 
 x-node: &node
-  image: quorate:0.4.0
+  image: quorate:0.5.0
   # The image is built here, and no registry has it.
   pull_policy: never
   restart: unless-stopped

@@ -1,16 +1,19 @@
 /** Generates the table of features in the upgrade guide. The rest of that page is written by hand. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { features, type Feature } from '../../src/config/level.js';
+import { features, type Feature, type supportedClusterLevel } from '../../src/config/level.js';
 import { projectRoot } from '../project-root.js';
 import { renderTable } from './markdown.js';
 
 export const upgradePage = 'docs/operate/upgrade.md';
 
-const firstVersions: Record<(typeof features)[Feature]['level'], string> = {
+type Level = (typeof features)[Feature]['level'] | typeof supportedClusterLevel;
+
+const firstVersions: Record<Level, string> = {
   4: '0.2.0',
   5: '0.3.0',
   6: '0.4.0',
+  7: '0.5.0',
 };
 
 const notice =

@@ -16,7 +16,7 @@ import { KvError } from '../errors.js';
 export const baseClusterLevel = 3;
 
 /** The highest cluster level that this version supports. */
-export const supportedClusterLevel = 6;
+export const supportedClusterLevel = 7;
 
 /**
  * Every feature that needs more than the base level. The table in docs/operate/upgrade.md is

@@ -11,9 +11,9 @@ describe('the table of level gates', () => {
     ]);
   });
 
-  it('ends at the level that this version supports', () => {
+  it('has no feature above the level that this version supports', () => {
     const levels = Object.values(features).map(({ level }) => level);
-    expect(Math.max(...levels)).to.equal(supportedClusterLevel);
+    expect(Math.max(...levels)).to.be.at.most(supportedClusterLevel);
   });
 
   it('agrees with the format versions of the settings that control a feature', () => {

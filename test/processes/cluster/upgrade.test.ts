@@ -2,6 +2,7 @@ import { connect } from 'node:tls';
 import { expect } from 'chai';
 import { createCodec } from '../../../proto/definitions.js';
 import type { JoinRequest } from '../../../proto/messages.js';
+import { supportedClusterLevel as level } from '../../../src/config/level.js';
 import { Forwarder } from '../../../src/router/forwarder.js';
 import { NodeLink } from '../../../src/router/node-link.js';
 import { systemClock } from '../../../src/observe/clock.js';
@@ -30,11 +31,19 @@ describe('the cluster level (the feature version that all nodes must support)', 
     withCluster({ nodes: 3 }, async ({ cluster }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const version = await quorate.json('cluster version');
-      expect(version).to.deep.include({ mapVersion: 1, level: 6 });
-      await quorate.expect('cluster upgrade --dry-run', 0, /already has level 6: nothing to do/);
+      expect(version).to.deep.include({ mapVersion: 1, level });
+      await quorate.expect(
+        'cluster upgrade --dry-run',
+        0,
+        new RegExp(`already has level ${level}: nothing to do`),
+      );
       await quorate.expect('cluster upgrade', 0, /nothing to change, map version 1/);
-      const higher = `cluster change '{"kind":"setLevel","level":7}'`;
-      await quorate.expect(higher, 1, /node 1 runs a binary that supports level 6/);
+      const higher = `cluster change '{"kind":"setLevel","level":${level + 1}}'`;
+      await quorate.expect(
+        higher,
+        1,
+        new RegExp(`node 1 runs a binary that supports level ${level}`),
+      );
 
       const forwarder = new Forwarder(systemClock);
       const request: JoinRequest = {
