@@ -31,6 +31,7 @@ import {
   type ClientOptions,
   type OperationOptions,
 } from './client-options.js';
+import { assignClock, findClock } from './clock.js';
 import { checkAuthToken, Connections } from './connections.js';
 import type { RequestContext } from './log-time.js';
 import { checkOperationOptions } from './requests.js';
@@ -52,8 +53,10 @@ export abstract class AdminClient {
     const endpoints = completeEndpoints(given);
     checkAuthToken(access, endpoints);
     this.timeoutMs = Math.min(timeoutMs, timeoutMsMax);
-    this.routes = new Routes(endpoints);
-    this.connections = new Connections(() => this.routes.clusterIdentity, access);
+    const clock = findClock(options);
+    assignClock(this, clock);
+    this.routes = new Routes(endpoints, () => clock.monotonicMs());
+    this.connections = new Connections(() => this.routes.clusterIdentity, access, clock);
     this.calls = new RetryingRpcCaller(this.connections, this.routes);
   }
 
@@ -209,7 +212,8 @@ export abstract class AdminClient {
   protected createContext(options: OperationOptions): RequestContext {
     checkOperationOptions(options);
     const { timeoutMs = this.timeoutMs, signal, sessionToken: token = options.token } = options;
-    return { deadline: Date.now() + Math.min(timeoutMs, timeoutMsMax), signal, token };
+    const deadline = this.connections.clock.wallMs() + Math.min(timeoutMs, timeoutMsMax);
+    return { deadline, signal, token };
   }
 }
 

@@ -11,6 +11,7 @@ import {
   type Outcome,
 } from '../errors.js';
 import { findGiveUpMs } from '../wire/give-up-time.js';
+import type { Clock } from './clock.js';
 
 /** The timeout of a request's first attempts. After it, the client tries another node. */
 export const firstAttemptMs = 2000;
@@ -66,15 +67,13 @@ export class Attempts {
    */
   private tlsFailed = true;
   private readonly isRead: boolean;
-  private readonly nowMs: () => number;
+  private readonly clock: Pick<Clock, 'wallMs'>;
   private firstFailureMs: number | undefined;
 
-  /**
-   * A read always has the outcome `notApplied`. `nowMs` must be the clock that deadlines refer to.
-   */
-  constructor(isRead: boolean, nowMs = Date.now) {
+  /** A read always has the outcome `notApplied`. */
+  constructor(isRead: boolean, clock: Pick<Clock, 'wallMs'>) {
     this.isRead = isRead;
-    this.nowMs = nowMs;
+    this.clock = clock;
   }
 
   /** The combined outcome of all finished attempts. */
@@ -122,7 +121,7 @@ export class Attempts {
     const failure = { endpoint, code: error.code, message: error.message };
     this.recentFailures = [...this.recentFailures, failure].slice(-recordedAttemptsMax);
     const waitMs = this.waitMs(error);
-    const nowMs = this.nowMs();
+    const nowMs = this.clock.wallMs();
     this.firstFailureMs ??= nowMs;
     // Stop retrying early: an attempt cut off by the deadline would turn a refusal into an unknown outcome.
     const isRefused = !this.maybeApplied && (error.fields.retryAfterMs ?? 0) > 0;

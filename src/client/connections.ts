@@ -4,6 +4,7 @@
  */
 import { KvError, type Outcome, messageOf } from '../errors.js';
 import type { Dial } from '../../proto/dial.js';
+import { systemClock, type Clock } from './clock.js';
 import { createDial, type ClientTlsOptions } from './tls.js';
 import type { NodeConnection } from '../wire/node-connection.js';
 import { NodeConnections } from '../wire/node-connections.js';
@@ -22,6 +23,7 @@ const streamsPerConnectionMax = 1000;
 export class Connections {
   /** Opens a socket to a node, with TLS if it is configured. */
   readonly dial: Dial;
+  readonly clock: Clock;
   private readonly connections: NodeConnections;
   /** Server streams have their own connections, so that any number of them leaves room for other calls. */
   private readonly streamPools: NodeConnections[] = [];
@@ -33,7 +35,12 @@ export class Connections {
    * `getClusterIdentity` returns the cluster that requests are meant for, or an empty string while
    * that is unknown.
    */
-  constructor(getClusterIdentity = (): string => '', access: AuthOptions = {}) {
+  constructor(
+    getClusterIdentity = (): string => '',
+    access: AuthOptions = {},
+    clock = systemClock,
+  ) {
+    this.clock = clock;
     const { token } = access;
     const dial = createDial(access);
     this.dial = (address) => {
@@ -42,7 +49,7 @@ export class Connections {
       checkAuthToken(access, [`${address.host}:${address.port}`]);
       return dial(address);
     };
-    this.connections = new NodeConnections(startTimer, this.dial);
+    this.connections = this.createPool();
     this.getClusterIdentity = getClusterIdentity;
     this.authHeaders = token === undefined ? {} : { authorization: `Bearer ${token}` };
   }
@@ -75,10 +82,14 @@ export class Connections {
   /** Works like `getConnection`, but returns a connection that has room for another server stream. */
   getStreamConnection(endpoint: string): NodeConnection {
     for (let index = 0; ; index++) {
-      const pool = (this.streamPools[index] ??= new NodeConnections(startTimer, this.dial));
+      const pool = (this.streamPools[index] ??= this.createPool());
       const connection = this.getPooledConnection(pool, endpoint);
       if (connection.callCount < streamsPerConnectionMax) return connection;
     }
+  }
+
+  private createPool(): NodeConnections {
+    return new NodeConnections((ms, fire) => this.clock.after(ms, fire), this.dial);
   }
 
   private getPooledConnection(pool: NodeConnections, endpoint: string): NodeConnection {
@@ -102,18 +113,6 @@ export class Connections {
     this.closeController.abort();
     for (const pool of [this.connections, ...this.streamPools]) pool.close();
   }
-}
-
-export function startTimer(
-  ms: number,
-  fire: () => void,
-  options?: { keepsProcessAlive: boolean },
-): () => void {
-  const timer = setTimeout(fire, ms);
-  if (options?.keepsProcessAlive === false) timer.unref();
-  return () => {
-    clearTimeout(timer);
-  };
 }
 
 /**

@@ -43,7 +43,7 @@ import { LockCalls, lockCallsByClient } from './coordination/lock-calls.js';
 import { renewLeases } from './coordination/renewal.js';
 import { Watch, WatchCursor, type KeyWatch, type KeyWatchEvent } from './coordination/watch.js';
 import { LogTimeFetcher, type RequestContext } from './log-time.js';
-import { Operation } from './batching/operation.js';
+import { Operation, type OperationSpec } from './batching/operation.js';
 import {
   checkBatch,
   checkBytes,
@@ -95,7 +95,7 @@ const rpcMethodsByWriteKind: { readonly [K in WriteKind]: RpcMethod<RequestOf<K>
 
 export abstract class KvClient extends AdminClient {
   private readonly batching: boolean;
-  private readonly sessions = new SessionTracker();
+  private readonly sessions = new SessionTracker(undefined, this.connections.clock);
   private readonly batcher: Batcher;
   private readonly logTimeFetcher: LogTimeFetcher;
   private readonly topologyCache: TopologyCache;
@@ -104,6 +104,7 @@ export abstract class KvClient extends AdminClient {
   constructor(options: ClientOptions) {
     super(options);
     const { routes, connections } = this;
+    const { clock, closed } = connections;
     const { batching = true, lingerMs = lingerMsDefault } = options;
     checkLingerMs(lingerMs);
     this.batching = batching;
@@ -114,6 +115,7 @@ export abstract class KvClient extends AdminClient {
       this.recordLogTime(header);
     };
     this.batcher = new Batcher({
+      clock,
       routes,
       batchSender: together,
       unarySender: alone,
@@ -122,13 +124,13 @@ export abstract class KvClient extends AdminClient {
     });
     const findShard = (key: Uint8Array): number | undefined =>
       routes.findShard(routes.findSlot(key));
-    this.leases = new LeaseKeeper({ calls: this, closed: connections.closed, findShard });
+    this.leases = new LeaseKeeper({ calls: this, clock, closed, findShard });
     const createContext = (operationOptions: OperationOptions): RequestContext => {
       this.topologyCache.open();
       return this.createContext(operationOptions);
     };
-    lockCallsByClient.set(this, new LockCalls({ calls: this.calls, routes, createContext }));
-    this.logTimeFetcher = new LogTimeFetcher(this.sessions, (key, deadline) =>
+    lockCallsByClient.set(this, new LockCalls({ calls: this.calls, clock, routes, createContext }));
+    this.logTimeFetcher = new LogTimeFetcher(clock, this.sessions, (key, deadline) =>
       this.fetchLogTime(key, { deadline, signal: undefined }),
     );
   }
@@ -495,7 +497,7 @@ export abstract class KvClient extends AdminClient {
       if (context.signal?.aborted === true) throw cancelledError('notApplied');
       checkOperationFields(message);
       checkDeadline(context.deadline);
-      const operation = new Operation({
+      const spec: OperationSpec = {
         deadline: context.deadline,
         signal: context.signal,
         message: context.token === undefined ? message : withToken(message, context.token),
@@ -503,8 +505,8 @@ export abstract class KvClient extends AdminClient {
           if (result !== undefined) resolve(result);
           else reject(asKvError(error));
         },
-      });
-      this.batcher.submit(operation);
+      };
+      this.batcher.submit(new Operation(spec, this.connections.clock));
     });
   }
 

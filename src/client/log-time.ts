@@ -3,10 +3,11 @@
  * log time is the clock that a shard's leader stamps on Raft log entries. Concurrent writes share
  * one request.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../errors.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { firstAttemptMs, isTransientError } from './attempts.js';
+import type { Clock } from './clock.js';
+import { sleepUnlessAborted } from './retried-calls.js';
 import type { SessionTracker } from './session-tracker.js';
 import type { SessionToken } from './session-token.js';
 import { asKvError, cancelledError } from './unary-call.js';
@@ -32,6 +33,7 @@ interface FetchFailure {
 }
 
 export class LogTimeFetcher {
+  private readonly clock: Clock;
   private readonly sessions: SessionTracker;
   private readonly fetchLogTime: FetchLogTime;
   /** The key of each waiting write, indexed by that write's context. */
@@ -40,7 +42,8 @@ export class LogTimeFetcher {
   private pendingFetch: Promise<FetchFailure | undefined> | undefined;
   private lastError: KvError | undefined;
 
-  constructor(sessions: SessionTracker, fetchLogTime: FetchLogTime) {
+  constructor(clock: Clock, sessions: SessionTracker, fetchLogTime: FetchLogTime) {
+    this.clock = clock;
     this.sessions = sessions;
     this.fetchLogTime = fetchLogTime;
   }
@@ -53,7 +56,7 @@ export class LogTimeFetcher {
     this.keysOfWaitingWrites.set(context, key);
     try {
       while (!this.sessions.knowsLogTime) {
-        if (Date.now() >= context.deadline) throw this.lastError ?? logTimeDeadlineError();
+        if (this.clock.wallMs() >= context.deadline) throw this.lastError ?? logTimeDeadlineError();
         this.pendingFetch ??= this.fetchLogTimeOfNextShard(context.deadline);
         const failure = await this.raceDeadline(this.pendingFetch, context);
         if (failure !== undefined && isFatalFailure(failure, key)) throw failure.error;
@@ -71,14 +74,14 @@ export class LogTimeFetcher {
     const keys = [...this.keysOfWaitingWrites.values()];
     const key = keys[this.nextKeyIndex++ % keys.length] ?? new Uint8Array();
     try {
-      await this.fetchLogTime(key, Math.min(deadline, Date.now() + firstAttemptMs));
+      await this.fetchLogTime(key, Math.min(deadline, this.clock.wallMs() + firstAttemptMs));
       return undefined;
     } catch (reason) {
       const error = asKvError(reason);
       this.lastError = error;
       // Pause after a failure, or a request that fails immediately would loop without letting any
       // timer run.
-      await sleep(retryDelayMs);
+      await sleepUnlessAborted(this.clock, retryDelayMs, []);
       return { key, error };
     } finally {
       this.pendingFetch = undefined;
@@ -89,17 +92,17 @@ export class LogTimeFetcher {
   private raceDeadline<T>(promise: Promise<T>, { deadline, signal }: RequestContext): Promise<T> {
     return new Promise((resolve, reject) => {
       const end = (): void => {
-        clearTimeout(timer);
+        cancelTimer();
         unwatchAbort(signal, abort);
       };
       const abort = (): void => {
         end();
         reject(cancelledError('notApplied'));
       };
-      const timer = setTimeout(() => {
+      const cancelTimer = this.clock.after(deadline - this.clock.wallMs(), () => {
         end();
         reject(this.lastError ?? logTimeDeadlineError());
-      }, deadline - Date.now());
+      });
       watchAbort(signal, abort);
       void promise.then(resolve, reject).finally(end);
     });

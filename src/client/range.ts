@@ -34,17 +34,18 @@ export async function* rangePages(
   });
   checkInteger('limit', request.limit);
   const { reverse = false, keysOnly = false, collections = false } = request;
+  const { clock } = connections;
   let range = toKeyInterval({ prefix, start, end });
   let left = request.limit || Infinity;
-  let [context, attempts] = [createContext(), new Attempts(true)];
+  let [context, attempts] = [createContext(), new Attempts(true, clock)];
   const { signal } = context;
-  const silenceMsMax = Math.max(1, context.deadline - Date.now());
+  const silenceMsMax = Math.max(1, context.deadline - clock.wallMs());
   while (left > 0 && !isEmptyInterval(range)) {
     // The leader of a tagged range needs the fewest messages for its read index.
     const slot = findIntervalSlot(range) === undefined ? undefined : routes.findSlot(range.start);
     const endpoint = routes.pickLeaderEndpoint(slot);
     const message = { ...range, reverse, keysOnly, collections, limit: left < Infinity ? left : 0 };
-    const firstReplyMsMax = Math.max(1, context.deadline - Date.now());
+    const firstReplyMsMax = Math.max(1, context.deadline - clock.wallMs());
     const options = { endpoint, signal, silenceMsMax, firstReplyMsMax };
     try {
       for await (const page of callStream(connections, rpc.range, message, options)) {
@@ -54,7 +55,7 @@ export async function* rangePages(
         range = resumeInterval(range, last.key, reverse);
         left -= page.kvs?.length ?? 0;
         yield page;
-        [context, attempts] = [createContext(), new Attempts(true)];
+        [context, attempts] = [createContext(), new Attempts(true, clock)];
       }
       return;
     } catch (reason) {
@@ -64,7 +65,7 @@ export async function* rangePages(
       const waitMs = attempts.recordFailure(endpoint, error, context.deadline);
       routes.onFailure(slot, endpoint, error);
       if (waitMs === undefined) throw attempts.toFinalError(error);
-      await sleepUnlessAborted(waitMs, [signal, connections.closed]);
+      await sleepUnlessAborted(clock, waitMs, [signal, connections.closed]);
     }
   }
 }

@@ -4,6 +4,7 @@ import type { KvError } from '../errors.js';
 import { pinSlotOr, type Slot } from '../slots/slot.js';
 import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { Attempts } from './attempts.js';
+import type { Clock } from './clock.js';
 import type { Connections } from './connections.js';
 import type { Routes } from './routing/routes.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
@@ -67,6 +68,7 @@ export class RetryingRpcCaller {
     request: Request,
     options: RetriedCallOptions & ReplyCheck<Reply>,
   ): Promise<Reply> {
+    const { clock, closed } = this.connections;
     const {
       deadline,
       signal,
@@ -74,11 +76,11 @@ export class RetryingRpcCaller {
       isRead = false,
       anyReplica = false,
       atMostOnce = false,
-      attemptMsMin = atMostOnce ? Math.floor((deadline - Date.now()) / 2) : 0,
+      attemptMsMin = atMostOnce ? Math.floor((deadline - clock.wallMs()) / 2) : 0,
       header: extraHeader,
     } = options;
     let { slot: hint } = options;
-    const attempts = new Attempts(isRead);
+    const attempts = new Attempts(isRead, clock);
     for (;;) {
       const { routes } = this;
       const slot = hint ?? (key && routes.findSlot(key));
@@ -109,7 +111,7 @@ export class RetryingRpcCaller {
         const error = asKvError(reason);
         if (options.failsIfOverloaded === true && error.code === 'KV_OVERLOADED') throw error;
         const hasWaitEnded = error.code === 'KV_DEADLINE' && error.fields.unreachable !== true;
-        if (options.longPollMs !== undefined && hasWaitEnded && Date.now() < deadline) continue;
+        if (options.longPollMs !== undefined && hasWaitEnded && clock.wallMs() < deadline) continue;
         const waitMs = attempts.recordFailure(endpoint, error, deadline);
         routes.onFailure(slot, endpoint, error);
         hint =
@@ -117,7 +119,7 @@ export class RetryingRpcCaller {
           options.slot;
         const mustNotRetry = atMostOnce && error.outcome === 'unknown';
         if (waitMs === undefined || mustNotRetry) throw attempts.toFinalError(error);
-        if (waitMs > 0) await sleepUnlessAborted(waitMs, [signal, this.connections.closed]);
+        if (waitMs > 0) await sleepUnlessAborted(clock, waitMs, [signal, closed]);
         if (signal?.aborted === true) throw attempts.toFinalError(cancelledError(attempts.outcome));
       }
     }
@@ -134,16 +136,17 @@ function findPinSlotInError({ fields: { pinSlot, shardId = 0 } }: KvError): Slot
 
 /** Sleeps for `ms` milliseconds, or until one of the signals is aborted. */
 export function sleepUnlessAborted(
+  clock: Clock,
   ms: number,
   signals: readonly (AbortSignal | undefined)[],
 ): Promise<void> {
   return new Promise((resolve) => {
     const end = (): void => {
-      clearTimeout(timer);
+      cancelTimer();
       for (const signal of signals) unwatchAbort(signal, end);
       resolve();
     };
-    const timer = setTimeout(end, ms);
+    const cancelTimer = clock.after(ms, end);
     for (const signal of signals) watchAbort(signal, end);
   });
 }

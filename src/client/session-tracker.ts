@@ -5,6 +5,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import type { SessionMessage } from '../../proto/messages.js';
+import { systemClock, type Clock } from './clock.js';
 
 /**
  * A write may be applied up to this long after its first attempt, measured in log time (the shard's
@@ -23,13 +24,7 @@ interface LogTimeSample {
   readonly atMs: number;
 }
 
-/** The clocks that a tracker reads. The simulator passes virtual ones. */
-export interface SessionClock {
-  monotonicMs(): number;
-  wallMs(): number;
-}
-
-const realClock: SessionClock = { monotonicMs: () => performance.now(), wallMs: () => Date.now() };
+type SessionClock = Pick<Clock, 'monotonicMs' | 'wallMs'>;
 
 export class SessionTracker {
   /** Sixteen random bytes that identify this client. The id is never stored or reused. */
@@ -49,7 +44,7 @@ export class SessionTracker {
   /** The log times of the shards that lag far behind `latestLogTime`, by shard id. */
   private readonly laggingShards = new Map<number, LogTimeSample>();
 
-  constructor(clientId: Uint8Array = randomBytes(16), clock = realClock) {
+  constructor(clientId: Uint8Array = randomBytes(16), clock: SessionClock = systemClock) {
     this.clientId = clientId;
     this.clock = clock;
   }

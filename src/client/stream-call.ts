@@ -65,13 +65,13 @@ export async function* callStream<Request extends object, Reply extends object>(
   };
   const waitForEvent = async (ms: number): Promise<void> => {
     let { receivedBytes } = call;
-    const timer = setInterval(() => {
+    const cancelTimer = connections.clock.every(ms, () => {
       if (call.receivedBytes === receivedBytes) abandon(noReplyError(endpoint));
       ({ receivedBytes } = call);
-    }, ms);
+    });
     call.resume();
     await new Promise<void>((resolve) => (wake = resolve));
-    clearInterval(timer);
+    cancelTimer();
   };
   for (const each of [signal, connections.closed]) watchAbort(each, onAbort);
   try {

@@ -117,10 +117,10 @@ export function callUnary<Request extends object, Reply extends object>(
   return new Promise((resolve, reject) => {
     if (signal?.aborted === true) throw cancelledError('notApplied');
     checkDeadline(deadline);
-    const { closed } = connections;
+    const { clock, closed } = connections;
     const connection = connections.getConnection(endpoint);
     const bytes = encodeRequest(method, request);
-    const remainingMs = Math.max(0, deadline - Date.now());
+    const remainingMs = Math.max(0, deadline - clock.wallMs());
     // The node starts its timeout when the headers arrive, so the timeout must include the upload
     // time.
     const uploadMs = 1000 * Math.floor(bytes.byteLength / uploadBytesPerSecondMin);
@@ -159,17 +159,17 @@ export function callUnary<Request extends object, Reply extends object>(
     const onClose = (): void => {
       abandon(closedError('unknown'));
     };
-    const timer = setTimeout(() => {
+    const cancelDeadline = clock.after(remainingMs, () => {
       // An address that drops packets must be avoided even if no call waits for the liveness check.
       const unreachable = !connection.wasConnected && remainingMs >= connectMsMax;
       abandon(noReplyError(endpoint, unreachable ? { unreachable } : {}));
-    }, remainingMs);
+    });
     const silenceMsMax = timeoutMs + unreachableGraceMs;
     const cancelSilenceTimeout = connection.startInactivityTimer(silenceMsMax, () => {
       abandon(noReplyError(endpoint, { unreachable: true }));
     });
     const stop = (): void => {
-      clearTimeout(timer);
+      cancelDeadline();
       cancelSilenceTimeout();
       unwatchAbort(signal, onAbort);
       unwatchAbort(closed, onClose);

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { Attempts } from '../../src/client/attempts.js';
 import { noReplyError } from '../../src/client/unary-call.js';
+import { ManualClock } from '../support/manual-clock.js';
 import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
 import { refusal } from './support/fake-node.js';
 
@@ -70,7 +71,7 @@ describe('the timeout of an attempt', () => {
     }));
 
   it('stays short after unreachable nodes, so that the client soon tries the next one', () => {
-    const attempts = new Attempts(true);
+    const attempts = new Attempts(true, new ManualClock());
     for (const endpoint of ['a:1', 'b:1', 'c:1'])
       attempts.recordFailure(endpoint, noReplyError(endpoint, { unreachable: true }), Infinity);
     expect(attempts.timeoutMs).to.equal(2000);

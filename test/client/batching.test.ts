@@ -161,12 +161,15 @@ describe('client batching of operations started in one event-loop tick', () => {
       const sent = (): number =>
         node.batches.flatMap(shown).filter((each) => each === 'increment hot').length;
       await until('the first of them', () => sent() >= 500);
-      await client.get({ key: bytes('x') }, { timeoutMs: 50 }).catch(() => undefined);
+      // The read follows all writes that the client is willing to send.
+      const read = client.get({ key: bytes('x') });
+      await until('the read', () => node.batches.flatMap(shown).includes('get x'));
       expect(sent()).to.equal(500);
       node.onBatch = (call) => {
         call.answer();
       };
       for (const call of held) call.answer();
+      await read;
       const values = (await replies).map(({ value }) => value);
       expect(values).to.deep.equal(values.map((_, n) => n + 1));
       expect(store.values.get('hot')).to.equal('1200');
@@ -223,13 +226,15 @@ describe('client batching of operations started in one event-loop tick', () => {
 
 describe('deadlines and abort signals within a batch', () => {
   it('D04: a deadline fails only its own operation, with an unknown outcome if a write was sent', () =>
-    withNodes({}, async ({ client, node }) => {
+    withNodes({}, async ({ client, clock, node }) => {
       await puts(client, 1);
       const held: BatchCall[] = [];
       node.onBatch = (call) => held.push(call);
-      const short = errorOf(client.increment({ key: bytes('n'), delta: 1 }, { timeoutMs: 60 }));
-      const read = errorOf(client.get({ key: bytes('n') }, { timeoutMs: 60 }));
+      const short = errorOf(client.increment({ key: bytes('n'), delta: 1 }, { timeoutMs: 600 }));
+      const read = errorOf(client.get({ key: bytes('n') }, { timeoutMs: 600 }));
       const long = client.increment({ key: bytes('m'), delta: 1 });
+      await until('the batch', () => held.length === 1);
+      clock.jump(600);
       const [shortError, readError] = await Promise.all([short, read]);
       expect([shortError.code, shortError.outcome]).to.deep.equal(['KV_DEADLINE', 'unknown']);
       expect([readError.code, readError.outcome]).to.deep.equal(['KV_DEADLINE', 'notApplied']);
@@ -321,18 +326,17 @@ describe('deadlines and abort signals within a batch', () => {
     }));
 
   it('switches to another node when requests to an unresponsive node time out', () =>
-    withNodes({ nodes: 2, timeoutMs: 10_000 }, async ({ client, nodes, store }) => {
+    withNodes({ nodes: 2, timeoutMs: 10_000 }, async ({ client, clock, nodes, store }) => {
       await puts(client, 1);
       const [silent, other] = nodes;
       if (silent === undefined || other === undefined) throw new Error('two nodes');
       silent.onBatch = () => undefined;
-      const replies = await puts(client, 20);
+      const replies = await clock.advanceDuring(puts(client, 20));
       expect(replies).to.have.length(20);
       expect(new Set(store.applied).size).to.equal(20);
       await until('the stream is cut', () => silent.openStreams === 0);
-      // Timers with the same due time may fire across two ticks.
-      expect(other.batches).to.have.length.below(4);
-    })).timeout(15_000);
+      expect(other.batches).to.have.length(1);
+    }));
 });
 
 describe('a batch that the application passes to the client explicitly', () => {
@@ -343,14 +347,14 @@ describe('a batch that the application passes to the client explicitly', () => {
           ? { put: { key: bytes(`k${n}`), value: bytes(`v${n}`) } }
           : { get: { key: bytes(`absent${n}`) } },
       );
-      const results = await client.batch(operations, { timeoutMs: 20_000 });
+      const results = await client.batch(operations);
       expect(results).to.have.length(25_000);
       expect(results.every((each, n) => (n % 2 === 0 ? each.put?.applied : each.get))).to.equal(
         true,
       );
       const lengths = node.batches.map((each) => each.operations?.length ?? 0);
       expect(Math.max(...lengths)).to.be.at.most(1000);
-    })).timeout(20_000);
+    }));
 
   it('returns failed operations with their outcomes among the results', () =>
     withNodes({}, async ({ client, node }) => {

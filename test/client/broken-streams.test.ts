@@ -4,6 +4,7 @@ import { KvError } from '../../src/client/index.js';
 import { OutcomeCode, type IncrementReply } from '../../proto/messages.js';
 import { refusal, type BatchCall } from './support/fake-node.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
+import { cases } from '../support/cases.js';
 
 describe('a client whose stream of batches to a node breaks', () => {
   it('R50: does not apply a write twice if its batch was applied before the stream broke', () =>
@@ -136,7 +137,7 @@ describe('a client whose stream of batches to a node breaks', () => {
         withNodes({ nodes: 2, timeoutMs: 300 }, async ({ client, nodes, store }) => {
           // Connects and fetches the log time first, so that the injected faults do not hit the
           // setup.
-          await client.put({ key: bytes('a'), value: bytes('1') }, { timeoutMs: 20_000 });
+          await client.put({ key: bytes('a'), value: bytes('1') });
           const script = [...fates];
           const onBatch = (call: BatchCall): void => {
             const { operations = [] } = call.request;
@@ -180,7 +181,7 @@ describe('a client whose stream of batches to a node breaks', () => {
           expect(counted).to.be.within(acknowledged, acknowledged + unknown);
         }),
       ),
-      { numRuns: 25 },
+      { numRuns: cases(25) },
     );
-  }).timeout(20_000);
+  });
 });

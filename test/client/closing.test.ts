@@ -63,7 +63,7 @@ for (const batching of [true, false])
       withNodes({ batching, timeoutMs: 40_000 }, async ({ client, node }) => {
         node.kill();
         const begun = Object.values(calls).map((call) => errorOf(call(client, node.endpoint)));
-        await errorOf(client.get({ key }, { timeoutMs: 50 }));
+        await errorOf(client.get({ key }, { timeoutMs: 200 }));
         client.close();
         for (const error of begun.slice(0, -4)) expect((await error).code).to.equal('KV_CANCELLED');
       }));

@@ -2,11 +2,13 @@ import { expect } from 'chai';
 import { OutcomeCode } from '../../proto/messages.js';
 import { getLockCalls, LockCalls } from '../../src/client/coordination/lock-calls.js';
 import { KvError } from '../../src/errors.js';
+import { ManualClock } from '../support/manual-clock.js';
 import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
 
 const key = bytes('lock/{jobs}/');
 const request = { name: 'jobs', id: 'ab'.repeat(12) };
 const { signal } = new AbortController();
+const clock = new ManualClock();
 const outcome = OutcomeCode.NOT_APPLIED;
 
 describe('the lock calls of the client', () => {
@@ -32,6 +34,7 @@ describe('the lock calls of the client', () => {
   it('bound each attempt of Lock by timeoutMs', async () => {
     let attemptMs: number | undefined;
     const calls = new LockCalls({
+      clock,
       calls: {
         call: (_method, _request, { longPollMs }) => {
           attemptMs = longPollMs;
@@ -41,10 +44,10 @@ describe('the lock calls of the client', () => {
         },
       },
       routes: { mapVersion: 1 },
-      createContext: ({ timeoutMs = 10_000 }) => ({ deadline: Date.now() + timeoutMs, signal }),
+      createContext: ({ timeoutMs = 10_000 }) => ({ deadline: clock.wallMs() + timeoutMs, signal }),
     });
     await calls.lock(key, request, { timeoutMs: 500 });
-    expect(attemptMs).to.be.within(1, 500);
+    expect(attemptMs).to.equal(500);
   });
 
   it('ask a cluster that lacks the RPCs again only after its topology has changed', async () => {
@@ -57,6 +60,7 @@ describe('the lock calls of the client', () => {
       );
     };
     const calls = new LockCalls({
+      clock,
       calls: { call },
       routes,
       createContext: () => ({ deadline: 0, signal }),

@@ -2,19 +2,21 @@ import { expect } from 'chai';
 import { LogTimeFetcher } from '../../src/client/log-time.js';
 import { SessionTracker } from '../../src/client/session-tracker.js';
 import { KvError, type ErrorCode } from '../../src/errors.js';
+import { ClientClock } from './support/client-clock.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 import { refusal, text } from './support/fake-node.js';
 
 const refused = (code: ErrorCode): KvError =>
   new KvError(`refused: ${code}`, { code, outcome: 'notApplied' });
 
-const within = (ms: number, signal?: AbortSignal) => ({ deadline: Date.now() + ms, signal });
+const clock = new ClientClock();
+const within = (ms: number, signal?: AbortSignal) => ({ deadline: clock.wallMs() + ms, signal });
 
 describe("a client that needs the log time (a shard's replicated clock) before it can send a write", () => {
   it("fetches the log time from the write's shard, once for all waiting writes", async () => {
-    const book = new SessionTracker();
+    const book = new SessionTracker(undefined, clock);
     const asked: string[] = [];
-    const time = new LogTimeFetcher(book, async (key) => {
+    const time = new LogTimeFetcher(clock, book, async (key) => {
       asked.push(text(key));
       await new Promise(setImmediate);
       book.recordLogTime(1000);
@@ -25,9 +27,9 @@ describe("a client that needs the log time (a shard's replicated clock) before i
   });
 
   it('fetches the log time from another shard if one shard has no leader', async () => {
-    const book = new SessionTracker();
+    const book = new SessionTracker(undefined, clock);
     const asked: string[] = [];
-    const time = new LogTimeFetcher(book, async (key) => {
+    const time = new LogTimeFetcher(clock, book, async (key) => {
       asked.push(text(key));
       await new Promise(setImmediate);
       if (text(key) === 'led') book.recordLogTime(1000);
@@ -38,8 +40,8 @@ describe("a client that needs the log time (a shard's replicated clock) before i
   });
 
   it("fails only one of the waiting writes if the node rejects that write's key during the fetch", async () => {
-    const book = new SessionTracker();
-    const time = new LogTimeFetcher(book, (key) => {
+    const book = new SessionTracker(undefined, clock);
+    const time = new LogTimeFetcher(clock, book, (key) => {
       if (key.byteLength === 0) return Promise.reject(refused('KV_INVALID'));
       book.recordLogTime(1000);
       return Promise.resolve();
@@ -52,7 +54,7 @@ describe("a client that needs the log time (a shard's replicated clock) before i
   });
 
   it('retries the log time fetch until the deadline or an abort, however quickly nodes reject it', async () => {
-    const time = new LogTimeFetcher(new SessionTracker(), () =>
+    const time = new LogTimeFetcher(clock, new SessionTracker(undefined, clock), () =>
       Promise.reject(refused('KV_UNAVAILABLE')),
     );
     const stop = new AbortController();

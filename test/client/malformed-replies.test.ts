@@ -166,9 +166,9 @@ describe('a client that receives the gRPC status RESOURCE_EXHAUSTED without deta
 
 describe('a client whose read times out', () => {
   it('reports the timeout without the wording about whether a write was applied', () =>
-    withNodes({ batching: false }, async ({ client, node }) => {
+    withNodes({ batching: false }, async ({ client, clock, node }) => {
       node.onUnary = () => 'silence';
-      const error = await errorOf(client.get({ key }, { timeoutMs: 200 }));
+      const error = await errorOf(clock.advanceDuring(client.get({ key }, { timeoutMs: 2000 })));
       expect(error).to.include({ code: 'KV_DEADLINE', outcome: 'notApplied' });
       expect(String(error))
         .to.match(/no answer within/)

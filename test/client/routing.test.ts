@@ -247,7 +247,7 @@ describe("the client's routing table", () => {
 
 describe('client errors', () => {
   it('an error shows its code, outcome, message and the last eight attempts', () =>
-    withNodes({ timeoutMs: 2_000 }, async ({ client, node }) => {
+    withNodes({ timeoutMs: 500 }, async ({ client, node }) => {
       await client.get({ key: bytes('a') });
       node.onBatch = ({ request, reply }) => {
         reply((request.operations ?? []).map(() => ({ error: refusal('KV_UNAVAILABLE') })));
@@ -257,11 +257,7 @@ describe('client errors', () => {
       expect(attempts).to.have.length(8);
       expect(attemptCount).to.be.greaterThan(8);
       const lines = String(failed).split('\n');
-      // The deadline may also have passed before the next attempt was sent, or while it was in
-      // flight.
-      expect(lines[0]).to.match(
-        /^KvError (KV_UNAVAILABLE: refused: KV_UNAVAILABLE|KV_DEADLINE: .+)$/,
-      );
+      expect(lines[0]).to.equal('KvError KV_UNAVAILABLE: refused: KV_UNAVAILABLE');
       expect(lines[1]).to.equal(`  ${attemptCount} failed attempts, the last:`);
       expect(lines.slice(2)).to.deep.equal(
         attempts.map(() => `  ${node.endpoint} KV_UNAVAILABLE: refused: KV_UNAVAILABLE`),

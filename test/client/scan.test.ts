@@ -10,6 +10,7 @@ import { QuorateClient } from '../../src/client/index.js';
 import { slot, slotCount, slotOf } from '../../src/slots/slot.js';
 import { bytes, errorOf, until, withNodes, type FakeCluster } from './support/fake-cluster.js';
 import { refusal, text, type FakeNode } from './support/fake-node.js';
+import { cases } from '../support/cases.js';
 
 const third = Math.ceil(slotCount / 3);
 /** Returns the shard of a slot. Shards 1 to 3 each own a consecutive third of the slots. */
@@ -221,8 +222,7 @@ describe("a client's paged scan over keys", () => {
       for (const node of nodes) node.onUnary = () => refusal('KV_UNAVAILABLE');
       const scan = client.scan({}, { timeoutMs: 300 });
       const error = await errorOf(scan.next());
-      // The timeout may expire while waiting for a reply, or between two attempts.
-      expect(['KV_UNAVAILABLE', 'KV_DEADLINE']).to.include(error.code);
+      expect(error.code).to.equal('KV_UNAVAILABLE');
       expect(error.outcome).to.equal('notApplied');
       const refused = error.fields.attempts?.filter(({ code }) => code === 'KV_UNAVAILABLE');
       expect(new Set(refused?.map(({ endpoint }) => endpoint)).size).to.equal(2);
@@ -254,7 +254,7 @@ describe("a client's paged scan over keys", () => {
             expect(await scanned(client)).to.deep.equal(inOrder);
           }),
       ),
-      { numRuns: 25 },
+      { numRuns: cases(25) },
     );
   }).timeout(30_000);
 });

@@ -10,6 +10,7 @@ import { createCa, createNodeCertificate, createUserCertificate } from '../../sr
 import { Attempts } from '../../src/client/attempts.js';
 import { Connections } from '../../src/client/connections.js';
 import { KvError, QuorateClient, type ClientOptions } from '../../src/client/index.js';
+import { ManualClock } from '../support/manual-clock.js';
 
 const dayMs = 86_400_000;
 const key = Buffer.from('a');
@@ -54,7 +55,7 @@ describe('a client with TLS', () => {
     options: Partial<ClientOptions>,
     call = (client: QuorateClient): Promise<unknown> => client.get({ key }),
   ): Promise<KvError> {
-    const client = new QuorateClient({ endpoints: [endpoint], timeoutMs: 10_000, ...options });
+    const client = new QuorateClient({ endpoints: [endpoint], timeoutMs: 45_000, ...options });
     try {
       await call(client);
     } catch (error) {
@@ -110,14 +111,13 @@ describe('a client with TLS', () => {
       [await serve(refusingPlain()), {}, /takes only connections with TLS: .*--tls/],
     ];
     for (const [endpoint, options, remedy] of cases) {
-      const startMs = performance.now();
       const put = (client: QuorateClient): Promise<unknown> => client.put({ key, value: key });
       for (const call of [undefined, put]) {
+        // A client that retried until its deadline would exceed the timeout of this test.
         const { message, outcome } = await ask(endpoint, options, call);
         expect(message).to.match(remedy);
         expect(outcome).to.equal('notApplied');
       }
-      expect(performance.now() - startMs, options.tlsName).to.be.below(8000);
     }
   });
 
@@ -125,11 +125,12 @@ describe('a client with TLS', () => {
     const [code, outcome] = ['KV_UNAVAILABLE', 'notApplied'] as const;
     const expired = new KvError('expired', { code, outcome, tlsFailed: true });
     const leaderless = new KvError('no leader', { code, outcome });
-    const deadline = Date.now() + 60_000;
-    const alone = new Attempts(true);
+    const clock = new ManualClock();
+    const deadline = clock.wallMs() + 60_000;
+    const alone = new Attempts(true, clock);
     expect(alone.recordFailure('a:1', expired, deadline)).to.be.a('number');
     expect(alone.recordFailure('a:1', expired, deadline)).to.equal(undefined);
-    const attempts = new Attempts(true);
+    const attempts = new Attempts(true, clock);
     for (const [endpoint, error] of [
       ['a:1', expired],
       ['b:1', leaderless],

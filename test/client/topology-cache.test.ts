@@ -1,8 +1,10 @@
 import { expect } from 'chai';
+import { assignClock } from '../../src/client/clock.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { Routes } from '../../src/client/routing/routes.js';
 import { KvError } from '../../src/errors.js';
 import { slot, slotCount } from '../../src/slots/slot.js';
+import { ClientClock } from './support/client-clock.js';
 import { FakeNode, FakeStore, refusal } from './support/fake-node.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
@@ -33,16 +35,22 @@ function describeCluster(
 /** Runs with a client that knows only the first node. */
 async function withSeed(
   count: number,
-  run: (client: QuorateClient, nodes: FakeNode[], seed: FakeNode) => Promise<void>,
+  run: (
+    client: QuorateClient,
+    nodes: FakeNode[],
+    seed: FakeNode,
+    clock: ClientClock,
+  ) => Promise<void>,
 ): Promise<void> {
   const store = new FakeStore();
   const nodes: FakeNode[] = [];
   for (let n = 0; n < count; n++) nodes.push(await new FakeNode(store).start());
   const [seed] = nodes;
   if (seed === undefined) throw new RangeError('at least one node');
-  const client = new QuorateClient({ endpoints: [seed.endpoint], timeoutMs: 10_000 });
+  const clock = new ClientClock();
+  const client = new QuorateClient(assignClock({ endpoints: [seed.endpoint] }, clock));
   try {
-    await run(client, nodes, seed);
+    await run(client, nodes, seed, clock);
   } finally {
     client.close();
     for (const node of nodes) node.kill();
@@ -99,13 +107,15 @@ describe("the client's topology cache", () => {
     }));
 
   it('falls back to other nodes of the topology when the configured endpoints are down', () =>
-    withSeed(3, async (client, nodes, seed) => {
+    withSeed(3, async (client, nodes, seed, clock) => {
       describeCluster(nodes, 3);
       await get(client);
       await until('the watch', () => seed.watchers.size === 1);
       seed.kill();
       await arriveAt(client, nodeAt(nodes, 1));
-      await until('a watch elsewhere', () => nodes.slice(1).some((node) => node.watchers.size > 0));
+      await clock.advanceUntil('a watch elsewhere', () =>
+        nodes.slice(1).some((node) => node.watchers.size > 0),
+      );
     }));
 
   it('stops using a removed node, even if it still responds', () =>
@@ -122,18 +132,18 @@ describe("the client's topology cache", () => {
     }));
 
   it('moves the watch to another node when the watched node stops responding', () =>
-    withSeed(2, async (client, nodes, seed) => {
+    withSeed(2, async (client, nodes, seed, clock) => {
       describeCluster(nodes, 3);
       seed.onWatch = (watcher) => {
-        seed.tell(watcher, { heartbeatMs: 20 });
+        seed.tell(watcher, { heartbeatMs: 200 });
       };
       await get(client);
-      await until('another node', () => nodeAt(nodes, 1).watches.length > 0);
+      await clock.advanceUntil('another node', () => nodeAt(nodes, 1).watches.length > 0);
       expect(nodeAt(nodes, 1).watches[0]?.fromVersion).to.equal(3);
     }));
 
   it('fetches the topology from a node that reports a newer version than the watch has delivered', () =>
-    withSeed(2, async (client, nodes, seed) => {
+    withSeed(2, async (client, nodes, seed, clock) => {
       const other = nodeAt(nodes, 1);
       describeCluster(nodes, 3);
       seed.onWatch = (watcher) => {
@@ -142,8 +152,8 @@ describe("the client's topology cache", () => {
       await arriveAt(client, other);
       describeCluster([other], 4);
       await get(client);
-      await until('the watch has moved', () => other.watchers.size === 1);
-      expect(seed.watchers.size).to.equal(0);
+      await clock.advanceUntil('the watch has moved', () => other.watchers.size === 1);
+      await until('the old watch has ended', () => seed.watchers.size === 0);
     }));
 
   it('tries other replicas while no leader is known', () =>
@@ -162,17 +172,19 @@ describe("the client's topology cache", () => {
     }));
 
   it('backs off when requesting a topology version that no node has', () =>
-    withSeed(1, async (client, nodes, seed) => {
+    withSeed(1, async (client, nodes, seed, clock) => {
       describeCluster(nodes, 3);
       await get(client);
       await until('the watch', () => seed.watchers.size === 1);
       seed.version = 2 ** 60;
       seed.onWatch = () => undefined;
       await get(client);
-      await until('the question', () => seed.watches.length === 2);
+      await clock.advanceUntil('the question', () => seed.watches.length === 2);
       for (let n = 0; n < 50; n++) await get(client);
-      // The client retries once a second at first, and then backs off.
-      expect(seed.watches).to.have.length.below(5);
+      // The client asks again only after a second.
+      clock.jump(900);
+      await clock.settle();
+      expect(seed.watches).to.have.length(2);
       expect(seed.batches.at(-1)?.header?.mapVersion).to.equal(3);
     }));
 });
@@ -195,8 +207,7 @@ describe("a client that reads the topology after it has changed the cluster's co
       describeCluster(nodes, 4);
       const { fields } = await errorOf(client.topology({ timeoutMs: 300 }));
       const messages = fields.attempts?.map(({ message }) => message) ?? [];
-      // The deadline may pass before the last attempt gets a reply.
-      expect(messages.slice(0, 1).join()).to.include('knows version 4 of the topology');
+      expect(messages.at(-1)).to.include('knows version 4 of the topology');
     }));
 });
 

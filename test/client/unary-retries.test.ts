@@ -21,10 +21,10 @@ describe('an unbatched write', () => {
 describe('an admin request to change the cluster, whose reply was lost', () => {
   const asked = async (command: object): Promise<number> => {
     let count = 0;
-    await withNodes({ timeoutMs: 20_000 }, async ({ client, node }) => {
+    await withNodes({ timeoutMs: 20_000 }, async ({ client, clock, node }) => {
       node.onUnary = ({ method }) =>
         method === 'ChangeCluster' && ++count === 1 ? 'silence' : undefined;
-      await client.changeCluster(command).catch((error: unknown) => {
+      await clock.advanceDuring(client.changeCluster(command)).catch((error: unknown) => {
         expect(error).to.include({ outcome: 'unknown' });
       });
     });

@@ -141,25 +141,25 @@ describe("the client's watch", () => {
     }));
 
   it('fails if it is not established within the timeout', () =>
-    withNodes({}, async ({ client }) => {
-      const watch = client.watch({ key: 'k' }, { timeoutMs: 30 });
-      expect((await errorOf(watch.ready)).code).to.equal('KV_DEADLINE');
+    withNodes({}, async ({ client, clock }) => {
+      const watch = client.watch({ key: 'k' }, { timeoutMs: 300 });
+      expect((await errorOf(clock.advanceDuring(watch.ready))).code).to.equal('KV_DEADLINE');
       expect((await errorOf(read(watch))).code).to.equal('KV_DEADLINE');
     }));
 
   it('moves to another node when heartbeats stop', () =>
-    withNodes({ nodes: 2 }, async ({ nodes }) => {
-      const calls = answer(nodes, ...Array.from({ length: 100 }, (): Step[] => [['1']]));
+    withNodes({ nodes: 2 }, async ({ clock, nodes }) => {
+      const calls = answer(nodes, [['1']], [['1']]);
       const [connections, routes] = [
-        new Connections(),
+        new Connections(undefined, {}, clock),
         new Routes(nodes.map(({ endpoint }) => endpoint)),
       ];
       const cursor = new WatchCursor(
         { key: 'k' },
-        { connections, routes, deadline: Infinity, silenceMsMax: 50 },
+        { connections, routes, deadline: Infinity, silenceMsMax: 1000 },
       );
       const next = cursor.read((event) => event).next();
-      await until('a resumed call', () => calls.some(({ from }) => from === '1'));
+      await clock.advanceUntil('a resumed call', () => calls.some(({ from }) => from === '1'));
       connections.close();
       expect((await next).done).to.equal(true);
       expect(new Set(calls.map(({ node }) => node)).size).to.equal(2);

@@ -3,6 +3,7 @@
  * silently drop connections.
  */
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net';
+import { systemClock, type Clock } from '../../src/observe/clock.js';
 
 export interface LineOptions {
   /** The address to forward to, as host:port. */
@@ -13,11 +14,14 @@ export interface LineOptions {
   readonly bytesPerSecond?: number;
   /** Bandwidth towards the target. */
   readonly upBytesPerSecond?: number;
+  /** The clock that delays and bandwidths refer to. Defaults to the system clock. */
+  readonly clock?: Clock;
 }
 
 export class Line {
   private readonly server: Server;
   private readonly options: LineOptions;
+  private readonly clock: Clock;
   private readonly sockets = new Set<Socket>();
   /** Sockets of black-holed connections, which forward neither data nor a close. */
   private readonly dead = new Set<Socket>();
@@ -25,6 +29,7 @@ export class Line {
 
   private constructor(options: LineOptions) {
     this.options = options;
+    this.clock = options.clock ?? systemClock;
     this.server = createServer((near) => {
       this.join(near);
     });
@@ -73,9 +78,9 @@ export class Line {
     const onTheWay: { readonly dueMs: number; readonly arrive: () => void }[] = [];
     const deliver = (): void => {
       for (let [next] = onTheWay; next !== undefined; [next] = onTheWay) {
-        const leftMs = next.dueMs - performance.now();
+        const leftMs = next.dueMs - this.clock.monotonicMs();
         if (leftMs > 0) {
-          setTimeout(deliver, leftMs);
+          this.clock.after(leftMs, deliver);
           return;
         }
         onTheWay.shift();
@@ -83,7 +88,7 @@ export class Line {
       }
     };
     const send = (length: number, arrive: () => void): void => {
-      onTheWay.push({ dueMs: performance.now() + delayMs + waitMs(length), arrive });
+      onTheWay.push({ dueMs: this.clock.monotonicMs() + delayMs + waitMs(length), arrive });
       if (onTheWay.length === 1) deliver();
     };
     this.sockets.add(from);
@@ -102,7 +107,7 @@ export class Line {
    * it completes.
    */
   private occupy(direction: 'up' | 'down', ms: number): number {
-    const nowMs = performance.now();
+    const nowMs = this.clock.monotonicMs();
     this.busyUntilMs[direction] = Math.max(this.busyUntilMs[direction], nowMs) + ms;
     return this.busyUntilMs[direction] - nowMs;
   }

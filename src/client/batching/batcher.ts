@@ -9,6 +9,7 @@
  */
 import type { BatchReply, OperationResultMessage } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
+import type { Clock } from '../clock.js';
 import { closedError } from '../connections.js';
 import { detachResult, type Operation } from './operation.js';
 import type { Slot } from '../../slots/slot.js';
@@ -65,6 +66,7 @@ interface BatchQueue {
 type FailedOperation = readonly [Operation, KvError];
 
 export interface BatcherOptions {
+  readonly clock: Clock;
   readonly routes: Routes;
   readonly batchSender: BatchSender;
   /** Sends the operations that must not share a batch. */
@@ -96,7 +98,7 @@ export class Batcher {
 
   constructor(options: BatcherOptions) {
     this.options = options;
-    this.linger = new WriteLinger(options.lingerMs, () => {
+    this.linger = new WriteLinger(options.clock, options.lingerMs, () => {
       this.routeAndSendOperations();
     });
   }
@@ -147,7 +149,7 @@ export class Batcher {
     this.isRoutingScheduled = true;
     // Flushing in a microtask would miss the operations that callers start in response to this
     // tick's replies.
-    setImmediate(() => {
+    this.options.clock.atEndOfTick(() => {
       this.isRoutingScheduled = false;
       if (!this.linger.holds(this.unrouted)) this.routeAndSendOperations();
     });
@@ -225,7 +227,7 @@ export class Batcher {
       operations: batch.map(({ message }) => message),
       // Even a batch of one must not wait long, because its stream has few batches in flight.
       merged: queue.lengthMax > 1,
-      timeoutMs: Math.max(1, Math.min(queue.timeoutMs, deadline - Date.now())),
+      timeoutMs: Math.max(1, Math.min(queue.timeoutMs, deadline - this.options.clock.wallMs())),
     };
     const endBatch = this.linger.beginBatch(batch);
     queue.sender.send({ endpoint: queue.endpoint, request, deadline }, (error, reply) => {
@@ -322,10 +324,13 @@ export class Batcher {
       else others.push(operation);
     }
     for (const [waitMs, operations] of waiting) {
-      if (waitMs === 0) this.requeue(operations);
+      const requeue = (): void => {
+        for (const operation of operations) if (!operation.settled) this.enqueue(operation);
+      };
+      if (waitMs === 0) requeue();
       // This timer is unreferenced because each operation's deadline timer already keeps the
       // process alive.
-      else setTimeout(this.requeue, waitMs, operations).unref();
+      else this.options.clock.after(waitMs, requeue, { keepsProcessAlive: false });
     }
   }
 
@@ -351,7 +356,7 @@ export class Batcher {
     // Retry the write alone. In a batch, it could wait for its slot beyond its own deadline (D190).
     if (
       error.code === 'KV_MOVING' &&
-      operation.deadline - Date.now() < operation.attempts.timeoutMs
+      operation.deadline - this.options.clock.wallMs() < operation.attempts.timeoutMs
     )
       operation.sendAlone ||= operation.isWrite;
     const { routes } = this.options;
@@ -359,10 +364,6 @@ export class Batcher {
     operation.slotHint = operation.key && routes.findSlotHint(operation.key, error);
     return waitMs;
   }
-
-  private readonly requeue = (operations: readonly Operation[]): void => {
-    for (const operation of operations) if (!operation.settled) this.enqueue(operation);
-  };
 }
 
 /** Returns the error of an operation's result, or undefined if the operation succeeded. */

@@ -12,6 +12,7 @@ import { KvError } from '../../errors.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { Attempts } from '../attempts.js';
+import type { Cancel, Clock } from '../clock.js';
 import { isForAnyReplica } from '../requests.js';
 import { cancelledError } from '../unary-call.js';
 import { unwrapOperation, isWrite, getResultRecord, unwrapResult } from '../../wire/operations.js';
@@ -72,9 +73,9 @@ export class Operation {
   onSettled: () => void = () => undefined;
   private readonly signal: AbortSignal | undefined;
   private readonly done: OperationSpec['done'];
-  private readonly deadlineTimer: NodeJS.Timeout;
+  private readonly cancelDeadline: Cancel;
 
-  constructor(spec: OperationSpec) {
+  constructor(spec: OperationSpec, clock: Clock) {
     // Do not retain `spec`. V8 may then pretenure that object literal, and each dead one would keep
     // its whole operation alive until a full garbage collection.
     const { message, deadline, signal, done } = spec;
@@ -85,7 +86,7 @@ export class Operation {
     this.message = message;
     this.deadline = deadline;
     this.isWrite = body !== undefined && isWrite(body);
-    this.attempts = new Attempts(!this.isWrite);
+    this.attempts = new Attempts(!this.isWrite, clock);
     this.mayWait = Boolean(message.put?.lease);
     this.anyReplica = isForAnyReplica(message.get?.level);
     this.key = key instanceof Uint8Array ? key : undefined;
@@ -93,7 +94,7 @@ export class Operation {
     this.bytes =
       (key?.byteLength ?? 0) + (message.put?.value.byteLength ?? 0) + encodingOverheadBytes;
     this.returnsValue = !this.isWrite || mayReturnPrevious(message);
-    this.deadlineTimer = setTimeout(this.failOnDeadline, deadline - Date.now());
+    this.cancelDeadline = clock.after(deadline - clock.wallMs(), this.failOnDeadline);
     watchAbort(signal, this.failOnAbort);
   }
 
@@ -127,7 +128,7 @@ export class Operation {
   private markSettled(): boolean {
     if (this.settled) return false;
     this.settled = true;
-    clearTimeout(this.deadlineTimer);
+    this.cancelDeadline();
     unwatchAbort(this.signal, this.failOnAbort);
     this.onSettled();
     return true;

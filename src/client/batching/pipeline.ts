@@ -10,6 +10,7 @@ import { KvError, type ErrorCode } from '../../errors.js';
 import { TransientMap } from '../../transient-map.js';
 import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
 import type { NodeConnection } from '../../wire/node-connection.js';
+import type { Cancel } from '../clock.js';
 import type { Connections } from '../connections.js';
 import {
   asKvError,
@@ -52,7 +53,7 @@ export class Pipeline {
   /** The total request size of the batches in flight. */
   private bytes = 0;
   private nextId = 1;
-  private idleTimer: NodeJS.Timeout | undefined;
+  private cancelIdleTimer: Cancel | undefined;
 
   constructor(endpoint: string, connections: Connections) {
     this.endpoint = endpoint;
@@ -77,7 +78,7 @@ export class Pipeline {
       });
       return;
     }
-    clearTimeout(this.idleTimer);
+    this.cancelIdleTimer?.();
     const cancelTimeout = stream.connection.startInactivityTimer(
       request.timeoutMs + unreachableGraceMs,
       () => {
@@ -92,7 +93,7 @@ export class Pipeline {
   }
 
   close(): void {
-    clearTimeout(this.idleTimer);
+    this.cancelIdleTimer?.();
     const { stream } = this;
     if (stream === undefined) return;
     this.failStream(stream, brokenStreamError(this.endpoint, 'the client was closed'));
@@ -137,7 +138,9 @@ export class Pipeline {
     // After GOAWAY, the next batch must use a new connection.
     if (!stream.connection.acceptsCalls) this.closeIfIdle();
     else if (this.inFlight.size === 0)
-      this.idleTimer = setTimeout(this.closeIfIdle, idleTimeoutMs).unref();
+      this.cancelIdleTimer = this.connections.clock.after(idleTimeoutMs, this.closeIfIdle, {
+        keepsProcessAlive: false,
+      });
     inFlight.done(undefined, reply);
   }
 

@@ -7,6 +7,7 @@
  * Simply allowing one batch in flight per shard would cost 64 writers 15 % of their rate.
  */
 import { inspect } from 'node:util';
+import type { Cancel, Clock } from '../clock.js';
 import type { Operation } from './operation.js';
 
 /**
@@ -26,13 +27,15 @@ const [lengthMax, bytesMax] = [128, 64 * 1024];
 type Queued = Pick<Operation, 'isWrite' | 'bytes' | 'deadline'>;
 
 export class WriteLinger {
+  private readonly clock: Clock;
   private readonly lingerMs: number;
   private readonly send: () => void;
   private inFlight = { writes: 0 };
-  private timer: NodeJS.Timeout | undefined;
+  private cancelTimer: Cancel | undefined;
 
   /** `send` is called when writes have lingered for `lingerMs`. A time of 0 disables lingering. */
-  constructor(lingerMs: number, send: () => void) {
+  constructor(clock: Clock, lingerMs: number, send: () => void) {
+    this.clock = clock;
     this.lingerMs = lingerMs;
     this.send = send;
   }
@@ -53,19 +56,20 @@ export class WriteLinger {
    */
   holds(queued: readonly Queued[]): boolean {
     const isBusy = this.lingerMs > 0 && this.inFlight.writes > writesInFlightMax;
-    if (isBusy && this.canWait(queued)) this.timer ??= setTimeout(this.expire, this.lingerMs);
+    if (isBusy && this.canWait(queued))
+      this.cancelTimer ??= this.clock.after(this.lingerMs, this.expire);
     else this.cancel();
-    return this.timer !== undefined;
+    return this.cancelTimer !== undefined;
   }
 
   cancel(): void {
-    clearTimeout(this.timer);
-    this.timer = undefined;
+    this.cancelTimer?.();
+    this.cancelTimer = undefined;
   }
 
   private canWait(queued: readonly Queued[]): boolean {
     // Lingering may use up at most half of the time that a write has left.
-    const deadlineMin = Date.now() + 2 * this.lingerMs;
+    const deadlineMin = this.clock.wallMs() + 2 * this.lingerMs;
     return (
       queued.length > 0 &&
       queued.length < lengthMax &&
@@ -75,7 +79,7 @@ export class WriteLinger {
   }
 
   private readonly expire = (): void => {
-    this.timer = undefined;
+    this.cancelTimer = undefined;
     // The writes in flight stop counting. Otherwise a stalled shard would delay every later write.
     this.inFlight = { writes: 0 };
     this.send();

@@ -10,7 +10,8 @@ import { detailToError } from '../../wire/status.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { firstAttemptMs, isTransientError } from '../attempts.js';
 import type { OperationOptions } from '../client-options.js';
-import { closedError, startTimer } from '../connections.js';
+import type { Clock } from '../clock.js';
+import { closedError } from '../connections.js';
 import { asKvError } from '../unary-call.js';
 
 export const defaultLeaseTtlMs = 10_000;
@@ -56,24 +57,11 @@ export interface LeaseCalls {
   revoke(request: { lease: LeaseId }, options?: OperationOptions): Promise<unknown>;
 }
 
-export interface LeaseClock {
-  monotonicMs(): number;
-  wallMs(): number;
-  /** Calls `fire` after the delay, and returns a function that cancels the timer. */
-  after(delayMs: number, fire: () => void, options?: { keepsProcessAlive: boolean }): () => void;
-}
-
-const systemClock: LeaseClock = {
-  monotonicMs: () => performance.now(),
-  wallMs: Date.now,
-  after: startTimer,
-};
-
 /**
  * Returns a function that tells the milliseconds since this call. The monotonic clock omits the time for which the
  * machine was suspended, so the wall clock counts too.
  */
-function startStopwatch(clock: LeaseClock): () => number {
+function startStopwatch(clock: Clock): () => number {
   const [monotonicMs, wallMs] = [clock.monotonicMs(), clock.wallMs()];
   return () => Math.max(clock.monotonicMs() - monotonicMs, clock.wallMs() - wallMs);
 }
@@ -83,7 +71,7 @@ export interface LeaseKeeperOptions {
   /** Aborts when the client closes. */
   readonly closed: AbortSignal;
   readonly findShard: (key: Uint8Array) => number | undefined;
-  readonly clock?: LeaseClock;
+  readonly clock: Clock;
 }
 
 /**
@@ -96,7 +84,7 @@ export class LeaseKeeper {
   /** The leases that wait for their next renewal. */
   readonly waiting = new Set<KeptLease>();
   readonly closed: AbortSignal;
-  readonly clock: LeaseClock;
+  readonly clock: Clock;
   private readonly findShard: LeaseKeeperOptions['findShard'];
   private readonly calls: LeaseCalls;
   /** The leases that were given up, and whose revocation the cluster has not answered yet. */
@@ -104,7 +92,7 @@ export class LeaseKeeper {
   private isRetryingRevocations = false;
   private isClosing = false;
 
-  constructor({ calls, closed, findShard, clock = systemClock }: LeaseKeeperOptions) {
+  constructor({ calls, closed, findShard, clock }: LeaseKeeperOptions) {
     this.calls = calls;
     this.closed = closed;
     this.findShard = findShard;

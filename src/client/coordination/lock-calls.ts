@@ -11,6 +11,7 @@ import type {
 } from '../../../proto/messages.js';
 import { rpc } from '../../wire/rpc.js';
 import type { OperationOptions } from '../client-options.js';
+import type { Clock } from '../clock.js';
 import type { RequestContext } from '../log-time.js';
 import type { RetryingRpcCaller } from '../retried-calls.js';
 import type { Routes } from '../routing/routes.js';
@@ -23,6 +24,7 @@ export const waitMsMax = 2 ** 31 - 1;
 
 export interface LockCallsOptions {
   readonly calls: Pick<RetryingRpcCaller, 'call'>;
+  readonly clock: Pick<Clock, 'wallMs'>;
   readonly routes: Pick<Routes, 'mapVersion'>;
   readonly createContext: (options: OperationOptions) => RequestContext;
 }
@@ -56,7 +58,7 @@ export class LockCalls {
     options: OperationOptions,
   ): Promise<LockReply | 'unsupported'> {
     const { deadline, signal } = this.options.createContext(options);
-    const nowMs = Date.now();
+    const nowMs = this.options.clock.wallMs();
     const longPollMs = Math.max(1, Math.min(deadline - nowMs, longPollMsMax));
     const context = {
       deadline: nowMs + waitMsMax,

@@ -13,6 +13,7 @@ import type { CompareMessage, KeyValueMessage } from '../../../proto/messages.js
 import { invalid, KvError } from '../../errors.js';
 import { slotOf } from '../../slots/slot.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
+import { findClock } from '../clock.js';
 import { isTransientError } from '../attempts.js';
 import type { OperationOptions } from '../client-options.js';
 import type { KvClient } from '../kv-client.js';
@@ -94,10 +95,9 @@ export class Lock<V = string> {
     this.fence = revision;
     this.signal = lease.signal;
     this.guard = { key, revision };
-    const timer = setTimeout(() => void this.watchOwnKey(), ownKeyWatchDelayMs);
-    watchAbort(lease.signal, () => {
-      clearTimeout(timer);
-    });
+    const clock = findClock(scope.client);
+    const cancelTimer = clock.after(ownKeyWatchDelayMs, () => void this.watchOwnKey());
+    watchAbort(lease.signal, cancelTimer);
   }
 
   /** Starts a transaction on any keys that succeeds only while the lock is held. */
@@ -194,7 +194,8 @@ class Contender<V> {
       const message = `the lock '${name}' was not acquired within ${waitMs} ms`;
       this.controller.abort(new KvError(message, { code: 'KV_DEADLINE', outcome: 'notApplied' }));
     };
-    const timer = waitMs === undefined ? undefined : setTimeout(giveUp, waitMs);
+    const clock = findClock(this.scope.client);
+    const cancelTimer = waitMs === undefined ? undefined : clock.after(waitMs, giveUp);
     watchAbort(signal, cancel);
     if (signal?.aborted === true) cancel();
     try {
@@ -209,7 +210,7 @@ class Contender<V> {
         }
       }
     } finally {
-      clearTimeout(timer);
+      cancelTimer?.();
       unwatchAbort(signal, cancel);
     }
   }

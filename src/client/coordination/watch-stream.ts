@@ -119,10 +119,11 @@ export async function* streamWatchBatches(
   signal: AbortSignal,
 ): AsyncGenerator<WatchBatch, never> {
   const { connections, routes, silenceMsMax = defaultSilenceMsMax } = context;
+  const { clock } = connections;
   const position = new WatchPosition(request);
   const slot = findOnlySlot(request, routes);
   let { deadline } = context;
-  let attempts = new Attempts(true);
+  let attempts = new Attempts(true, clock);
   let failures = 0;
   let isEstablished = false;
   let outage: KvError | undefined;
@@ -130,7 +131,7 @@ export async function* streamWatchBatches(
   let endpoint =
     slot === undefined ? routes.pickReplicaEndpoint() : routes.pickLeaderEndpoint(slot);
   for (;;) {
-    const firstReplyMsMax = Math.max(1, Math.min(silenceMsMax, deadline - Date.now()));
+    const firstReplyMsMax = Math.max(1, Math.min(silenceMsMax, deadline - clock.wallMs()));
     const options = { endpoint, signal, silenceMsMax, firstReplyMsMax };
     let error = new KvError(`${endpoint}: the watch was ended`, {
       code: 'KV_UNAVAILABLE',
@@ -139,7 +140,7 @@ export async function* streamWatchBatches(
     try {
       for await (const reply of callStream(connections, rpc.watch, position.nextRequest, options)) {
         routes.onSuccess(endpoint, reply.header?.mapVersion);
-        if (failures > 0) attempts = new Attempts(true);
+        if (failures > 0) attempts = new Attempts(true, clock);
         [deadline, failures, isEstablished] = [Infinity, 0, true];
         if (reply.catchingUp !== true) outage = undefined;
         const { events, token } = position.onReply(reply);
@@ -157,8 +158,8 @@ export async function* streamWatchBatches(
       yield { ...position.onBreak(), outage };
     }
     const backoffMs =
-      Math.random() * Math.min(retryDelayMsMax, 25 * 2 ** failures++, deadline - Date.now());
-    await sleepUnlessAborted(Math.max(waitMs ?? 0, backoffMs), [signal]);
+      Math.random() * Math.min(retryDelayMsMax, 25 * 2 ** failures++, deadline - clock.wallMs());
+    await sleepUnlessAborted(clock, Math.max(waitMs ?? 0, backoffMs), [signal]);
     if (signal.aborted) throw cancelledError('notApplied');
     endpoint = pickOtherEndpoint(routes, endpoint);
   }

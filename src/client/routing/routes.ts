@@ -15,6 +15,7 @@ import { isRedirect, type ErrorCode, type KvError } from '../../errors.js';
 import { isPin, Pins } from '../../slots/pins.js';
 import { toSlotOrPin, pinSlotOr, slotOf, type Slot } from '../../slots/slot.js';
 import { SlotRanges } from './slot-ranges.js';
+import { systemClock } from '../clock.js';
 
 /**
  * An unreachable address is avoided for this long, unless there is no alternative. The time doubles
@@ -86,7 +87,7 @@ export class Routes {
   private readonly ownerHints = new Map<Slot, SlotOwner>();
 
   /** `nowMs` must be a monotonic clock. */
-  constructor(seeds: readonly string[], nowMs: () => number = () => performance.now()) {
+  constructor(seeds: readonly string[], nowMs: () => number = () => systemClock.monotonicMs()) {
     this.nowMs = nowMs;
     this.seedEndpoints = seeds;
     this.endpoints = seeds;

@@ -4,6 +4,7 @@
  */
 import type { WatchEvent } from '../../../proto/messages.js';
 import { watchTopology } from '../../wire/topology-watch.js';
+import type { Cancel } from '../clock.js';
 import type { Connections } from '../connections.js';
 import type { Routes } from './routes.js';
 
@@ -35,7 +36,7 @@ export class TopologyCache {
    */
   private digest = 0;
   private stopWatch: (() => void) | undefined;
-  private readonly timers = new Set<NodeJS.Timeout>();
+  private readonly timers = new Set<Cancel>();
   private retryDelayMs = retryDelayMsMin;
   private nodeSwitchIntervalMs = nodeSwitchIntervalMsMin;
   private nextNodeSwitchAtMs = 0;
@@ -62,8 +63,7 @@ export class TopologyCache {
   close(): void {
     this.closed = true;
     this.stopWatch?.();
-    for (const timer of this.timers) clearTimeout(timer);
-    this.timers.clear();
+    for (const cancel of this.timers) cancel();
   }
 
   /**
@@ -72,13 +72,14 @@ export class TopologyCache {
    * switches to one a minute.
    */
   private onNewerMapVersion(endpoint: string, version: number): void {
-    if (this.closed || this.isNodeSwitchPending || performance.now() < this.nextNodeSwitchAtMs)
+    const { clock } = this.connections;
+    if (this.closed || this.isNodeSwitchPending || clock.monotonicMs() < this.nextNodeSwitchAtMs)
       return;
     this.isNodeSwitchPending = true;
     this.startTimer(watchCatchUpMs, () => {
       this.isNodeSwitchPending = false;
       if (this.routes.mapVersion >= version) return;
-      this.nextNodeSwitchAtMs = performance.now() + this.nodeSwitchIntervalMs;
+      this.nextNodeSwitchAtMs = clock.monotonicMs() + this.nodeSwitchIntervalMs;
       this.nodeSwitchIntervalMs = Math.min(nodeSwitchIntervalMsMax, this.nodeSwitchIntervalMs * 2);
       this.startWatch(endpoint);
     });
@@ -124,15 +125,17 @@ export class TopologyCache {
     this.retryDelayMs = retryDelayMsMin;
   }
 
-  private startTimer(ms: number, fire: () => void): () => void {
-    const timer = setTimeout(() => {
-      this.timers.delete(timer);
+  private startTimer(ms: number, fire: () => void): Cancel {
+    const onDue = (): void => {
+      this.timers.delete(cancel);
       fire();
-    }, ms).unref();
-    this.timers.add(timer);
-    return () => {
-      clearTimeout(timer);
-      this.timers.delete(timer);
     };
+    const cancelTimer = this.connections.clock.after(ms, onDue, { keepsProcessAlive: false });
+    const cancel = (): void => {
+      cancelTimer();
+      this.timers.delete(cancel);
+    };
+    this.timers.add(cancel);
+    return cancel;
   }
 }

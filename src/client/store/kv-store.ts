@@ -1,5 +1,4 @@
 /** The key-value operations of `connect()`: string keys and typed values on top of `QuorateClient`. */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { GetReply, KeyValueMessage, LeaseId } from '../../../proto/messages.js';
 import { invalid, KvError } from '../../errors.js';
 import { detailToError } from '../../wire/status.js';
@@ -60,6 +59,8 @@ import {
   type Scope,
 } from './scope.js';
 import { KvTransaction } from './transaction.js';
+import { findClock } from '../clock.js';
+import { sleepUnlessAborted } from '../retried-calls.js';
 
 export interface Entry<V> {
   readonly value: V;
@@ -256,7 +257,8 @@ export class KvStore<V> {
     let keptLease = lease;
     for (let attempt = 1; attempt <= attemptsMax; attempt++) {
       // Exponential backoff with full jitter keeps competing clients from colliding again.
-      if (attempt > 1) await sleep(Math.random() * Math.min(2 ** attempt, updateBackoffMsMax));
+      const backoffMs = Math.random() * Math.min(2 ** attempt, updateBackoffMsMax);
+      if (attempt > 1) await sleepUnlessAborted(findClock(this.scope.client), backoffMs, []);
       const { kv } = await this.read(key, { ...requestOptions, level: 'linearizable' }, usage);
       const value = await compute(kv ? this.decodeEntry(key, kv).value : undefined);
       const ifRevision = kv?.revision ?? 0;

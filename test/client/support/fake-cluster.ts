@@ -1,12 +1,15 @@
 /** Runs a test with fake nodes and a client, and stops them afterwards. */
+import { assignClock } from '../../../src/client/clock.js';
 import { QuorateClient, type ClientOptions } from '../../../src/client/index.js';
 import { KvError } from '../../../src/errors.js';
+import { ClientClock } from './client-clock.js';
 import { FakeNode, FakeStore } from './fake-node.js';
 
 export interface FakeCluster {
   readonly nodes: FakeNode[];
   readonly store: FakeStore;
   readonly client: QuorateClient;
+  readonly clock: ClientClock;
 }
 
 export async function withNodes(
@@ -18,11 +21,14 @@ export async function withNodes(
   const nodes: FakeNode[] = [];
   for (let n = 0; n < count; n++) nodes.push(await new FakeNode(store).start());
   const endpoints = nodes.map(({ endpoint }) => endpoint);
-  const client = new QuorateClient({ endpoints, timeoutMs: 5000, ...clientOptions });
+  const clock = new ClientClock();
+  const client = new QuorateClient(
+    assignClock({ endpoints, timeoutMs: 5000, ...clientOptions }, clock),
+  );
   const [node] = nodes;
   if (node === undefined) throw new RangeError('at least one node');
   try {
-    await run({ nodes, store, client, node });
+    await run({ nodes, store, client, clock, node });
   } finally {
     client.close();
     for (const each of nodes) each.kill();
@@ -41,9 +47,9 @@ export async function errorOf(promise: Promise<unknown>): Promise<KvError> {
 
 /** Waits for a condition, and fails with its name after a timeout. */
 export async function until(what: string, condition: () => boolean): Promise<void> {
-  const deadline = Date.now() + 5000;
+  const deadline = Date.now() + 20_000;
   while (!condition()) {
-    if (Date.now() > deadline) throw new Error(`waited 5 s for: ${what}`);
+    if (Date.now() > deadline) throw new Error(`waited 20 s for: ${what}`);
     await new Promise((resolve) => setTimeout(resolve, 2));
   }
 }

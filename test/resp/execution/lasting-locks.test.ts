@@ -66,7 +66,7 @@ describe('a request for a slot that stays unavailable', () => {
 
   it('is not retried by the client library so late that its outcome would be unknown', () => {
     let nowMs = 2000;
-    const attempts = new Attempts(false, () => nowMs);
+    const attempts = new Attempts(false, { wallMs: () => nowMs });
     const refuse = (): number | undefined => attempts.recordFailure('a:1', slotLockedError(7), 1e4);
     expect(refuse()).to.be.above(0);
     nowMs = 9500;

@@ -147,7 +147,7 @@ export class ClientCalls {
     first?: { readonly endpoint: string; readonly ask: () => Promise<R> },
   ): Promise<R> {
     const { world, routes } = this;
-    const attempts = new Attempts(isRead, () => world.timeline.now);
+    const attempts = new Attempts(isRead, { wallMs: () => world.timeline.now });
     const deadline = world.timeline.now + withinMs;
     let hint = given;
     for (let attempt = 0; ; attempt++) {
