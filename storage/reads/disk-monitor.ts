@@ -38,6 +38,17 @@ function countKeys<T>(keys: KeyCount<T>, result: T): number {
   return typeof keys === 'number' ? keys : keys(result);
 }
 
+/** The time and the scheduler's counters, by which a read is judged. Tests substitute their own. */
+export interface ThreadProbe {
+  nowMs(): number;
+  readCounters(): ThreadCounters | undefined;
+}
+
+const systemProbe: ThreadProbe = {
+  nowMs: () => performance.now(),
+  readCounters: readThreadCounters,
+};
+
 export interface ObservedRead<T> {
   readonly result: T;
   /** True if the read was slow and its thread slept. Outside Linux, every slow read counts. */
@@ -45,15 +56,19 @@ export interface ObservedRead<T> {
 }
 
 /** Runs a synchronous read on any thread, and reports whether it waited for the disk. */
-export function observeRead<T>(keys: KeyCount<T>, read: () => T): ObservedRead<T> {
+export function observeRead<T>(
+  keys: KeyCount<T>,
+  read: () => T,
+  probe = systemProbe,
+): ObservedRead<T> {
   // The timer encloses both samples, so that it includes all run queue time that is subtracted.
-  const startMs = performance.now();
-  const before = readThreadCounters();
+  const startMs = probe.nowMs();
+  const before = probe.readCounters();
   const result = read();
   const keyCount = countKeys(keys, result);
-  if (!isSlowRead(performance.now() - startMs, keyCount)) return { result, hasWaited: false };
-  const after = readThreadCounters();
-  const elapsedMs = performance.now() - startMs;
+  if (!isSlowRead(probe.nowMs() - startMs, keyCount)) return { result, hasWaited: false };
+  const after = probe.readCounters();
+  const elapsedMs = probe.nowMs() - startMs;
   if (before === undefined || after === undefined) return { result, hasWaited: true };
   return { result, hasWaited: isDiskWait({ elapsedMs, keyCount, before, after }) };
 }
@@ -78,6 +93,11 @@ function isSlowRead(ms: number, keyCount: number): boolean {
 export class DiskMonitor {
   isDiskSlow = false;
   private score = 0;
+  private readonly probe: ThreadProbe;
+
+  constructor(probe = systemProbe) {
+    this.probe = probe;
+  }
 
   /** True if a recent read was slow, so the next ones should be small. */
   get isSuspicious(): boolean {
@@ -89,14 +109,14 @@ export class DiskMonitor {
     // On a slow disk, a worker has fetched the blocks of most reads, so their speed proves nothing.
     if (this.isDiskSlow) return read();
     if (this.isSuspicious) {
-      const { result, hasWaited } = observeRead(keys, read);
+      const { result, hasWaited } = observeRead(keys, read, this.probe);
       this.countRead(hasWaited);
       return result;
     }
-    const startMs = performance.now();
+    const startMs = this.probe.nowMs();
     const result = read();
     // The cause is unknown, so only make sure that the next two reads are observed.
-    if (isSlowRead(performance.now() - startMs, countKeys(keys, result))) this.score = 2;
+    if (isSlowRead(this.probe.nowMs() - startMs, countKeys(keys, result))) this.score = 2;
     return result;
   }
 

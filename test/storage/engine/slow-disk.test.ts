@@ -1,4 +1,4 @@
-import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
@@ -8,9 +8,9 @@ import {
   countPageKeys,
   DiskMonitor,
   isDiskWait,
-  observeRead,
+  type ThreadProbe,
 } from '../../../storage/reads/disk-monitor.js';
-import { readThreadCounters } from '../../../storage/reads/thread-counters.js';
+import type { ThreadCounters } from '../../../storage/reads/thread-counters.js';
 import type { WorkerPool } from '../../../storage/worker-pool.js';
 import { bytes, everything, get, put } from './engine-contract.js';
 
@@ -21,21 +21,31 @@ function sleep(ms: number): void {
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 }
 
-/**
- * Imitates one read from a slow disk. A thread that is preempted until the end of its sleep never
- * sleeps, and the engine rightly ignores that. So this returns only after a real wait.
- */
-function waitForDisk(): void {
-  for (let n = 0; n < 100; n++) if (observeRead(1, () => sleep(2)).hasWaited) return;
-  throw new Error('no sleep has counted as a wait');
+/** The event loop as the disk monitor sees it. Its time passes only when a test says so. */
+class FakeThread implements ThreadProbe {
+  private elapsedMs = 0;
+  private sleeps = 0;
+
+  nowMs(): number {
+    return this.elapsedMs;
+  }
+
+  readCounters(): ThreadCounters | undefined {
+    return { sleeps: this.sleeps, runQueueMs: 0 };
+  }
+
+  compute(ms: number): void {
+    this.elapsedMs += ms;
+  }
+
+  waitForDisk(ms: number): void {
+    this.elapsedMs += ms;
+    this.sleeps++;
+  }
 }
 
-function spin(ms: number): void {
-  for (const endMs = performance.now() + ms; performance.now() < endMs;);
-}
-
-describe('the RocksDB engine on a slow disk', function () {
-  this.timeout(30_000);
+describe('the RocksDB engine on a slow disk', () => {
+  const thread = new FakeThread();
   let directory = '';
   let engine: RocksEngine;
   /** Runs before each RocksDB lookup on the event loop. Reader threads are not affected. */
@@ -49,6 +59,7 @@ describe('the RocksDB engine on a slow disk', function () {
       recordCacheBytes: 1 << 20,
     });
     await put(engine, Object.fromEntries(names.map((name) => [name, `old ${name}`])), true);
+    Reflect.set(getReads(), 'monitor', new DiskMonitor(thread));
     const db = Reflect.get(engine, 'db') as RocksLevel;
     const lookUp = db._getManySync.bind(db);
     beforeLookup = () => undefined;
@@ -62,6 +73,8 @@ describe('the RocksDB engine on a slow disk', function () {
     rmSync(directory, { recursive: true });
   });
 
+  const getReads = (): object => Reflect.get(engine, 'reads') as object;
+  const getPool = (): WorkerPool => Reflect.get(getReads(), 'pool') as WorkerPool;
   const countThreads = (): number | undefined => engine.statistics()['reader-threads'];
   const isDiskSlow = (): boolean => {
     let isLocated = false;
@@ -82,7 +95,7 @@ describe('the RocksDB engine on a slow disk', function () {
 
   /** Lets lookups of absent keys wait, until the engine considers the disk slow. */
   async function slowDown(): Promise<void> {
-    beforeLookup = waitForDisk;
+    beforeLookup = () => thread.waitForDisk(2);
     for (let n = 0; n < 8 && !isDiskSlow(); n++) await read([`absent${n}`]);
     beforeLookup = () => undefined;
     expect(isDiskSlow()).to.equal(true);
@@ -92,7 +105,7 @@ describe('the RocksDB engine on a slow disk', function () {
     let keysWaitedFor = 0;
     beforeLookup = (keyCount) => {
       keysWaitedFor += keyCount;
-      sleep(keyCount);
+      thread.waitForDisk(keyCount);
     };
     const reading = read([...names, 'absent']);
     beforeLookup = () => undefined;
@@ -109,7 +122,7 @@ describe('the RocksDB engine on a slow disk', function () {
       let keysWaitedFor = 0;
       beforeLookup = (keyCount) => {
         keysWaitedFor += keyCount;
-        sleep(0.1 * keyCount);
+        thread.waitForDisk(0.1 * keyCount);
       };
       const reading = Promise.all(reads.map((keys) => read(keys)));
       beforeLookup = () => undefined;
@@ -127,7 +140,7 @@ describe('the RocksDB engine on a slow disk', function () {
 
   it('lets the threads run at most 32 small reads ahead of the event loop', async () => {
     await slowDown();
-    const pool = Reflect.get(Reflect.get(engine, 'reads') as object, 'pool') as WorkerPool;
+    const pool = getPool();
     const call = pool.call.bind(pool);
     let [calls, callsMax] = [0, 0];
     pool.call = (target, input) => {
@@ -178,7 +191,7 @@ describe('the RocksDB engine on a slow disk', function () {
     const db = Reflect.get(engine, 'db') as RocksLevel;
     const open = db.iterator.bind(db);
     db.iterator = (options) => {
-      waitForDisk();
+      thread.waitForDisk(2);
       return open(options);
     };
     for (let n = 0; n < 4; n++) await engine.iterate({ ...everything, pageBytesMax: 1 }).next();
@@ -231,6 +244,10 @@ describe('the RocksDB engine on a slow disk', function () {
   it('prefetches pages in a thread, and stops once the disk is quick again', async () => {
     expect(isDiskSlow()).to.equal(false);
     await slowDown();
+    // The reader thread consults the real scheduler, whose verdict this test replaces.
+    const pool = getPool();
+    const call = pool.call.bind(pool);
+    pool.call = async (target, input) => ({ ...(await call(target, input)), hasWaited: false });
     let prefetches = 0;
     for (; prefetches < 500 && isDiskSlow(); prefetches++)
       await engine.prefetchPage(() => ({
@@ -238,7 +255,7 @@ describe('the RocksDB engine on a slow disk', function () {
         reverse: prefetches % 2 === 0,
         lengthMax: 1,
       }));
-    expect(prefetches).to.be.within(10, 499);
+    expect(prefetches).to.be.within(12, 32);
     expect(countThreads()).to.equal(1);
   });
 
@@ -264,10 +281,19 @@ describe('the RocksDB engine on a slow disk', function () {
 });
 
 describe('the detection of a slow disk', () => {
-  it('ignores reads that are slow because the CPU is busy, where Linux can tell', () => {
-    const monitor = new DiskMonitor();
-    for (let n = 0; n < 50; n++) monitor.watch(1, () => spin(1));
-    expect(monitor.isDiskSlow).to.equal(!existsSync('/proc/thread-self/status'));
+  it('ignores reads that are slow because the CPU is busy', () => {
+    const thread = new FakeThread();
+    const monitor = new DiskMonitor(thread);
+    for (let n = 0; n < 50; n++) monitor.watch(1, () => thread.compute(1));
+    expect(monitor.isDiskSlow).to.equal(false);
+  });
+
+  it('counts every slow read on a system without scheduler counters', () => {
+    const thread = new FakeThread();
+    thread.readCounters = () => undefined;
+    const monitor = new DiskMonitor(thread);
+    for (let n = 0; n < 50; n++) monitor.watch(1, () => thread.compute(1));
+    expect(monitor.isDiskSlow).to.equal(true);
   });
 
   for (const [what, keyCount, elapsedMs, runQueueMs, isCounted] of [
@@ -283,19 +309,6 @@ describe('the detection of a slow disk', () => {
       const after = { sleeps: 7 + keyCount, runQueueMs: 500 + runQueueMs };
       expect(isDiskWait({ elapsedMs, keyCount, before, after })).to.equal(isCounted);
     });
-
-  it("reads the thread's current counters each time, where Linux has them", () => {
-    const file = '/proc/thread-self/schedstat';
-    const readRunQueueMs = (): number =>
-      existsSync(file) ? Number(readFileSync(file, 'latin1').split(' ')[1]) / 1e6 : 0;
-    const before = readThreadCounters();
-    expect(before !== undefined).to.equal(existsSync('/proc/thread-self/status'));
-    if (before === undefined) return;
-    sleep(20);
-    const [least, after, most] = [readRunQueueMs(), readThreadCounters(), readRunQueueMs()];
-    expect(after?.sleeps).to.be.above(before.sleeps);
-    expect(after?.runQueueMs).to.be.within(least, most);
-  });
 
   it('ignores occasional waits, and recovers soon after a long series of them', () => {
     const monitor = new DiskMonitor();
