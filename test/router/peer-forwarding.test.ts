@@ -3,7 +3,7 @@ import { PeerEndpoint } from '../../src/api/grpc/peer-endpoint.js';
 import { KiB, MiB } from '../../src/bytes.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/errors.js';
-import { systemClock as clock } from '../../src/observe/clock.js';
+import { systemClock, type Clock } from '../../src/observe/clock.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import type { BlockingControl } from '../../src/router/forwarder.js';
 import { PeerForwarder, unsentBytesMax } from '../../src/router/peer-forwarder.js';
@@ -12,8 +12,17 @@ import type { CallContext, UnaryDone, UnaryMethod } from '../../src/router/unary
 import { CallChannel, type CallHandlers } from '../../src/transport/call-channel.js';
 import { FrameKind } from '../../src/transport/frame.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { atEndOfTick, bulky, host, numbered, Stage, until } from '../transport/fixture.js';
+import {
+  Stage,
+  advanceUntil,
+  atEndOfTick,
+  bulky,
+  host,
+  numbered,
+  until,
+} from '../transport/fixture.js';
 import type { NodeOptions } from '../transport/fixture.js';
+import { ManualClock } from '../support/manual-clock.js';
 
 interface ServedRequest {
   readonly text: string;
@@ -43,10 +52,12 @@ const allAnswered = (...requests: readonly SentRequest[]): Promise<void> =>
 
 describe('requests that a node forwards on its peer connection to the leader', () => {
   let stage: Stage;
+  let clock: Clock;
   let deadlines: Deadlines;
 
   beforeEach(() => {
     stage = new Stage();
+    clock = systemClock;
     deadlines = new Deadlines(clock);
   });
 
@@ -123,11 +134,14 @@ describe('requests that a node forwards on its peer connection to the leader', (
   });
 
   it('D41: keep their own deadlines, and a late result does not answer the next user of the id', async () => {
+    const manualClock = new ManualClock();
+    deadlines.close();
+    [clock, deadlines] = [manualClock, new Deadlines(manualClock)];
     const { send, served, arrived } = await connectNodes();
     const [late, patient] = [send('late', { timeoutMs: 300 }), send('patient')];
     await arrived(2);
     for (const { call } of served) call.mayHaveApplied = true;
-    await allAnswered(late);
+    await advanceUntil(manualClock, 'the deadline passes', () => late.answers.length > 0);
     const [next, expired] = [send('next'), send('expired', { timeoutMs: -1 })];
     await arrived(3);
     for (const { text, done } of served) done(undefined, Buffer.from(text));
@@ -230,7 +244,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
   });
 
   it('start only as fast as their large replies can be sent', async () => {
-    const { send, served, follower } = await connectNodes({ limits: { silenceMsMax: 10_000 } });
+    const { send, served, follower } = await connectNodes();
     const sent = Array.from({ length: 100 }, () => send('get', { path: rpc.get.path }));
     let [answered, runningMax] = [0, 0];
     await until('all reads have started', () => {
@@ -246,8 +260,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
   });
 
   it('D425: run again later if they are large reads and the connection is congested', async () => {
-    const patient = { limits: { silenceMsMax: 60_000 } };
-    const { send, served, arrived, statuses } = await connectNodes(patient, patient);
+    const { send, served, arrived, statuses } = await connectNodes();
     const sent = ['first', 'failing', 'last', 'small', 'write'].map((text) => send(text));
     await arrived(5);
     const large = Buffer.alloc(32 * MiB);
@@ -273,8 +286,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
   });
 
   it('D480: count as large replies until they are sent', async () => {
-    const patient = { limits: { silenceMsMax: 60_000 } };
-    const { send, served, arrived, replyMemory } = await connectNodes(patient, patient);
+    const { send, served, arrived, replyMemory } = await connectNodes();
     const sent = send('write');
     await arrived(1);
     served[0]?.done(undefined, Buffer.alloc(2 * MiB));

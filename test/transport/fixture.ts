@@ -25,18 +25,22 @@ import type {
   IncomingSnapshot,
   TransportReceiver,
 } from '../../src/transport/transport.js';
+import type { ManualClock } from '../support/manual-clock.js';
 
 export const host = '127.0.0.1';
 export const clusterId = 'c1';
 export const directoryOf = (node: number): Buffer => Buffer.alloc(16, node);
 
-/** Timeouts that are short enough for a test, but long enough for a busy machine. */
-export const quickLimits: ConnectionLimits = {
+/**
+ * Pings and reconnects are frequent, but no timeout expires within a test. A test of a timeout
+ * passes a manual clock to its nodes.
+ */
+export const testLimits: ConnectionLimits = {
   queueBytesMax: 64 * 1024 * 1024,
-  handshakeMsMax: 500,
+  handshakeMsMax: 60_000,
   pingEveryMs: 25,
-  silenceMsMax: 400,
-  snapshotStallMsMax: 600,
+  silenceMsMax: 60_000,
+  snapshotStallMsMax: 60_000,
   reconnectMsMin: 5,
   reconnectMsMax: 80,
 };
@@ -54,6 +58,19 @@ export async function until(
     if (Date.now() > deadline) throw new Error(`never: ${what} ${JSON.stringify(state())}`);
     await new Promise((resolve) => setTimeout(resolve, 2));
   }
+}
+
+/** Works like `until`, but advances the clock by one ping interval after each failed check. */
+export function advanceUntil(
+  clock: ManualClock,
+  what: string,
+  condition: () => boolean,
+): Promise<void> {
+  return until(what, () => {
+    if (condition()) return true;
+    clock.jump(testLimits.pingEveryMs);
+    return false;
+  });
 }
 
 /** Counts the open sockets of this process, including both ends of each connection. */
@@ -172,7 +189,7 @@ export class TestNode {
       cluster: options.cluster,
       dial: options.dial,
       tls: options.tls,
-      limits: { ...quickLimits, ...options.limits },
+      limits: { ...testLimits, ...options.limits },
     });
     this.transport.callHandlers = options.callHandlers;
   }

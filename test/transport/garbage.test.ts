@@ -4,6 +4,7 @@ import { expect } from 'chai';
 import { MiB } from '../../src/bytes.js';
 import { FrameKind, encodeFrame } from '../../src/transport/frame.js';
 import { SimRandom } from '../sim/random.js';
+import { cases } from '../support/cases.js';
 import { host, numbered, openSockets, Stage, until, type TestNode } from './fixture.js';
 
 describe('invalid input on the node-to-node port', () => {
@@ -20,8 +21,9 @@ describe('invalid input on the node-to-node port', () => {
     await until('a message arrives', () => two.receiver.frames.length > before);
   }
 
-  it('neither stops the node nor leaks a socket over 10,000 connections', async () => {
+  it('neither stops the node nor leaks a socket over many connections', async () => {
     const random = new SimRandom(20_261_121);
+    // The silent connections end by this timeout. The nodes' own handshakes are repeated if they miss it.
     const [one, two] = await stage.pair({ handshakeMsMax: 300 });
     const before = openSockets();
     const visit = async (): Promise<void> => {
@@ -36,7 +38,7 @@ describe('invalid input on the node-to-node port', () => {
       socket.resume();
       await once(socket, 'close');
     };
-    let left = 10_000;
+    let left = cases(10_000);
     const visitor = async (): Promise<void> => {
       while (left-- > 0) await visit();
     };
@@ -58,7 +60,7 @@ describe('invalid input on the node-to-node port', () => {
   });
 
   it('ties up at most 256 sockets with connections that never send a handshake, and real peers can still connect', async () => {
-    const two = await stage.node(2, { peers: { 1: 1 }, limits: { handshakeMsMax: 60_000 } });
+    const two = await stage.node(2, { peers: { 1: 1 } });
     const strangers = await Promise.all(Array.from({ length: 400 }, () => stage.rawPeer(two.port)));
     const open = (): number => strangers.filter(({ closed }) => !closed).length;
     await until('the oldest are closed', () => open() === 256, open);

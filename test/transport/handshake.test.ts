@@ -136,8 +136,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
   });
 
   it('R24: rejects a second process with the same data directory id while the first is connected', async () => {
-    // Ping so rarely that the first connection is never considered silent.
-    const node = await stage.node(1, { peers: { 2: 1 }, limits: { pingEveryMs: 60_000 } });
+    const node = await stage.node(1, { peers: { 2: 1 } });
     const connect = async (): Promise<RawPeer> => {
       const peer = await stage.rawPeer(node.port);
       peer.hello();

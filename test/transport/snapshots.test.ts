@@ -9,13 +9,16 @@ import {
   type IncomingSnapshot,
   type SnapshotHeader,
 } from '../../src/transport/transport.js';
+import { ManualClock } from '../support/manual-clock.js';
 import {
+  advanceUntil,
   directoryOf,
   atEndOfTick,
   host,
   openSockets,
   Stage,
   until,
+  type NodeOptions,
   type TestNode,
   type Wire,
 } from './fixture.js';
@@ -90,10 +93,10 @@ describe('a snapshot over TCP', () => {
   afterEach(() => stage.close());
 
   /** Starts nodes 1 and 2 with a proxy between them. */
-  async function wired(): Promise<readonly [TestNode, TestNode, Wire]> {
-    const two = await stage.node(2, { peers: { 1: 1 } });
+  async function wired(options: NodeOptions = {}): Promise<readonly [TestNode, TestNode, Wire]> {
+    const two = await stage.node(2, { ...options, peers: { 1: 1 } });
     const wire = await stage.wire(() => two.port);
-    const one = await stage.node(1, { peers: { 2: wire.port } });
+    const one = await stage.node(1, { ...options, peers: { 2: wire.port } });
     return [one, two, wire];
   }
 
@@ -135,7 +138,7 @@ describe('a snapshot over TCP', () => {
   });
 
   it('is read from disk only as fast as its receiver accepts it', async () => {
-    const [one, two] = await stage.pair({ snapshotStallMsMax: 20_000 });
+    const [one, two] = await stage.pair();
     const source = new Source((50 * MiB) / chunkBytes);
     const sending = one.transport.sendSnapshot(two.id, header, source);
     const incoming = await arrival(two);
@@ -191,13 +194,16 @@ describe('a snapshot over TCP', () => {
   });
 
   it('fails at both ends if the connection stalls', async () => {
-    const [one, two, wire] = await wired();
+    const clock = new ManualClock();
+    const [one, two, wire] = await wired({ clock, limits: { snapshotStallMsMax: 600 } });
     const sending = one.transport.sendSnapshot(two.id, header, new Source(400));
     const taker = new Taker();
     const taking = taker.take(await arrival(two));
     await until('some of it is there', () => taker.taken > 10);
     wire.silent = true;
-    await taking;
+    let haveEnded = false;
+    void Promise.all([sending, taking]).then(() => (haveEnded = true));
+    await advanceUntil(clock, 'both ends give up', () => haveEnded);
     expect(taker.failure).to.be.instanceOf(SnapshotInterrupted);
     const { ok, reason } = await sending;
     expect(ok).to.equal(false);
@@ -205,7 +211,9 @@ describe('a snapshot over TCP', () => {
   });
 
   it('does not time out as stalled while the receiver installs it, after all bytes have arrived', async () => {
-    const node = await stage.node(1, { peers: { 2: 1 } });
+    const clock = new ManualClock();
+    const limits = { snapshotStallMsMax: 600 };
+    const node = await stage.node(1, { clock, limits, peers: { 2: 1 } });
     const peer = await stage.rawPeer(node.port);
     peer.hello({ purpose: 'snapshot' });
     peer.send(FrameKind.snapshotHead, headBytes());
@@ -214,15 +222,14 @@ describe('a snapshot over TCP', () => {
     const incoming = await arrival(node);
     const taker = new Taker();
     await taker.take(incoming);
-    const began = Date.now();
-    await until('twice the limit has passed', () => Date.now() - began > 1200 || peer.closed);
+    await advanceUntil(clock, 'twice the limit has passed', () => clock.monotonicMs() > 1200);
     incoming.finish({ ok: true });
     await until('the verdict is there', () => peer.frames.length === 2 || peer.closed);
     expect(peer.frames.map(({ kind }) => kind)).to.deep.equal([FrameKind.hello, FrameKind.verdict]);
   });
 
   it('can be rejected by its receiver at any point of the transfer, and leaves no socket open', async () => {
-    const [one, two] = await stage.pair({ snapshotStallMsMax: 60_000 });
+    const [one, two] = await stage.pair();
     const before = openSockets();
     const source = new Source(400);
     const sending = one.transport.sendSnapshot(two.id, header, source);

@@ -5,18 +5,22 @@ import { systemClock, type Clock } from '../../src/observe/clock.js';
 import { FrameKind, encodeFrame } from '../../src/transport/frame.js';
 import { ManualClock } from '../support/manual-clock.js';
 import {
+  advanceUntil,
   bulky,
   atEndOfTick,
   host,
   numbered,
   numberOf,
   openSockets,
-  quickLimits,
+  testLimits,
   Stage,
   until,
   type FakePeer,
   type TestNode,
 } from './fixture.js';
+
+/** The limit in the tests of silence, which is 16 pings. */
+const silenceMsMax = 400;
 
 describe('the node-to-node transport over TCP', () => {
   let stage = new Stage();
@@ -76,7 +80,7 @@ describe('the node-to-node transport over TCP', () => {
     });
 
     it('R80: overtake appends, which keep their order and take turns by group', async () => {
-      const [one, two] = await stage.pair({ silenceMsMax: 60_000 });
+      const [one, two] = await stage.pair();
       for (let index = 1; index <= 4; index++) one.send(2, 1, bulky(MiB, index));
       for (let repeat = 0; repeat < 3; repeat++) one.send(2, 2, bulky(10));
       one.send(2, 1, bulky(10, 5));
@@ -99,7 +103,7 @@ describe('the node-to-node transport over TCP', () => {
     it('wait in a bounded queue if the peer does not read, and are dropped once the queue is full', async () => {
       const queueBytesMax = 2 * MiB;
       const [node, fake] = await withFakePeer({
-        limits: { queueBytesMax, pingEveryMs: 1000, silenceMsMax: 60_000 },
+        limits: { queueBytesMax, pingEveryMs: 1000 },
       });
       fake.peers[0]?.socket.pause();
       const bytes = 128 * KiB;
@@ -118,14 +122,21 @@ describe('the node-to-node transport over TCP', () => {
     });
 
     it('measure the round-trip time and the clock offset of a peer', async () => {
-      const ahead: Clock = { ...systemClock, wallMs: () => Date.now() + 5000 };
+      const [clock, ahead] = [new ManualClock(), new ManualClock()];
+      ahead.wallOffsetMs += 5000;
       const two = await stage.node(2, { clock: ahead, peers: { 1: 1 } });
-      const one = await stage.node(1, { peers: { 2: two.port } });
+      const wire = await stage.wire(() => two.port);
+      // Everything that node 1 sends takes 2 ms to arrive.
+      wire.damage = (piece) => {
+        for (const each of [clock, ahead]) each.stall(2);
+        return piece;
+      };
+      const one = await stage.node(1, { clock, peers: { 2: wire.port } });
       const state = (): ReturnType<typeof one.transport.peers>[number] | undefined =>
         one.transport.peers()[0];
       await until('it was probed', () => (state()?.roundTripUs ?? 0) > 0);
-      expect((state()?.wallMs ?? 0) - Date.now()).to.be.within(4500, 5500);
-      expect(state()?.roundTripUs).to.be.within(1, 1_000_000);
+      expect(state()?.wallMs).to.be.closeTo(clock.wallMs() + 5000, 2);
+      expect(state()?.roundTripUs).to.equal(2000);
     });
 
     it("D70: report a peer's wall clock independently of the local one, and only while connected", async () => {
@@ -195,7 +206,7 @@ describe('the node-to-node transport over TCP', () => {
       const clock: Clock = {
         ...systemClock,
         after: (delayMs, fire) => {
-          if (delayMs !== quickLimits.handshakeMsMax) pauses.push(delayMs);
+          if (delayMs !== testLimits.handshakeMsMax) pauses.push(delayMs);
           return systemClock.after(delayMs, fire);
         },
       };
@@ -212,7 +223,8 @@ describe('the node-to-node transport over TCP', () => {
     it('is closed if a bit flips in transit, and delivers no corrupt message before or after', async () => {
       const two = await stage.node(2, { peers: { 1: 1 } });
       const wire = await stage.wire(() => two.port);
-      const one = await stage.node(1, { peers: { 2: wire.port } });
+      // After a damaged length, only the silence may end the connection.
+      const one = await stage.node(1, { peers: { 2: wire.port }, limits: { silenceMsMax } });
       const sent: number[] = [];
       for (let round = 1; round <= 8; round++) {
         await until('it is connected', () => one.isConnected(2));
@@ -248,34 +260,35 @@ describe('the node-to-node transport over TCP', () => {
     });
 
     it('is closed and reopened if the peer falls silent without closing it (half open)', async () => {
-      const two = await stage.node(2, { peers: { 1: 1 } });
+      const options = { clock: new ManualClock(), limits: { silenceMsMax } };
+      const { clock } = options;
+      const two = await stage.node(2, { ...options, peers: { 1: 1 } });
       const wire = await stage.wire(() => two.port);
-      const one = await stage.node(1, { peers: { 2: wire.port } });
+      const one = await stage.node(1, { ...options, peers: { 2: wire.port } });
       await until('it is connected', () => one.isConnected(2));
       wire.silent = true;
-      const began = Date.now();
-      await until('node 1 notices', () => one.receiver.breaks === 1);
-      expect(Date.now() - began).to.be.within(quickLimits.silenceMsMax / 2, 5000);
+      await advanceUntil(clock, 'node 1 notices', () => one.receiver.breaks === 1);
+      expect(clock.monotonicMs()).to.be.within(silenceMsMax / 2, 2 * silenceMsMax);
       wire.silent = false;
-      await until('it is connected again', () => one.isConnected(2));
+      await advanceUntil(clock, 'it is connected again', () => one.isConnected(2));
       // The old socket of node 2 is now half open.
       one.send(2, 1, numbered(1));
       await until('messages arrive', () => two.receiver.messages.length === 1);
     });
 
     it('is closed by the accepting node if the connecting peer falls silent after the handshake', async () => {
-      const node = await stage.node(1, { peers: { 2: 1 } });
+      const clock = new ManualClock();
+      const node = await stage.node(1, { clock, limits: { silenceMsMax }, peers: { 2: 1 } });
       const peer = await stage.rawPeer(node.port);
       peer.hello();
       await peer.reply();
-      const began = Date.now();
-      await until('node 1 closes it', () => peer.closed);
-      expect(Date.now() - began).to.be.within(quickLimits.silenceMsMax, 8000);
+      await advanceUntil(clock, 'node 1 closes it', () => peer.closed);
+      expect(clock.monotonicMs()).to.be.within(silenceMsMax, 4 * silenceMsMax);
     });
 
     it('is not closed merely because this process was paused', async () => {
       const clock = new ManualClock();
-      const [node, fake] = await withFakePeer({ clock });
+      const [node, fake] = await withFakePeer({ clock, limits: { silenceMsMax } });
       await until('the first probe is answered', () => fake.peers[0]?.frames.length === 2);
       for (let stall = 1; stall <= 5; stall++) {
         clock.jump(60_000);
@@ -285,18 +298,18 @@ describe('the node-to-node transport over TCP', () => {
       expect(fake.peers).to.have.length(1);
       // The connection is closed once pings go unanswered, however much time has passed.
       fake.answers = false;
-      for (let probe = 0; probe <= quickLimits.silenceMsMax / quickLimits.pingEveryMs; probe++)
-        clock.jump(quickLimits.pingEveryMs);
+      for (let probe = 0; probe <= silenceMsMax / testLimits.pingEveryMs; probe++)
+        clock.jump(testLimits.pingEveryMs);
       await until('it is cut', () => node.receiver.breaks === 1);
     });
 
     it('stays open despite unanswered pings as long as the peer keeps reading queued data', async () => {
       const clock = new ManualClock();
-      const [node, fake] = await withFakePeer({ clock });
+      const [node, fake] = await withFakePeer({ clock, limits: { silenceMsMax } });
       fake.answers = false;
       const socket = fake.peers[0]?.socket;
       socket?.pause();
-      const probes = quickLimits.silenceMsMax / quickLimits.pingEveryMs;
+      const probes = silenceMsMax / testLimits.pingEveryMs;
       const fill = async (): Promise<void> => {
         while (node.figure('queuedBytes') < MiB) {
           node.send(2, 1, bulky(256 * KiB));
@@ -305,16 +318,16 @@ describe('the node-to-node transport over TCP', () => {
       };
       for (let probe = 0; probe < 2 * probes; probe++) {
         await fill();
-        clock.jump(quickLimits.pingEveryMs);
+        clock.jump(testLimits.pingEveryMs);
         socket?.resume();
         await until('the peer takes some', () => node.figure('queuedBytes') === 0);
         socket?.pause();
       }
       expect(node.receiver.breaks).to.equal(0);
       await fill();
-      for (let probe = 0; probe < 2 * probes; probe++) clock.jump(quickLimits.pingEveryMs);
+      for (let probe = 0; probe < 2 * probes; probe++) clock.jump(testLimits.pingEveryMs);
       await until('it is cut when it takes none', () => node.receiver.breaks === 1);
-    }).timeout(10_000);
+    });
   });
 
   describe('a transport instance', () => {

@@ -8,7 +8,6 @@ import type { StreamMethods } from '../../../src/api/grpc/stream-methods.js';
 import { defaultLimits, type ApiLimits } from '../../../src/config/limits.js';
 import type { CallContext, UnaryMethod } from '../../../src/router/unary.js';
 import { KvError } from '../../../src/errors.js';
-import { systemClock } from '../../../src/observe/clock.js';
 import { createCodec } from '../../../proto/definitions.js';
 import type {
   BatchReply,
@@ -18,8 +17,9 @@ import type {
   ScanReply,
   ScanRequest,
 } from '../../../proto/messages.js';
+import { ManualClock } from '../../support/manual-clock.js';
 import { kvErrorOf } from '../../support/service-error.js';
-import { endpointKinds, openPort } from '../client-port.js';
+import { endpointKinds, openPort, waitUntil } from '../client-port.js';
 
 const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
 const getReply = createCodec<GetReply>('quorate.v1.GetReply');
@@ -29,12 +29,13 @@ const limits: ApiLimits = { ...defaultLimits, requestBytesMax: 64 * 1024 };
 
 /** A KV service whose answer depends on the key. The endpoints are under test, not the service. */
 class FakeService {
+  readonly clock = new ManualClock();
   readonly seen: { deadlineInMs: number; forwarded: boolean }[] = [];
   readonly hanging: CallContext[] = [];
 
   readonly get: UnaryMethod = (bytes, call, done) => {
     this.seen.push({
-      deadlineInMs: call.deadlineMs - systemClock.monotonicMs(),
+      deadlineInMs: call.deadlineMs - this.clock.monotonicMs(),
       forwarded: call.forwarded,
     });
     let key: string;
@@ -59,6 +60,7 @@ class FakeService {
       this.hanging.push(call);
     } else if (key === 'hang-applied') {
       call.mayHaveApplied = true;
+      this.hanging.push(call);
     } else if (key === 'big') {
       const value = Buffer.alloc(60 * 1024, 'v');
       done(
@@ -118,7 +120,8 @@ type Kind = (typeof endpointKinds)[number];
 async function openEndpoint(kind: Kind): Promise<Endpoint> {
   const service = new FakeService();
   const unaryMethods = new Map([['/quorate.v1.KV/Get', service.get]]);
-  const listener = await openPort({ kind, limits, unaryMethods, streamMethods: streams });
+  const { clock } = service;
+  const listener = await openPort({ kind, clock, limits, unaryMethods, streamMethods: streams });
   const client = new Client(`127.0.0.1:${listener.port}`, credentials.createInsecure(), {
     // Gives each endpoint a separate connection.
     'grpc.use_local_subchannel_pool': 1,
@@ -146,7 +149,7 @@ function get(
       (bytes) => getReply.decode(bytes),
       { key: Buffer.from(key) },
       options.metadata ?? new Metadata(),
-      { deadline: Date.now() + (options.timeoutMs ?? 5000) },
+      { deadline: Date.now() + (options.timeoutMs ?? 30_000) },
       (error, reply) => {
         if (error !== null) reject(error);
         else if (reply !== undefined) resolve(reply);
@@ -191,14 +194,6 @@ async function rawPost(
   stream.end(body);
   await once(stream, 'close');
   return { headers: merged, rstCode: stream.rstCode };
-}
-
-async function waitUntil(what: string, done: () => boolean): Promise<void> {
-  const deadline = Date.now() + 5000;
-  while (!done()) {
-    if (Date.now() > deadline) throw new Error(`${what}: not within 5 s`);
-    await new Promise((resolve) => setImmediate(resolve));
-  }
 }
 
 for (const kind of endpointKinds) {
@@ -250,16 +245,21 @@ for (const kind of endpointKinds) {
     });
 
     it('fails an RPC with DEADLINE_EXCEEDED at its deadline', async () => {
-      const error = await failure(get(endpoint, 'hang', { timeoutMs: 60 }));
-      expect(error.code).to.equal(status.DEADLINE_EXCEEDED);
+      const { clock, hanging } = endpoint.service;
+      const failing = failure(get(endpoint, 'hang', { timeoutMs: 60_000 }));
+      await waitUntil('the service has the call', () => hanging.length === 1);
+      clock.jump(60_000);
+      expect((await failing).code).to.equal(status.DEADLINE_EXCEEDED);
     });
 
     it('D04: reports an unknown outcome when the deadline passes after a write was proposed to Raft', async () => {
       const session = connect(`http://127.0.0.1:${endpoint.port}`);
       const body = frame(getRequest.encode({ key: Buffer.from('hang-applied') }));
-      const { headers } = await rawPost(session, '/quorate.v1.KV/Get', body, {
-        'grpc-timeout': '50m',
-      });
+      const { clock, hanging } = endpoint.service;
+      const reply = rawPost(session, '/quorate.v1.KV/Get', body, { 'grpc-timeout': '20S' });
+      await waitUntil('the service has the call', () => hanging.length === 1);
+      clock.jump(20_000);
+      const { headers } = await reply;
       session.destroy();
       expect(headers['grpc-status']).to.equal(String(status.DEADLINE_EXCEEDED));
       expect(decodeURIComponent(String(headers['grpc-message']))).to.contain(
@@ -270,9 +270,9 @@ for (const kind of endpointKinds) {
     it("tells the service an RPC's deadline, and whether another node forwarded the RPC", async () => {
       const metadata = new Metadata();
       metadata.set('x-quorate-forwarded', '1');
-      await get(endpoint, 'a', { timeoutMs: 3000, metadata });
+      await get(endpoint, 'a', { timeoutMs: 25_000, metadata });
       expect(endpoint.service.seen[0]?.forwarded).to.equal(true);
-      expect(endpoint.service.seen[0]?.deadlineInMs).to.be.within(1000, 3000);
+      expect(endpoint.service.seen[0]?.deadlineInMs).to.be.within(15_000, 25_000);
     });
 
     it('rejects an already expired RPC without invoking the service', async () => {
