@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { randomBytes } from 'node:crypto';
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -17,6 +16,8 @@ import {
   createStringRecord,
   type FakeSlot,
 } from './support/fake-cut.js';
+import { seededBytes } from '../support/seeded-random.js';
+import { cases } from '../support/cases.js';
 
 const slotOfKey = { a: 15495, b: 3300 } as const;
 const small: readonly FakeSlot[] = [
@@ -60,7 +61,7 @@ describe('a backup repository', () => {
       change: fc.nat(),
       stored: fc.oneof(
         fc.uint8Array({ maxLength: 100 }),
-        fc.integer({ min: 0, max: 5000 }).map((length) => randomBytes(length)),
+        fc.integer({ min: 0, max: 5000 }).map((length) => seededBytes(length)),
       ),
     });
     const chunks = fc.array(fc.array(record, { maxLength: 5 }), { maxLength: 4 });
@@ -81,13 +82,13 @@ describe('a backup repository', () => {
         for (const [slot, bytes] of wanted) expect(found.get(slot)?.equals(bytes)).to.equal(true);
         await verifyBackup(repository, await repository.read());
       }),
-      { numRuns: 50 },
+      { numRuns: cases(50) },
     );
   });
 
   it('splits a hash slot that exceeds the size limit of a data file across several files', async () => {
     const repository = createRepository();
-    const value = randomBytes(1000);
+    const value = seededBytes(1000);
     const sizes = { packBytesMax: 8000, blockBytes: 500 };
     const chunks = Array.from({ length: 10 }, (_, n) => [createStringRecord(`{a}${n}`, value)]);
     const { manifest } = await writeBackup(

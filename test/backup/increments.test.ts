@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { rejects } from 'node:assert/strict';
-import { createHash, randomBytes } from 'node:crypto';
+import { createHash } from 'node:crypto';
 import { listExtents, type Manifest } from '../../src/backup/manifest.js';
 import { pruneBackups } from '../../src/backup/prune.js';
 import { BackupRepository, manifestPath } from '../../src/backup/repository.js';
@@ -20,6 +20,8 @@ import {
   type FakeSlot,
 } from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
+import { cases, isFullSize } from '../support/cases.js';
+import { seededBytes } from '../support/seeded-random.js';
 
 /** A model of one slot on a node. */
 class SlotModel {
@@ -64,7 +66,8 @@ class SlotModel {
 
 function createFilledSlot(slot: number, keys: number): SlotModel {
   const model = new SlotModel(slot);
-  for (let n = 0; n < keys; n++) model.put(`user:${slot}:${n}`, randomBytes(4).toString('hex'));
+  for (let n = 0; n < keys; n++)
+    model.put(`user:${slot}:${n}`, seededBytes(4, `${slot}:${n}`).toString('hex'));
   return model;
 }
 
@@ -148,8 +151,8 @@ describe('an incremental backup at cluster level 5', () => {
         }
       },
     );
-    await fc.assert(property, { numRuns: 100 });
-    expect(longestChain).to.be.at.least(3);
+    await fc.assert(property, { numRuns: cases(100) });
+    if (isFullSize) expect(longestChain).to.be.at.least(3);
   });
 
   it('stores and fetches at most a tenth after 1 % of the small values have changed, in every slot', async () => {

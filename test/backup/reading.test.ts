@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
-import { randomBytes } from 'node:crypto';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { MiB } from '../../src/bytes.js';
 import { BackupRepository } from '../../src/backup/repository.js';
@@ -22,6 +21,7 @@ import {
   type FakeSlot,
 } from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
+import { seededBytes } from '../support/seeded-random.js';
 
 const sum = (numbers: readonly number[]): number => numbers.reduce((a, b) => a + b, 0);
 
@@ -71,7 +71,7 @@ describe('reading a backup', () => {
 
   it('prefetches only a bounded amount of a data file, and skips large unneeded ranges', async () => {
     const { packs, slots } = await create([
-      { slot: 1, chunks: [[createStringRecord('a', randomBytes(MiB))]] },
+      { slot: 1, chunks: [[createStringRecord('a', seededBytes(MiB))]] },
     ]);
     const [[, from, length] = [0, 0, 0]] = slots[0]?.places ?? [];
     const path = `data/${packs[0]?.sha256 ?? ''}`;

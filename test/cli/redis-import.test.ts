@@ -90,9 +90,10 @@ describe('quorate redis import', () => {
         const value = type && (await store.read(Buffer.from(name), type));
         return value && [value.expiresAtMs, type, ...value.firstBatch.map(String)];
       };
+      const startMs = Date.now();
       const [expiresAtMs, ...text] = (await read('text')) ?? [];
       expect(text).to.deep.equal(['string', 'hello']);
-      expect(expiresAtMs).to.be.within(Date.now() + 90_000, Date.now() + 100_000);
+      expect(expiresAtMs).to.be.within(startMs + 90_000, Date.now() + 100_000);
       expect(await read('list')).to.deep.equal([0, 'list', 'b', 'a', 'b']);
       expect(await read('hash')).to.deep.equal([0, 'hash', 'g,1', 'f,2']);
       expect(await read('zset')).to.deep.equal([0, 'zset', 'm,-3', 'a,20']);

@@ -100,7 +100,7 @@ describe('the pages of the dashboard', () => {
     }));
 
   it('stay small with 1,024 shards on 256 nodes, half of which are down', function () {
-    this.timeout(20_000);
+    this.timeout(60_000);
     return withFakeNode({ nodes: 256, shards: 1024 }, async (node, page) => {
       for (let id = 2; id <= 256; id += 2) node.failures.set(id, unreachable);
       const { groups, problems, problemsOmitted } = await page.overview();

@@ -3,6 +3,7 @@ import fc from 'fast-check';
 import { placeReplacement } from '../../src/meta/topology/placement.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { after, clusterOf, firstNode, firstNodes, initOf, joinOf } from './clusters.js';
+import { cases } from '../support/cases.js';
 
 interface Share {
   readonly replicas: number;
@@ -39,7 +40,7 @@ describe('replica placement', () => {
         expect(spread(shares.map(({ replicas }) => replicas))).to.be.at.most(1);
         expect(spread(shares.map(({ firsts }) => firsts))).to.be.at.most(1);
       }),
-      { numRuns: 150 },
+      { numRuns: cases(150) },
     );
   });
 
@@ -63,7 +64,7 @@ describe('replica placement', () => {
           });
         },
       ),
-      { numRuns: 150 },
+      { numRuns: cases(150) },
     );
   });
 

@@ -8,6 +8,7 @@ import { planRebalance, validateRebalanceOptions } from '../../src/meta/rebalanc
 import type { SlotRange } from '../../src/slots/slot-map.js';
 import type { ShardRecord, Topology } from '../../src/meta/topology/topology.js';
 import { after, clusterOf } from './clusters.js';
+import { cases } from '../support/cases.js';
 
 const nowMs = 1;
 
@@ -77,7 +78,7 @@ describe('the plan for rebalancing hash slots across shards', () => {
         for (const { shard, share } of shares) expect(slotsOf(end, shard)).to.equal(share);
         expect(planRebalance(end, options).moves, 'afterwards').to.deep.equal([]);
       }),
-      { numRuns: 150 },
+      { numRuns: cases(150) },
     );
   });
 

@@ -8,6 +8,7 @@ import { RaftInvariantError } from '../../raft/index.js';
 import type { Entry, EntryId } from '../../raft/index.js';
 import { entryBytes, CoreLog } from '../../raft/log.js';
 import { entry, voters } from './support/lone-member.js';
+import { cases } from '../support/cases.js';
 
 const share = fc.double({ min: 0, max: 1, noNaN: true });
 const step = fc.oneof(
@@ -140,7 +141,7 @@ describe('the Raft log in memory', () => {
           }
         },
       ),
-      { numRuns: 600 },
+      { numRuns: cases(600) },
     );
   });
 

@@ -6,6 +6,7 @@ import type { Membership, ReplicaId } from '../../raft/index.js';
 import { checkMembershipForm, holdsForQuorum } from './support/invariants.js';
 import { enterChange, leaveJoint } from '../../raft/membership.js';
 import { ids, members } from './support/lone-member.js';
+import { cases } from '../support/cases.js';
 
 const numbers = Array.from({ length: 7 }, (_, at) => at + 1);
 const some = (minLength = 0): fc.Arbitrary<number[]> => fc.subarray(numbers, { minLength });
@@ -68,7 +69,7 @@ describe('a Raft membership (the voters and learners of a group)', () => {
           }
         }
       }),
-      { numRuns: 60 },
+      { numRuns: cases(60) },
     );
   });
 
@@ -151,7 +152,7 @@ describe('a Raft membership (the voters and learners of a group)', () => {
           checkMembershipForm(decoded);
         }
       }),
-      { numRuns: 2000 },
+      { numRuns: cases(2000) },
     );
   });
 

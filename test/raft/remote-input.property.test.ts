@@ -8,6 +8,7 @@ import type { Entry, Message } from '../../raft/index.js';
 import { describeMessage } from './support/describe.js';
 import { checkMember } from './support/invariants.js';
 import { LoneMember, members, stateWith, voters } from './support/lone-member.js';
+import { cases } from '../support/cases.js';
 
 /** Casts arbitrary fields to a message, as a decoder without validation would. */
 const asMessage = (fields: object): Message => fields as Message;
@@ -147,7 +148,7 @@ describe('arbitrary Raft messages from other nodes', () => {
           before = now;
         }
       }),
-      { numRuns: 1500 },
+      { numRuns: cases(1500) },
     );
   });
 
@@ -156,7 +157,7 @@ describe('arbitrary Raft messages from other nodes', () => {
       fc.property(message, (sent) => {
         describeMessage(sent);
       }),
-      { numRuns: 500 },
+      { numRuns: cases(500) },
     );
   });
 });

@@ -16,6 +16,7 @@ import { bytes, increment } from '../shard/support/command-texts.js';
 import { lock, store } from '../shard/support/planted-locks.js';
 import { run } from '../shard/support/redis-commands.js';
 import { Call, ServedShard } from '../shard/support/served-shard.js';
+import { createSeededRandom } from '../support/seeded-random.js';
 
 const get = (key: string): OperationMessage => ({ get: { key: bytes(key) } });
 const add = (key: string): OperationMessage => ({ increment: { key: bytes(key), delta: 1 } });
@@ -63,7 +64,12 @@ describe('requests that are merged with one for a locked slot', () => {
       isDiskFull: () => false,
     });
     const atEndOfTick = clock.atEndOfTick.bind(clock);
-    const jobs = new JobRouter(dispatch, { random: Math.random, atEndOfTick, clock, link });
+    const jobs = new JobRouter(dispatch, {
+      random: createSeededRandom(),
+      atEndOfTick,
+      clock,
+      link,
+    });
     const options = { dispatch, limits, clock, deadlines: new Deadlines(clock) };
     return {
       batches: new BatchService(options),

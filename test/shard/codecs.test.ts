@@ -35,6 +35,7 @@ import {
   damaged,
 } from './support/arbitraries.js';
 import { bytes, ifRevision, put, session, write } from './support/command-texts.js';
+import { cases } from '../support/cases.js';
 
 /** Checks that decoding corrupt bytes either returns a value or throws an expected error type. */
 function expectNoCrash(decode: () => unknown): void {
@@ -191,14 +192,14 @@ describe('shard codecs', () => {
         for (const decode of Object.values(decoders)) expectNoCrash(() => decode(bad));
         expectNoCrash(() => decodeCursor(bad));
       }),
-      { numRuns: 3000 },
+      { numRuns: cases(3000) },
     );
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 64 }), (noise) => {
         for (const decode of Object.values(decoders)) expectNoCrash(() => decode(noise));
         expectNoCrash(() => decodeCursor(noise));
       }),
-      { numRuns: 2000 },
+      { numRuns: cases(2000) },
     );
   });
 

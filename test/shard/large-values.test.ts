@@ -107,6 +107,9 @@ describe('applying writes that overwrite or delete large values', () => {
   });
 });
 
+/** 8 MiB hold 32 values, and one event-loop tick reads 4 more. */
+const heldCopiesMax = 40;
+
 /**
  * Returns copies of values, as a disk engine does, and counts in each event-loop tick how many
  * copies are still referenced.
@@ -122,20 +125,25 @@ class CopyingEngine extends MemoryEngine {
     const values = await super.getManyWithinBytes(wanted, bytesMax);
     return values.map((value) => {
       if (value === undefined || value === null || value.byteLength < valueBytes) return value;
-      const copy = Uint8Array.from(value);
+      const copy = new Uint8Array(value);
       this.copies.push(new WeakRef(copy));
       return copy;
     });
   }
 
   readonly nextTurn = async (): Promise<void> => {
+    // A full collection is slow, and is needed only if the copies might exceed the limit.
+    if (this.copies.length > heldCopiesMax) await this.dropUnreferencedCopies();
+    this.heldMax = Math.max(this.heldMax, this.copies.length);
+  };
+
+  private async dropUnreferencedCopies(): Promise<void> {
     // A WeakRef that was created or dereferenced in this tick keeps its target alive until the
     // next.
     await new Promise((resolve) => setImmediate(resolve));
     collectGarbage();
     this.copies = this.copies.filter((copy) => copy.deref() !== undefined);
-    this.heldMax = Math.max(this.heldMax, this.copies.length);
-  };
+  }
 }
 
 describe('the overwritten values that one command reads', () => {
@@ -175,8 +183,7 @@ describe('the overwritten values that one command reads', () => {
         );
         await engine.write(batch, { sync: false });
         replica.machine.onWritten();
-        // 8 MiB hold 32 values, and one event-loop tick reads 4 more.
-        expect(engine.heldMax).to.be.within(1, 40);
+        expect(engine.heldMax).to.be.within(1, heldCopiesMax);
         const told = results[0]?.results.flatMap((each): readonly WriteResult[] =>
           each.kind === 'transaction' ? each.results : [each],
         );

@@ -9,8 +9,9 @@ import { expect } from 'chai';
 import { RaftLog } from '../../storage/index.js';
 import { createGroup, group, texts } from './raft-log/fixture.js';
 import { writtenEntry } from './raft-log/written-entry.js';
+import { cases, isFullSize } from '../support/cases.js';
 
-const rounds = 20;
+const rounds = cases(20);
 const heldSegmentsMax = 3;
 // The same extension as this file: TypeScript in development, JavaScript in dist.
 const program = join(
@@ -91,6 +92,6 @@ describe('the Raft log after kill -9', () => {
       await log.close();
       expect(failures).to.deep.equal([]);
     }
-    expect(segmentsSeen).to.be.above(1);
+    if (isFullSize) expect(segmentsSeen).to.be.above(1);
   });
 });

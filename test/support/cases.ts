@@ -11,3 +11,11 @@ export function cases(full: number): number {
  * full size.
  */
 export const isFullSize: boolean = process.env['TEST_CASES'] !== 'tenth';
+
+/**
+ * Defines a test that `npm test` leaves to CI. It is for a test that takes seconds to reach a fixed limit
+ * of the product, and so cannot run with fewer cases.
+ */
+export function itAtFullSize(title: string, test: Mocha.AsyncFunc): void {
+  if (isFullSize) it(title, test);
+}

@@ -20,7 +20,8 @@ export class RedisClient {
     this.socket = connect({ ...address, allowHalfOpen: true });
     this.socket.on('data', (piece) => {
       this.text += piece.toString('latin1');
-      this.take();
+      // Only a line break can complete a reply. Parsing copies the text, which would take quadratic time.
+      if (piece.includes('\n')) this.take();
     });
     const fail = (failure: string): void => {
       this.failure ??= failure;

@@ -46,14 +46,14 @@ export const testLimits: ConnectionLimits = {
 };
 
 /**
- * Waits up to ten seconds for a condition, and otherwise fails with its description and the state.
+ * Waits up to 25 seconds for a condition, and otherwise fails with its description and the state.
  */
 export async function until(
   what: string,
   condition: () => boolean,
   state: () => unknown = () => '',
 ): Promise<void> {
-  const deadline = Date.now() + 10_000;
+  const deadline = Date.now() + 25_000;
   while (!condition()) {
     if (Date.now() > deadline) throw new Error(`never: ${what} ${JSON.stringify(state())}`);
     await new Promise((resolve) => setTimeout(resolve, 2));

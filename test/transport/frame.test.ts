@@ -1,6 +1,5 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { randomBytes } from 'node:crypto';
 import { crc32 } from 'node:zlib';
 import {
   FrameKind,
@@ -13,6 +12,7 @@ import {
   type Frame,
 } from '../../src/transport/frame.js';
 import { MalformedMessage } from '../../src/transport/message-codec.js';
+import { seededBytes } from '../support/seeded-random.js';
 
 interface Sent {
   readonly kind: FrameKind;
@@ -48,7 +48,7 @@ const asSent = ({ kind, body }: Frame | Sent): { kind: number; body: string } =>
 
 describe('frames of the node-to-node protocol', () => {
   it('are the same when the end of the payload is sent without a copy', () => {
-    const body = randomBytes(100);
+    const body = seededBytes(100);
     const writer = new FrameWriter();
     writer.begin(FrameKind.calls);
     writer.payload.raw(body.subarray(0, 30));
@@ -139,7 +139,7 @@ describe('frames of the node-to-node protocol', () => {
   it("have the same checksum when it is derived from a snapshot chunk's own", () => {
     fc.assert(
       fc.property(fc.integer({ min: 5, max: 300_000 }), (length) => {
-        const chunk = randomBytes(length);
+        const chunk = seededBytes(length);
         chunk.writeUInt32BE(crc32(chunk.subarray(0, -4)), length - 4);
         const frame = encodeFrame(FrameKind.snapshotChunk, chunk);
         expect(Buffer.concat([encodeSnapshotChunkHead(chunk), chunk]).equals(frame)).to.equal(true);

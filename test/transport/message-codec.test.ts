@@ -11,6 +11,7 @@ import {
 } from '../../src/transport/message-codec.js';
 import type { GroupMessage } from '../../src/transport/transport.js';
 import { anyMessage, anyMessageOf, anySnapshotMeta, messageTypes } from './arbitraries.js';
+import { cases } from '../support/cases.js';
 
 function encoded(...messages: readonly GroupMessage[]): Buffer {
   const writer = new ByteWriter();
@@ -77,7 +78,7 @@ describe('an encoded Raft message', () => {
 
   it('replaced by random bytes either throws MalformedMessage or decodes with all numbers as safe integers', () => {
     fc.assert(fc.property(fc.uint8Array({ maxLength: 200 }), expectTypedErrorOrSafe), {
-      numRuns: 500,
+      numRuns: cases(500),
     });
   });
 
@@ -87,7 +88,7 @@ describe('an encoded Raft message', () => {
       fc.property(fc.integer({ min: 0, max: 13 }), body, (type, bytes) => {
         expectTypedErrorOrSafe(Buffer.from([3, type, ...bytes]));
       }),
-      { numRuns: 2000 },
+      { numRuns: cases(2000) },
     );
   });
 
@@ -103,7 +104,7 @@ describe('an encoded Raft message', () => {
           expectTypedErrorOrSafe(bytes);
         },
       ),
-      { numRuns: 2000 },
+      { numRuns: cases(2000) },
     );
   });
 

@@ -1,4 +1,3 @@
-import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { setFlagsFromString } from 'node:v8';
@@ -6,6 +5,7 @@ import { runInThisContext } from 'node:vm';
 import { expect } from 'chai';
 import { MiB } from '../../src/bytes.js';
 import { enableSharedReads } from '../../src/wire/shared-reads.js';
+import { seededBytes } from '../support/seeded-random.js';
 
 const isSwitched = (socket: Socket): boolean => Object.hasOwn(socket, 'pause');
 
@@ -47,7 +47,7 @@ describe('sockets that share one read buffer', () => {
     const pairs = [await pair(), await pair()];
     await Promise.all(
       pairs.map(async ([client, shared]) => {
-        const sent = randomBytes(4 * MiB);
+        const sent = seededBytes(4 * MiB);
         const pieces: Buffer[] = [];
         shared.on('data', (piece) => {
           if (pieces.push(piece) % 3 > 0) return;

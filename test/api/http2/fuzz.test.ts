@@ -21,6 +21,7 @@ import {
   settings,
   u32,
 } from './raw-peer.js';
+import { cases } from '../../support/cases.js';
 
 const limits: Http2Limits = {
   ...defaultHttp2Limits,
@@ -277,7 +278,7 @@ describe('the lean (hand-written) HTTP/2 server with random input', () => {
           checkBounds(outcome);
         },
       ),
-      { numRuns: 1500 },
+      { numRuns: cases(1500) },
     );
   });
 
@@ -294,7 +295,7 @@ describe('the lean (hand-written) HTTP/2 server with random input', () => {
           FrameType.GOAWAY,
         ]);
       }),
-      { numRuns: 300 },
+      { numRuns: cases(300) },
     );
   });
 
@@ -314,7 +315,7 @@ describe('the lean (hand-written) HTTP/2 server with random input', () => {
           expect(pieces.requests).to.deep.equal(whole.requests);
         },
       ),
-      { numRuns: 700 },
+      { numRuns: cases(700) },
     );
   });
 
@@ -330,7 +331,7 @@ describe('the lean (hand-written) HTTP/2 server with random input', () => {
           checkBounds(await play(cut(mutated(recorded, changes), parts), true));
         },
       ),
-      { numRuns: 800 },
+      { numRuns: cases(800) },
     );
   });
 });

@@ -9,6 +9,7 @@ import { HpackDecoder } from '../../../src/api/http2/hpack-decoder.js';
 import { encodeHeaderBlock } from '../../../src/api/http2/hpack-encoder.js';
 import { codeLengths, decodeHuffman } from '../../../src/api/http2/huffman.js';
 import { huffman, HpackWriter, integer, string, type Field } from './hpack-writer.js';
+import { cases } from '../../support/cases.js';
 
 const limits = { tableBytesMax: 4096, listBytesMax: 65_536 };
 
@@ -201,7 +202,7 @@ describe('HPACK (HTTP/2 header compression)', () => {
           expect(decoder.tableBytes).to.equal(writer.tableBytes);
         }
       }),
-      { numRuns: 300 },
+      { numRuns: cases(300) },
     );
   });
 
@@ -288,7 +289,7 @@ describe('HPACK (HTTP/2 header compression)', () => {
         }
         expect(decoder.tableBytes).to.be.at.most(512);
       }),
-      { numRuns: 2000 },
+      { numRuns: cases(2000) },
     );
   });
 

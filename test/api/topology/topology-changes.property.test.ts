@@ -15,6 +15,7 @@ import { toSlotOrPin } from '../../../src/slots/slot.js';
 import { after, apply, directoryOf } from '../../meta/clusters.js';
 import { command, first, migrating, pinning } from '../../meta/random-commands.js';
 import { Follower, Source } from './topology-stage.js';
+import { cases, isFullSize } from '../../support/cases.js';
 
 const moving = fc
   .tuple(fc.integer({ min: 1, max: 4 }), fc.nat(99))
@@ -139,7 +140,10 @@ describe('deltas between random versions of the cluster topology', () => {
   it('nodes and clients reach the same state from deltas as from the full topology', async () => {
     const seen = new Set<string>();
     const property = fc.asyncProperty(first, events, (init, history) => play(init, history, seen));
-    // Runs with a fixed seed first, so that case coverage is deterministic.
+    await fc.assert(property, { numRuns: cases(20) });
+    if (!isFullSize) return;
+    // The coverage check uses a fixed seed, so that it cannot be flaky.
+    seen.clear();
     await fc.assert(property, { numRuns: 30, seed: 1 });
     expect([...seen]).to.include.members([
       'nodes',
@@ -149,7 +153,6 @@ describe('deltas between random versions of the cluster topology', () => {
       'removedShards',
       'removedPins',
     ]);
-    await fc.assert(property, { numRuns: 20 });
   });
 
   it('reproduce the new topology whatever the order of the lists in it', () => {

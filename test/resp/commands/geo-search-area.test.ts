@@ -12,6 +12,7 @@ import {
   encodeGeohash,
   type GeoPoint,
 } from '../../../src/resp/commands/geo/geohash.js';
+import { cases } from '../../support/cases.js';
 
 /** Generates coordinates in a range, including the edges of the map. */
 const within = ([min, max]: readonly [number, number]): fc.Arbitrary<number> =>
@@ -64,9 +65,9 @@ describe('the geohash score ranges that a geospatial search scans', () => {
           expect(spans.some(([from, to]) => from <= score && score < to)).to.equal(true);
         }
       }),
-      { numRuns: 3000 },
+      { numRuns: cases(3000) },
     );
-    expect(inside).to.be.above(10_000);
+    expect(inside).to.be.above(cases(10_000));
   });
 
   it('number at most 48, and are sorted and disjoint', () =>

@@ -9,6 +9,7 @@ import { grant } from '../../shard/support/leases.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import type { RedisValue } from '../../support/redis-client.js';
 import { freezeScriptTime, WorldRedis, type CommandText } from '../support/world-redis.js';
+import { itAtFullSize } from '../../support/cases.js';
 
 const [a, b, c] = [1, 2, 3].map((shard) => keyOn(shard)) as [string, string, string];
 const numbers = (length: number): number[] => Array.from({ length }, (_, n) => n);
@@ -73,7 +74,7 @@ describe('Redis jobs over the keys of three shards', () => {
     expect(replies).to.deep.equal(['1', 0, 10_002]);
   });
 
-  it('count and delete keys of every type without reading their values', async () => {
+  itAtFullSize('count and delete keys of every type without reading their values', async () => {
     const strings = numbers(42).map((n) => `large${n}`);
     for (const key of strings) await redis.run(['SET', key, 'x'.repeat(1e6)]);
     await redis.run(`HSET ${a} f v`, ['ZADD', b, ...pairs(300)], `XADD ${c} 1-1 f v`);

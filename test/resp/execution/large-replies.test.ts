@@ -32,7 +32,8 @@ function measure(reply: RedisValue): number {
 
 async function storeLargeKeys(client: RedisClient): Promise<void> {
   await client.ask(`SETRANGE string ${stringBytes - 1} x`);
-  for (let n = 0; n < elementCount; n++) await client.ask(`RPUSH list ${element}`);
+  const push = `RPUSH list${` ${element}`.repeat(10)}`;
+  await client.askAll(Array.from({ length: elementCount / 10 }, () => push));
 }
 
 for (const entry of ['the leader', 'a follower'])

@@ -6,6 +6,7 @@ import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { keyOn, World } from '../../shard/transactions/world.js';
 import type { RedisValue } from '../../support/redis-client.js';
 import { freezeScriptTime, WorldRedis } from '../support/world-redis.js';
+import { itAtFullSize } from '../../support/cases.js';
 
 const [a, b, c] = [1, 2, 3].map((shard) => keyOn(shard)) as [string, string, string];
 const numbers = (length: number): number[] => Array.from({ length }, (_, n) => n);
@@ -134,18 +135,21 @@ describe('jobs that list or visit many keys of three shards', function () {
 
   // Below level 6, a shard rejects a prefetch whose values exceed one reply, instead of sending a part.
   for (const level of [5, 6])
-    it(`D186: are not failed by wrong predictions, and gain no room from right ones, at level ${level}`, async () => {
-      world.level = level;
-      for (const n of numbers(90)) {
-        const call = world.write(2, write(put(`{${b}}${n}`, 'x'.repeat(MiB / 2))));
-        await world.until('the put', () => call.answers.length > 0);
-      }
-      await redis.run(['MSET', ...numbers(130).flatMap((n) => [`flag${n}`, 1])]);
-      const visit = (condition: string): Promise<unknown> =>
-        evaluate(`for n = 129, 0, -1 do
+    itAtFullSize(
+      `D186: are not failed by wrong predictions, and gain no room from right ones, at level ${level}`,
+      async () => {
+        world.level = level;
+        for (const n of numbers(90)) {
+          const call = world.write(2, write(put(`{${b}}${n}`, 'x'.repeat(MiB / 2))));
+          await world.until('the put', () => call.answers.length > 0);
+        }
+        await redis.run(['MSET', ...numbers(130).flatMap((n) => [`flag${n}`, 1])]);
+        const visit = (condition: string): Promise<unknown> =>
+          evaluate(`for n = 129, 0, -1 do
         if redis.call('exists', 'flag' .. n) ${condition} then redis.call('exists', '{${b}}' .. n) end
       end return 'done'`).catch(String);
-      expect(await visit('== 0')).to.equal('done');
-      expect(await visit('>= 0')).to.match(/41943040 bytes/);
-    });
+        expect(await visit('== 0')).to.equal('done');
+        expect(await visit('>= 0')).to.match(/41943040 bytes/);
+      },
+    );
 });

@@ -13,6 +13,7 @@ import { pinAt, unpinAt } from '../../shard/support/pinning.js';
 import { Call, ServedShard } from '../../shard/support/served-shard.js';
 import { emptyStepArgs } from '../../shard/support/step-args.js';
 import { reportOf } from '../../shard/support/two-shards.js';
+import { cases } from '../../support/cases.js';
 
 const keys = ['{t}a', '{t}b', '{t}c'];
 /** Other clients write this key constantly, so jobs that read it conflict and are retried. */
@@ -185,7 +186,7 @@ class Run {
 describe('Redis clients in a blocking pop', () => {
   it('never stay blocked while an element is available, and no element is lost or popped twice under random faults', async function () {
     this.timeout(60_000);
-    for (let seed = 1; seed <= 30; seed++) {
+    for (let seed = 1; seed <= cases(30); seed++) {
       const run = new Run(seed);
       for (let step = 0; step < 30; step++) {
         await run.step();

@@ -5,6 +5,7 @@ import {
   formatLimitError,
   type ParsedCommand,
 } from '../../../src/resp/protocol/command-reader.js';
+import { cases } from '../../support/cases.js';
 
 const limits = { argumentBytesMax: 100, commandBytesMax: 250, argumentsMax: 5 };
 
@@ -124,7 +125,7 @@ describe('the RESP command parser', () => {
             if (each.kind === 'command') expect(each.argv.length).to.be.greaterThan(0);
         }
       }),
-      { numRuns: 2000 },
+      { numRuns: cases(2000) },
     );
   });
 });

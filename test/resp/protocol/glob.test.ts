@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { Glob } from '../../../src/resp/protocol/glob.js';
+import { cases } from '../../support/cases.js';
 
 const matches = (pattern: string, text: string): boolean =>
   new Glob(Buffer.from(pattern, 'latin1')).matches(Buffer.from(text, 'latin1'));
@@ -33,7 +34,7 @@ describe('patterns of KEYS and SCAN', () => {
         const { prefix } = new Glob(Buffer.from(parts.join('')));
         if (expected) expect(word.startsWith(Buffer.from(prefix).toString())).to.equal(true);
       }),
-      { numRuns: 2000 },
+      { numRuns: cases(2000) },
     );
   });
 

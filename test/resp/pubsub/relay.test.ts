@@ -1,5 +1,4 @@
 import { expect } from 'chai';
-import { randomBytes } from 'node:crypto';
 import { KiB, MiB } from '../../../src/bytes.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { systemClock } from '../../../src/observe/clock.js';
@@ -13,6 +12,7 @@ import { rpc } from '../../../src/wire/rpc.js';
 import { waitUntil } from '../../api/client-port.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
+import { seededBytes } from '../../support/seeded-random.js';
 
 const queuedBytesMax = 128 * KiB;
 
@@ -128,7 +128,7 @@ describe('pub/sub messages to another node', () => {
     });
 
   it('of many megabytes are encoded over several ticks, for one node at a time', async () => {
-    const payload = randomBytes(5 * MiB);
+    const payload = seededBytes(5 * MiB);
     const requests: Uint8Array[] = [];
     new PubSubRelay({
       calls: {

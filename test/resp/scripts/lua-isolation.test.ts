@@ -10,6 +10,7 @@ import {
   suspended,
 } from '../../../src/resp/scripts/lua-interpreter.js';
 import { workerThreadsMax } from '../../../src/resp/scripts/lua-workers.js';
+import { createUntimedLua } from '../support/untimed-lua.js';
 
 const noCalls: HostCallHandler = () => Promise.reject(new Error('the script should call nothing'));
 
@@ -70,13 +71,14 @@ describe('a Lua script that shares the interpreter with other users', () => {
       );
     });
 
-  it("starts with the garbage collector running and the previous script's memory freed (D64)", async () => {
+  it("starts with the garbage collector running and the previous script's memory freed (D64)", () => {
     const hog = `collectgarbage("stop") collectgarbage("setpause", 1e6)
       local t, text = {}, ("x"):rep(2^10):rep(2^10) for at = 1, 40 do t[at] = text .. at end return #t`;
     const churn = `local text = ("y"):rep(2^10):rep(2^11) for at = 1, 50 do local _ = text .. at end return 1`;
-    expect(await run(hog)).to.equal(40);
-    expect(await run(hog)).to.equal(40);
-    expect(await run(churn)).to.equal(1);
+    const runUntimed = createUntimedLua();
+    expect(runUntimed(hog)).to.include({ value: 40 });
+    expect(runUntimed(hog)).to.include({ value: 40 });
+    expect(runUntimed(churn)).to.include({ value: 1 });
   });
 
   it('has its own keys while the same script runs with others', async () => {

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { MemoryRedis } from '../support/memory-redis.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
+import { createUntimedLua } from '../support/untimed-lua.js';
 
 async function run(redis: MemoryRedis | RealRedis, script: string, word = ''): Promise<string> {
   const words = ['EVAL', script, '1', 'k', word].map((each) => Buffer.from(each, 'latin1'));
@@ -155,16 +156,16 @@ describe('the Lua standard library in Redis scripts', () => {
     expect(await run(new MemoryRedis(), script)).to.equal('$25\r\n1798208384123 1a2ad926c7b\r\n');
   });
 
-  it('encodes 250,000 strings as JSON', async () => {
+  it('encodes 250,000 strings as JSON', () => {
     const script = 'local t = {} for at = 1, 250000 do t[at] = "a" end return #cjson.encode(t)';
-    expect(await run(new MemoryRedis(), script)).to.equal(':1000001\r\n');
+    expect(createUntimedLua()(script)).to.include({ value: 1_000_001 });
   });
 
-  it("decodes more numbers than Lua's limit on constants per function", async () => {
+  it("decodes more numbers than Lua's limit on constants per function", () => {
     const json = JSON.stringify(Array.from({ length: 2 ** 18 + 1 }, (_, at) => at));
-    expect(await run(new MemoryRedis(), 'return #cjson.decode(ARGV[1])', json)).to.equal(
-      ':262145\r\n',
-    );
+    expect(createUntimedLua()('return #cjson.decode(ARGV[1])', json)).to.include({
+      value: 262_145,
+    });
   });
 
   it('refuses to unpack a range whose length overflows', async () => {

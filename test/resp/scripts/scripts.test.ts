@@ -3,6 +3,7 @@ import { expect } from 'chai';
 import { KvError } from '../../../src/errors.js';
 import { MemoryRedis } from '../support/memory-redis.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
+import { itAtFullSize } from '../../support/cases.js';
 
 const keys = ['k', 'z', 'none'];
 
@@ -176,21 +177,24 @@ describe('Redis Lua scripts', () => {
       expect(await ask(redis, 'GET', 'k')).to.equal('$3\r\nold\r\n');
     });
 
-  it('block neither the node nor queued scripts, even with an endless pattern match (D65)', async () => {
-    const redis = new MemoryRedis();
-    let turns = 0;
-    const timer = setInterval(() => turns++, 50);
-    const script = 'return string.find(string.rep("a", 100000), string.rep(".-", 10) .. "b")';
-    await ask(redis, 'SCRIPT', 'LOAD', script);
-    const stopped = run(redis, script).catch((error: unknown) => error);
-    const behind = ask(redis, 'EVAL', 'return redis.call("incr", KEYS[1])', '1', 'count');
-    const problem: unknown = await stopped;
-    clearInterval(timer);
-    expect(await behind).to.equal(':1\r\n');
-    expect(String(problem)).to.include('over the limit of 5000 ms');
-    expect(turns).to.be.above(10);
-    expect(await run(redis, 'return 1')).to.equal(':1\r\n');
-  });
+  itAtFullSize(
+    'block neither the node nor queued scripts, even with an endless pattern match (D65)',
+    async () => {
+      const redis = new MemoryRedis();
+      let turns = 0;
+      const timer = setInterval(() => turns++, 50);
+      const script = 'return string.find(string.rep("a", 100000), string.rep(".-", 10) .. "b")';
+      await ask(redis, 'SCRIPT', 'LOAD', script);
+      const stopped = run(redis, script).catch((error: unknown) => error);
+      const behind = ask(redis, 'EVAL', 'return redis.call("incr", KEYS[1])', '1', 'count');
+      const problem: unknown = await stopped;
+      clearInterval(timer);
+      expect(await behind).to.equal(':1\r\n');
+      expect(String(problem)).to.include('over the limit of 5000 ms');
+      expect(turns).to.be.above(10);
+      expect(await run(redis, 'return 1')).to.equal(':1\r\n');
+    },
+  );
 
   it('cannot put line breaks into status replies', async () => {
     const redis = new MemoryRedis();

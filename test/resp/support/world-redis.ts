@@ -17,6 +17,7 @@ import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';
 import { noKey } from '../../../src/slots/slot.js';
 import { findFirstOwner, type World } from '../../shard/transactions/world.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
+import { createSeededRandom } from '../../support/seeded-random.js';
 
 /** A command as its words, or as a line that is split at spaces. */
 export type CommandText = string | readonly (string | number)[];
@@ -50,7 +51,7 @@ export class WorldRedis {
       shard.scan(page, call, done);
     };
     const listKeys = createKeyLister({ scan, mapVersion: () => 1 }, world.clock);
-    this.executor = new RedisRoundExecutor({ random: Math.random, atEndOfTick, listKeys });
+    this.executor = new RedisRoundExecutor({ random: createSeededRandom(), atEndOfTick, listKeys });
     const storeFlags = (): Promise<void> => Promise.resolve();
     this.notifier = new KeyspaceNotifier({ broker: this.broker, atEndOfTick, storeFlags });
   }

@@ -4,6 +4,7 @@ import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js'
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, text, write } from '../support/command-texts.js';
 import { Call, ServedShard } from '../support/served-shard.js';
+import { itAtFullSize } from '../../support/cases.js';
 
 type Act<T> = (keyspace: TransactionKeyspace) => T | Promise<T>;
 
@@ -210,7 +211,7 @@ describe('the optimistic executor of jobs (Redis commands that run on the leader
     expect(field?.toString()).to.equal('value');
   });
 
-  it('lets a job write more keys than the operation limit of a transaction', async () => {
+  itAtFullSize('lets a job write more keys than the operation limit of a transaction', async () => {
     const served = ServedShard.leading();
     const keys = Array.from({ length: 66_000 }, (_, n) => `{1}${n}`);
     const stored = perform(served, keys, (keyspace) => {

@@ -13,9 +13,10 @@ import type { LoadedKey, RoundReader, SlotSnapshot } from '../../../src/shard/tr
 import { slotOf } from '../../../src/slots/slot.js';
 import { parse } from '../../support/redis-client.js';
 import { bytes, text } from '../support/command-texts.js';
+import { createSeededRandom } from '../../support/seeded-random.js';
 
 const executor = new RedisRoundExecutor({
-  random: Math.random,
+  random: createSeededRandom(),
   atEndOfTick: setImmediate,
   listKeys: () => expect.fail('a listing'),
 });

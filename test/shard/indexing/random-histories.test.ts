@@ -5,7 +5,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { MiB } from '../../../src/bytes.js';
 import { MemoryEngine, RocksEngine } from '../../../storage/index.js';
-import { cases, isFullSize } from '../../support/cases.js';
+import { cases, isFullSize, itAtFullSize } from '../../support/cases.js';
 import { IndexWorld } from './index-world.js';
 
 const anySeed = fc.noBias(fc.noShrink(fc.nat()));
@@ -41,7 +41,7 @@ describe('the key index through migrations, pins, snapshots, flushes and crashes
       ]);
   });
 
-  it('does the same on RocksDB, with restarts in place of crashes', () =>
+  itAtFullSize('does the same on RocksDB, with restarts in place of crashes', () =>
     fc.assert(
       fc.asyncProperty(anySeed, async (seed) => {
         const directory = mkdtempSync(join(tmpdir(), 'quorate-index-'));
@@ -58,5 +58,6 @@ describe('the key index through migrations, pins, snapshots, flushes and crashes
         }
       }),
       { numRuns: cases(5) },
-    ));
+    ),
+  );
 });

@@ -26,6 +26,7 @@ import {
 import { contentOf } from '../support/slot-content.js';
 import { emptyStepArgs } from '../support/step-args.js';
 import { reportOf, TwoShards } from '../support/two-shards.js';
+import { cases } from '../../support/cases.js';
 
 const slot = slotOf(bytes('{s}'));
 
@@ -80,14 +81,15 @@ describe("the migration of a slot's data", () => {
     expect(await two.target.one(write(put('{s}a', '1')))).to.include({ revision: 1 });
   });
 
-  it('moves a slot with 50,000 keys', async function () {
+  it('moves a slot with thousands of keys', async function () {
     this.timeout(60_000);
+    const length = cases(50_000);
     const two = new TwoShards([slot]);
-    const writes = Array.from({ length: 50_000 }, (_, n) => write(put(`{s}${n}`, `value ${n}`)));
+    const writes = Array.from({ length }, (_, n) => write(put(`{s}${n}`, `value ${n}`)));
     await writeAll(two, writes);
     await two.begin();
     await expectMoved(two, slot);
-    expect(two.stateAt(two.target)).to.include({ keys: 50_000, change: 50_000 });
+    expect(two.stateAt(two.target)).to.include({ keys: length, change: length });
   });
 
   it('R70: completes although the slot changes faster than it is copied', async () => {

@@ -4,7 +4,7 @@ import { KiB } from '../../../src/bytes.js';
 import type { Transaction, WriteResult } from '../../../src/shard/apply/command.js';
 import type { ReserveRequest } from '../../../src/shard/transactions/calls.js';
 import { writeInRound } from '../../../src/shard/transactions/grpc/txn-executor.js';
-import { WorldRedis } from '../../resp/support/world-redis.js';
+import { freezeScriptTime, WorldRedis } from '../../resp/support/world-redis.js';
 import {
   bytes,
   get,
@@ -18,10 +18,12 @@ import {
 import { grant, numberKeys, renew, toLeaseId } from '../support/leases.js';
 import { Call } from '../support/served-shard.js';
 import { keyOn, World } from './world.js';
+import { itAtFullSize } from '../../support/cases.js';
 
 const [a, b, c, d] = [keyOn(1), keyOn(2), keyOn(2, 'c'), keyOn(3)];
 
 describe('the old values of a transaction', () => {
+  freezeScriptTime();
   let world: World;
   let redis: WorldRedis;
   /** The keys whose values rounds have asked for. */
@@ -46,7 +48,7 @@ describe('the old values of a transaction', () => {
   });
   afterEach(() => world.close());
 
-  it('do not count toward the read limit if they are only replaced', async () => {
+  itAtFullSize('do not count toward the read limit if they are only replaced', async () => {
     const keys = numberKeys(`{${b}}`, 48);
     for (const key of keys) await redis.run(['MSET', a, 1, key, 'v'.repeat(900 * KiB)]);
     await redis.run(['MSET', a, 1, ...keys.flatMap((key) => [key, 'x'])]);

@@ -3,6 +3,7 @@ import fc from 'fast-check';
 import { HashValue } from '../../../src/shard/values/hash-value.js';
 import { mixHash } from '../../../src/shard/values/mix-hash.js';
 import { StoredCollection } from './stored-collection.js';
+import { cases } from '../../support/cases.js';
 
 const name = fc.string({ maxLength: 2, unit: fc.constantFrom('a', 'b', '\xff') });
 const value = fc.nat(300).map((length) => 'v'.repeat(length));
@@ -49,7 +50,7 @@ describe('the value of a hash', () => {
         expect(await fieldsOf(decoded)).to.deep.equal([...model]);
         expect(decoded).to.include({ byteLength: hash.byteLength, changes: 0 });
       }),
-      { numRuns: 300 },
+      { numRuns: cases(300) },
     ));
 
   it('matches a plain Map when stored as one record per field and reloaded after each change', () =>
@@ -73,7 +74,7 @@ describe('the value of a hash', () => {
           }
         }
       }),
-      { numRuns: 100 },
+      { numRuns: cases(100) },
     ));
 
   it('writes only the records of the fields that a command modifies', async () => {

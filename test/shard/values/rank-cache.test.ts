@@ -20,6 +20,8 @@ import { Replica, WholeShard } from '../support/replica.js';
 import { ServedShard } from '../support/served-shard.js';
 import { TwoShards } from '../support/two-shards.js';
 import { keyOn, World } from '../transactions/world.js';
+import { cases } from '../../support/cases.js';
+import { createSeededRandom } from '../../support/seeded-random.js';
 
 const key = keyOn(2, 'board');
 const slot = slotOf(bytes(key));
@@ -56,7 +58,7 @@ async function openSet(machine: ShardMachine): Promise<SortedSetValue> {
     now: () => ({ wallMs: 1, logMs: 1, scale: TimeScale.identity }),
     yieldToLoop: () => Promise.resolve(),
   });
-  return snapshot.createKeyspace(Math.random).getOrCreate(Buffer.from(key), 'zset');
+  return snapshot.createKeyspace(createSeededRandom()).getOrCreate(Buffer.from(key), 'zset');
 }
 
 const findRank = async (machine: ShardMachine, member: string): Promise<number | undefined> =>
@@ -134,7 +136,7 @@ describe('the rank cache', function () {
           for (const each of jobs.slice(-3)) await expectModel(each, query);
         }
       }),
-      { numRuns: 4 },
+      { numRuns: cases(4) },
     ));
 
   it('D420: is exact before a write, and while that write is in the engine but not yet published', async () => {

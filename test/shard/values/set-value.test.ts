@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { SetValue } from '../../../src/shard/values/set-value.js';
 import { StoredCollection } from './stored-collection.js';
+import { cases } from '../../support/cases.js';
 
 const member = fc.oneof(
   fc.string({ maxLength: 2, unit: fc.constantFrom('a', 'b', '\xff') }),
@@ -33,7 +34,7 @@ describe('the value of a set', () => {
         expect(await membersOf(decoded)).to.deep.equal([...model]);
         expect(decoded).to.include({ byteLength: set.byteLength, changes: 0 });
       }),
-      { numRuns: 300 },
+      { numRuns: cases(300) },
     ));
 
   it('matches a plain Set when stored as one record per member and reloaded after each change', () =>
@@ -53,7 +54,7 @@ describe('the value of a set', () => {
           expect(await membersOf(set.value)).to.have.members([...model]);
         }
       }),
-      { numRuns: 100 },
+      { numRuns: cases(100) },
     ));
 
   it('picks each member with equal probability', async () => {

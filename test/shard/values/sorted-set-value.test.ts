@@ -3,6 +3,7 @@ import fc from 'fast-check';
 import type { RangeBound, ScoredMember, Selection } from '../../../src/shard/values/score-order.js';
 import { SortedSetValue } from '../../../src/shard/values/sorted-set-value.js';
 import { StoredCollection } from './stored-collection.js';
+import { cases } from '../../support/cases.js';
 
 const scores = fc.constantFrom(-Infinity, -1.5, -0, 0, 0.1, 2, Infinity);
 /** About 80 member names, enough to fill several pages. */
@@ -116,7 +117,7 @@ describe('a sorted set', () => {
         await expectSame(decoded, model, selection);
         expect(decoded.byteLength).to.equal(set.byteLength);
       }),
-      { numRuns: 200 },
+      { numRuns: cases(200) },
     ));
 
   it('matches the model when stored as one record per member', () =>
@@ -130,7 +131,7 @@ describe('a sorted set', () => {
         await stored.store();
         await expectSame(stored.value, model, selection);
       }),
-      { numRuns: 200 },
+      { numRuns: cases(200) },
     ));
 
   it('reads little more than the requested range of a large set', async () => {

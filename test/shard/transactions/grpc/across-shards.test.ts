@@ -25,6 +25,7 @@ import {
 } from '../../support/command-texts.js';
 import { attach, grant, numberKeys, renew, revoke, toLeaseId } from '../../support/leases.js';
 import { keyOn, World } from '../world.js';
+import { itAtFullSize } from '../../../support/cases.js';
 
 const [a, b, c] = [keyOn(1), keyOn(2), keyOn(3)];
 const createCall = (): { deadlineMs: number; mayHaveApplied: boolean } => ({
@@ -179,7 +180,7 @@ describe('leases with keys on several shards', () => {
     await world.until('all leases expire', () => countKeys() === 2);
   });
 
-  it("neither fill the coordinator's queue nor the log while they wait", async () => {
+  itAtFullSize("neither fill the coordinator's queue nor the log while they wait", async () => {
     const names = numberKeys(`{${a}}`, expiriesInRoundsMax + 10);
     const granted = world.write(1, ...names.map((name) => grant(name, 1000)));
     await world.until('the grants', () => granted.answers.length > 0);
@@ -244,7 +245,7 @@ describe('leases with keys on several shards', () => {
     expect(shown?.keys.map(text)).to.have.length(1000).and.include(local).and.not.include(b);
   });
 
-  it('end although their values exceed what a transaction may read', async () => {
+  itAtFullSize('end although their values exceed what a transaction may read', async () => {
     const lease = await grantWithKeys('lease', [b], 60_000);
     const value = Buffer.alloc(0.75 * MiB);
     for (const key of numberKeys(`{${b}}`, 55))
