@@ -75,6 +75,8 @@ async function runTests(check: TestCheck, folder: string): Promise<CheckResult> 
     '--unhandled-rejections=strict',
     join(projectRoot, 'node_modules/mocha/bin/mocha.js'),
     '--no-config',
+    '--require',
+    join(folder, 'dist/test/support/property-seed.js'),
     '--exit',
     '--bail',
     '--timeout',
@@ -122,7 +124,8 @@ function runNode(args: readonly string[]): Promise<ProcessResult> {
   return new Promise((resolve, reject) => {
     const child = spawn(process.execPath, args, {
       cwd: projectRoot,
-      env: { ...process.env, ROTATE: '0' },
+      // Whether a check catches its mutant must not depend on a fresh seed.
+      env: { ...process.env, PROPERTY_SEED: undefined },
       stdio: ['ignore', 'pipe', 'pipe'],
     });
     let output = '';

@@ -20,8 +20,7 @@ describe("the dashboard's actions", function () {
   let url: string;
 
   before(async () => {
-    // With the fixture's short ticks, a browser's CPU use could depose a leader that a test chose.
-    const flags = { dashboard: 'full', 'tick-ms': '100' };
+    const flags = { dashboard: 'full' };
     running = await startCluster({ nodes: 4, shards: 2, flags });
     const { cluster, client } = running;
     // At the lowest copy rate, this slot keeps a migration open for a minute.

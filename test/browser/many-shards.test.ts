@@ -5,8 +5,8 @@ import { useBrowser } from './tab.js';
 describe('the dashboard of a cluster with 1,024 shards', function () {
   this.timeout(180_000);
   const withTab = useBrowser();
-  // The default tick keeps 1,024 Raft groups cheap.
-  const flags = { engine: 'memory', 'tick-ms': '100' };
+  // A long tick keeps 1,024 Raft groups cheap.
+  const flags = { engine: 'memory', 'tick-ms': '100', 'election-ticks': '12' };
 
   it('groups the healthy shards, and finds any one of them', () =>
     withCluster({ nodes: 1, shards: 1024, flags, startMsMax: 90_000 }, ({ cluster }) =>

@@ -1,12 +1,10 @@
-/**
- * Gives all property tests the seed in the variable PROPERTY_SEED, so that a run can be repeated.
- * Without the variable, each property chooses a new seed.
- */
+/** Gives all randomised tests one seed, so that every run tests the same cases. */
 import fc from 'fast-check';
 
-const text = process.env['PROPERTY_SEED'];
-if (text !== undefined) {
-  if (!/^-?\d+$/.test(text))
-    throw new RangeError(`PROPERTY_SEED must be an integer, not '${text}'`);
-  fc.configureGlobal({ seed: Number(text) });
-}
+const text = process.env['PROPERTY_SEED'] ?? '1';
+if (!/^-?\d+$/.test(text)) throw new RangeError(`PROPERTY_SEED must be an integer, not '${text}'`);
+
+/** The seed is constant, unless the variable PROPERTY_SEED sets another, as the release suite does. */
+export const testSeed: number = Number(text);
+
+fc.configureGlobal({ seed: testSeed });

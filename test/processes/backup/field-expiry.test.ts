@@ -58,7 +58,7 @@ describe('hashes with expiring fields on three nodes', function () {
   }
 
   before(async () => {
-    source = await startCluster({ shards: 2, redis: true, hasDefaultTimers: true });
+    source = await startCluster({ shards: 2, redis: true });
     quorate = new QuorateCommand(source.cluster.endpoints);
     const slot = slotOf(bytes('large'));
     const { slots } = await source.client.topology();

@@ -64,7 +64,7 @@ describe('streams and numbered databases', function () {
       nodes: 3,
       shards: 2,
       redis: true,
-      flags: { 'election-ticks': '100' },
+      flags: { 'election-ticks': '80' },
     });
     quorate = new QuorateCommand(source.cluster.endpoints);
     backups = join(source.directory, 'backups');

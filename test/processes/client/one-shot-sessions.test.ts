@@ -23,7 +23,7 @@ describe('writes that a gRPC library retries', function () {
   let running: RunningCluster;
 
   before(async () => {
-    running = await startCluster({ flags: { 'election-ticks': '100' } });
+    running = await startCluster({ flags: { 'election-ticks': '80' } });
   });
   after(() => running.stop());
 

@@ -7,7 +7,7 @@ import { withCluster } from '../support/fixture.js';
 const keys = Array.from({ length: 16 }, (_, n) => `counter${n}`);
 const parsePort = (address = ''): number => Number(address.split(':').at(-1));
 /** The nodes share their cores with this test, so a short election timeout would measure the machine. */
-const flags = { 'election-ticks': '100' };
+const flags = { 'election-ticks': '80' };
 
 describe('a node that gets thousands of requests at once', function () {
   this.timeout(120_000);

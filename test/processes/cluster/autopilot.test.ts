@@ -7,6 +7,8 @@ import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.
 import { connect, QuorateClient } from '../../../src/client/index.js';
 import type { ClusterOverview } from '../../../src/overview/overview.js';
 import { checkLinearizable, HistoryRecorder, registerModel } from '../../../src/testing/index.js';
+import { SimRandom } from '../../sim/random.js';
+import { testSeed } from '../../support/property-seed.js';
 import { bytes, text } from '../support/fixture.js';
 import { SeedNodes } from '../support/seed-nodes.js';
 
@@ -43,8 +45,9 @@ describe('a cluster that runs itself', function () {
   }
 
   async function useRegisters(id: number): Promise<void> {
+    const random = new SimRandom(testSeed + id);
     for (let turn = 0; isRunning; turn++) {
-      const key = `register-${Math.floor(Math.random() * 64)}`;
+      const key = `register-${random.integer(0, 63)}`;
       const written = `${id}-${turn}`;
       await (turn % 2 === 0
         ? recorder.record({ client: id, op: 'write', key, value: written }, () =>

@@ -2,21 +2,21 @@ import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { Ballast } from '../../../jepsen/ballast.js';
 import { sumMetric } from '../../../scripts/bench/node-metrics.js';
-import { followerOf, leaderOf, shard, withCluster } from '../support/fixture.js';
+import { findRoles, shard, withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
 /**
  * The retained log is short. The election timeout is 3 s, because a new leader might have to send a
  * second snapshot. The rate limit makes the snapshot last two seconds.
  */
-const flags = { 'log-kept-mib': '1', 'election-ticks': '150', 'bulk-mib-per-second': '16' };
+const flags = { 'log-kept-mib': '1', 'election-ticks': '120', 'bulk-mib-per-second': '16' };
 
 describe('a node that rejoins a shard under writes', function () {
   this.timeout(180_000);
 
   it('R47: catches up with a single snapshot even if more log is written meanwhile than is normally retained, and cluster status shows the catch-up', () =>
     withCluster({ flags }, async ({ cluster, client }) => {
-      const [leader, away] = [await leaderOf(cluster), await followerOf(cluster)];
+      const { leader, follower: away } = await findRoles(cluster);
       const warnings = async (): Promise<string> =>
         String((await cluster.status(leader))?.warnings);
       const isIndexed = async (): Promise<boolean> =>

@@ -8,9 +8,11 @@ import { KvError, QuorateClient } from '../../../src/client/index.js';
 import {
   bytes,
   expectEqualReplicas,
+  findRoles,
   followerOf,
   leaderOf,
   shard,
+  shareCluster,
   text,
   withCluster,
 } from '../support/fixture.js';
@@ -45,9 +47,11 @@ class Counter {
 
 describe('a cluster of real processes', function () {
   this.timeout(120_000);
+  const flags = { 'log-kept-mib': '1', 'segment-mib': '1' };
+  const withSharedCluster = shareCluster({ hasDefaultTimers: true, flags });
 
   it('accepts writes and linearizable reads on every node', async () => {
-    await withCluster({}, async ({ cluster }) => {
+    await withSharedCluster(async ({ cluster }) => {
       for (const { clientAddress, node } of cluster.nodes) {
         const one = new QuorateClient({ endpoints: [clientAddress] });
         await one.put({ key: bytes(`from-${node}`), value: bytes('x') });
@@ -63,7 +67,7 @@ describe('a cluster of real processes', function () {
   });
 
   it('R50: loses no acknowledged write and applies no retry twice when leaders are killed under load', async () => {
-    await withCluster({}, async (fixture) => {
+    await withSharedCluster(async (fixture) => {
       const { cluster, client } = fixture;
       const counters = Array.from({ length: 8 }, (_, n) => {
         const own = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
@@ -100,7 +104,7 @@ describe('a cluster of real processes', function () {
   });
 
   it('R02: keeps every acknowledged write when all nodes are killed at once', async () => {
-    await withCluster({}, async (fixture) => {
+    await withSharedCluster(async (fixture) => {
       const { cluster, client } = fixture;
       const written: string[] = [];
       for (let n = 0; n < 200; n++) {
@@ -119,7 +123,7 @@ describe('a cluster of real processes', function () {
   });
 
   it('rejects writes as not applied without a majority, and recovers when the majority returns', async () => {
-    await withCluster({}, async ({ cluster, client }) => {
+    await withSharedCluster(async ({ cluster, client }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       const leader = await leaderOf(cluster);
       const others = cluster.nodes.filter(({ node }) => node !== leader).map(({ node }) => node);
@@ -141,15 +145,14 @@ describe('a cluster of real processes', function () {
   });
 
   it('fails no request when the leader shuts down, because it transfers leadership first', async () => {
-    await withCluster({}, async ({ cluster }) => {
-      const survivors = await followerOf(cluster);
+    await withSharedCluster(async ({ cluster }) => {
+      const { leader, follower } = await findRoles(cluster);
       const client = new QuorateClient({
-        endpoints: [cluster.node(survivors).clientAddress],
+        endpoints: [cluster.node(follower).clientAddress],
         timeoutMs: 20_000,
       });
       const counter = new Counter(client, 'n');
       const running = counter.run();
-      const leader = await leaderOf(cluster);
       await cluster.terminate(leader);
       const after = counter.acknowledged;
       await cluster.waitFor('progress', 20_000, () =>
@@ -163,7 +166,7 @@ describe('a cluster of real processes', function () {
   });
 
   it('loads the sample records and dumps them unchanged', async () => {
-    await withCluster({}, async ({ client, directory }) => {
+    await withCluster({ nodes: 1 }, async ({ client, directory }) => {
       const sample = findUp('test/data/packages-1000.jsonl');
       const { records } = await loadDump(client, createReadStream(sample));
       expect(records).to.equal(1000);
@@ -187,16 +190,17 @@ describe('a cluster of real processes', function () {
   });
 
   it('sends a snapshot to a follower that was down for longer than the log is retained', async () => {
-    const flags = { 'log-kept-mib': '1', 'segment-mib': '1' };
-    await withCluster({ flags }, async (fixture) => {
+    await withSharedCluster(async (fixture) => {
       const { cluster, client } = fixture;
       const away = await followerOf(cluster);
+      const findGroup = async (node: number) =>
+        (await cluster.status(node))?.groups.find((each) => each.groupId === shard);
+      const lastIndex = (await findGroup(await leaderOf(cluster)))?.lastIndex ?? Infinity;
       await cluster.kill(away);
       const value = Buffer.alloc(64 * 1024, 'v');
       for (let n = 0; n < 160; n++) await client.put({ key: bytes(`big-${n % 20}`), value });
-      const leader = await cluster.status(await leaderOf(cluster));
-      const group = leader?.groups.find((each) => each.groupId === shard);
-      expect(group?.firstIndex, 'the log was compacted').to.be.above(50);
+      const group = await findGroup(await leaderOf(cluster));
+      expect(group?.firstIndex, 'the log was compacted').to.be.above(lastIndex + 50);
       cluster.startNode(away);
       await cluster.waitUntilReady(30_000);
       await expectEqualReplicas(fixture);

@@ -254,7 +254,7 @@ describe('gRPC over any keys', function () {
   this.timeout(120_000);
 
   before(async () => {
-    running = await startCluster({ nodes: 3, shards: 4, flags: { 'election-ticks': '50' } });
+    running = await startCluster({ nodes: 3, shards: 4 });
     ({ client } = running);
     kv = connect({ endpoints: running.cluster.endpoints });
     quorate = new QuorateCommand(running.cluster.endpoints);

@@ -62,7 +62,7 @@ describe('leases in a cluster', function () {
   }
 
   before(async () => {
-    const flags = { 'election-ticks': '40', 'redis-flush': 'true' };
+    const flags = { 'redis-flush': 'true' };
     running = await startCluster({ nodes: 3, shards: 2, redis: true, flags });
     ({ client } = running);
     quorate = new QuorateCommand(running.cluster.endpoints);

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { bytes, text, withCluster } from '../support/fixture.js';
+import { bytes, shareCluster, text } from '../support/fixture.js';
 
 const keys = Array.from({ length: 200 }, (_, i) => `key-${i}`);
 
@@ -15,9 +15,10 @@ async function scanned(client: QuorateClient): Promise<Map<string, string>> {
 
 describe('a cluster of several shards', function () {
   this.timeout(120_000);
+  const withSharedCluster = shareCluster({ nodes: 5, shards: 10 });
 
   it('places the three replicas of each shard on different nodes', () =>
-    withCluster({ nodes: 5, shards: 10 }, async ({ client, cluster }) => {
+    withSharedCluster(async ({ client, cluster }) => {
       const { shards, slots, version } = await client.topology();
       expect(version).to.be.greaterThan(0);
       expect(shards).to.have.length(10);
@@ -45,7 +46,7 @@ describe('a cluster of several shards', function () {
     }));
 
   it('answers puts, gets, batches and scans on every node', () =>
-    withCluster({ nodes: 5, shards: 6 }, async ({ cluster }) => {
+    withSharedCluster(async ({ cluster }) => {
       for (const [n, key] of keys.entries()) {
         const one = new QuorateClient({ endpoints: [cluster.endpoints[n % 5] ?? ''] });
         await one.put({ key: bytes(key), value: bytes(`v${n}`) });
@@ -69,7 +70,7 @@ describe('a cluster of several shards', function () {
     }));
 
   it('R50: loses no acknowledged increment when nodes are killed one after the other', () =>
-    withCluster({ nodes: 4, shards: 8 }, async ({ cluster, client }) => {
+    withSharedCluster(async ({ cluster, client }) => {
       const counters = Array.from({ length: 8 }, (_, i) => `counter-${i}`);
       const acknowledged = new Map<string, number>();
       let stopped = false;
@@ -108,7 +109,7 @@ describe('a cluster of several shards', function () {
     }));
 
   it('keeps serving shards that have a majority while the metadata group has none', () =>
-    withCluster({ nodes: 5, shards: 10 }, async ({ cluster, client }) => {
+    withSharedCluster(async ({ cluster, client }) => {
       const { shards, slots } = await client.topology();
       const survivors = [4, 5];
       const alive = shards.filter(
@@ -137,9 +138,9 @@ describe('a cluster of several shards', function () {
     }));
 
   it('D40: is bootstrapped once: repeating the same init changes nothing, and a different init is rejected', () =>
-    withCluster({ nodes: 3, shards: 2 }, async ({ client }) => {
+    withSharedCluster(async ({ client }) => {
       const before = await client.topology();
-      const again = await client.initCluster({ shards: 2, replicas: 3 });
+      const again = await client.initCluster({ shards: 10, replicas: 3 });
       expect(again).to.deep.equal(before);
       const other = await client.initCluster({ shards: 5, replicas: 3 }).catch((e: unknown) => e);
       expect(other).to.be.instanceOf(KvError);

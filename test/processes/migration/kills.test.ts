@@ -1,5 +1,7 @@
 import { expect } from 'chai';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { SimRandom } from '../../sim/random.js';
+import { testSeed } from '../../support/property-seed.js';
 import { leaderOf, withCluster, type Fixture } from '../support/fixture.js';
 import { ended, expectWhole, fill, migrate, migrationTo, Writing } from '../support/migrating.js';
 
@@ -7,6 +9,7 @@ import { ended, expectWhole, fill, migrate, migrationTo, Writing } from '../supp
 const bytesPerSecond = 65_536;
 const [first, last] = [0, 2047];
 const slots = last - first + 1;
+const random = new SimRandom(testSeed);
 
 type Victims = (
   cluster: LocalCluster,
@@ -29,7 +32,7 @@ async function killDuring(fixture: Fixture, round: number, choose: Victims): Pro
   const { client, cluster } = fixture;
   const [source, target] = round % 2 === 0 ? [1, 2] : [2, 1];
   const id = await migrate(client, { source, target, first, last, bytesPerSecond });
-  const moment = Math.floor(Math.random() * slots * 0.8);
+  const moment = random.integer(0, Math.floor(slots * 0.8));
   try {
     await migrationTo(fixture, id, `has moved ${moment} slots`, ({ moved }) => moved >= moment);
     const killed = await choose(cluster, { source, target });

@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { service as healthService } from 'grpc-health-check';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { parseMetrics, valueOf, type Family } from '../../support/prometheus-text.js';
-import { bytes, followerOf, leaderOf, withCluster } from '../support/fixture.js';
+import { bytes, findRoles, withCluster } from '../support/fixture.js';
 
 async function scrape(cluster: LocalCluster, node: number): Promise<ReadonlyMap<string, Family>> {
   const reply = await fetch(`http://${cluster.node(node).httpAddress}/metrics`);
@@ -40,8 +40,7 @@ describe('the metrics and health of a node', function () {
 
   it('reflect its activity, and report a shard without a quorum as unhealthy', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
-      const leader = await leaderOf(cluster);
-      const follower = await followerOf(cluster);
+      const { leader, follower } = await findRoles(cluster);
       const before = await scrape(cluster, leader);
       for (let n = 0; n < 40; n++) await client.put({ key: bytes(`k${n}`), value: bytes('v') });
       for (let n = 0; n < 40; n++) await client.get({ key: bytes(`k${n}`) });

@@ -6,10 +6,10 @@ import { withCluster } from '../support/fixture.js';
 const keys = ['a', 'b', 'c', 'd', 'e'];
 const incrementBoth = "redis.call('incr',KEYS[1]);return(redis.call('incr',KEYS[2]))";
 /**
- * Loading Lua for the first scripts stalls all three nodes at once. With the fixture's election timeout
- * of 240 ms a leader can then step down, and its writes rightly get the reply UNKNOWN.
+ * Loading Lua for the first scripts stalls all three nodes at once. With a shorter election timeout
+ * a leader can then step down, and its writes rightly get the reply UNKNOWN.
  */
-const flags = { 'election-ticks': '100' };
+const flags = { 'election-ticks': '80' };
 
 function connect(cluster: LocalCluster, client: number): RedisClient {
   const { redisPlainAddress } = cluster.node(1 + (client % 3));

@@ -48,7 +48,7 @@ describe('large values, through a node that does not lead', function () {
     page = randomBytes((process.env['FULL_SIZES'] === undefined ? 5 : 32) * MiB);
     // The short log makes a node that returns need a snapshot.
     const flags = { 'log-kept-mib': '1', 'segment-mib': '1' };
-    fixture = await startCluster({ redis: true, shards: 2, hasDefaultTimers: true, flags });
+    fixture = await startCluster({ redis: true, shards: 2, flags });
     quorate = new QuorateCommand(fixture.cluster.endpoints);
     leader = await leaderOf(fixture.cluster, await ownerOf(fixture.client, slot));
     follower = 1 + (leader % 3);

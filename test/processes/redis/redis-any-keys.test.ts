@@ -5,6 +5,7 @@ import { parsePort } from '../../../src/testing/ports.js';
 import { RedisClient } from '../../support/redis-client.js';
 import {
   bytes,
+  findRoles,
   followerOf,
   leaderOf,
   startCluster,
@@ -172,7 +173,7 @@ describe('Redis scripts and commands over any keys, on three nodes with four sha
 
   it('D140: applies each job once and without an error while its leader is killed', async () => {
     const { cluster } = fixture;
-    const [leader, follower] = [await leaderOf(cluster), await followerOf(cluster)];
+    const { leader, follower } = await findRoles(cluster);
     const [a, b, c] = createKeys('once');
     const single = `{${a}}list`;
     const script = 'for _, key in ipairs(KEYS) do redis.call("rpush", key, 1) end';

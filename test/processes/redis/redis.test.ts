@@ -2,7 +2,14 @@ import { Readable } from 'node:stream';
 import { expect } from 'chai';
 import { writeDump, loadDump } from '../../../src/cli/kv/load-dump.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
-import { bytes, leaderOf, text, withCluster, type Fixture } from '../support/fixture.js';
+import {
+  bytes,
+  leaderOf,
+  text,
+  shareCluster,
+  withCluster,
+  type Fixture,
+} from '../support/fixture.js';
 
 function clientsOf({ cluster }: Fixture): readonly RedisClient[] {
   return cluster.nodes.map(
@@ -33,9 +40,17 @@ async function scanned(
 
 describe('Redis clients of a cluster', function () {
   this.timeout(60_000);
+  const withSharedCluster = shareCluster({ nodes: 3, shards: 4, redis: true });
+  const withEmptyCluster = (run: (fixture: Fixture) => Promise<void>): Promise<void> =>
+    withSharedCluster(async (fixture) => {
+      const { client } = fixture;
+      for await (const { kvs = [] } of client.scan({}))
+        for (const { key } of kvs) await client.delete({ key });
+      await run(fixture);
+    });
 
   it('reach every key through every node, and share their values with gRPC clients', () =>
-    withCluster({ nodes: 3, shards: 4, redis: true }, async (fixture) => {
+    withEmptyCluster(async (fixture) => {
       const { client } = fixture;
       const clients = clientsOf(fixture);
       const keys = Array.from({ length: 60 }, (_, n) => `key-${n}`);
@@ -91,7 +106,7 @@ describe('Redis clients of a cluster', function () {
     }));
 
   it('use transactions, blocking commands and pub/sub on any node', () =>
-    withCluster({ nodes: 3, shards: 4, redis: true }, async (fixture) => {
+    withEmptyCluster(async (fixture) => {
       const clients = clientsOf(fixture);
       const [other] = clients;
       for (const [n, client] of clients.entries()) {
@@ -135,7 +150,7 @@ describe('Redis clients of a cluster', function () {
     }));
 
   it('find their collections unchanged after a dump and a load', () =>
-    withCluster({ nodes: 3, shards: 4, redis: true }, async (fixture) => {
+    withEmptyCluster(async (fixture) => {
       const [first] = clientsOf(fixture);
       const { client } = fixture;
       if (first === undefined) throw new Error('there is no node');
@@ -192,7 +207,7 @@ describe('Redis clients of a cluster', function () {
     ));
 
   it('run scripts on every node, and by hash on nodes that have cached them', () =>
-    withCluster({ nodes: 3, shards: 4, redis: true }, async (fixture) => {
+    withEmptyCluster(async (fixture) => {
       const clients = clientsOf(fixture);
       const [first, second] = clients;
       const script = "return(redis.call('incrby',KEYS[1],ARGV[1]))";

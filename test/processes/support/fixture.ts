@@ -14,13 +14,11 @@ export interface Fixture {
   readonly directory: string;
 }
 
-/** Elections are fast, because many tests kill leaders. */
-const quickFlags = {
-  'tick-ms': '20',
-  'election-ticks': '12',
-  'heartbeat-ticks': '3',
-  'log-level': 'info',
-};
+/**
+ * The election timeout is a second, which is longer than in production. The nodes share their cores
+ * with other tests, and a leader that waits for a core must not lose its place.
+ */
+export const patientTimers = { 'election-ticks': '40' } as const;
 
 export interface ClusterOptions {
   readonly nodes?: number;
@@ -29,7 +27,7 @@ export interface ClusterOptions {
   readonly replicas?: number;
   /** If true, the nodes serve Redis clients. */
   readonly redis?: boolean;
-  /** If true, elections take as long as in production, so that a heavy load causes none. */
+  /** If true, the election timeout is as short as in production. Tests of elections set this. */
   readonly hasDefaultTimers?: boolean;
   readonly flags?: Readonly<Record<string, string>>;
   /** The path of the server entry point. Default: the current build. */
@@ -48,7 +46,7 @@ export interface RunningCluster extends Fixture {
 /** Starts a cluster that several tests share. */
 export async function startCluster(options: ClusterOptions): Promise<RunningCluster> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
-  const flags = { ...(options.hasDefaultTimers === true ? {} : quickFlags), ...options.flags };
+  const flags = { ...(options.hasDefaultTimers === true ? {} : patientTimers), ...options.flags };
   const removeData = (): void => {
     rmSync(directory, { recursive: true, force: true });
   };
@@ -89,6 +87,24 @@ export async function withCluster(
   }
 }
 
+/**
+ * Starts one cluster for the tests of the enclosing `describe`, and returns the function that runs a
+ * test with it. Each test begins with all nodes running, but sees the keys of the earlier ones.
+ */
+export function shareCluster(
+  options: ClusterOptions,
+): (run: (fixture: Fixture) => Promise<void>) => Promise<void> {
+  let running: RunningCluster | undefined;
+  after(() => running?.stop());
+  return async (run) => {
+    running ??= await startCluster(options);
+    const { cluster } = running;
+    for (const id of cluster.ids) if (!cluster.isRunning(id)) cluster.startNode(id);
+    await cluster.waitUntilReady(60_000);
+    await run(running);
+  };
+}
+
 export const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 
 export function text(value: Uint8Array | undefined): string | undefined {
@@ -105,12 +121,19 @@ export async function leaderOf(cluster: LocalCluster, group = shard): Promise<nu
   return leader;
 }
 
-/** Finds a node that is not the shard's leader. */
-export async function followerOf(cluster: LocalCluster): Promise<number> {
+/** Finds the shard's leader and another node. They differ even if an election happens meanwhile. */
+export async function findRoles(
+  cluster: LocalCluster,
+): Promise<{ leader: number; follower: number }> {
   const leader = await leaderOf(cluster);
   const follower = cluster.nodes.find((node) => node.node !== leader);
   if (follower === undefined) throw new Error('there is no follower');
-  return follower.node;
+  return { leader, follower: follower.node };
+}
+
+/** Finds a node that is not the shard's leader. */
+export async function followerOf(cluster: LocalCluster): Promise<number> {
+  return (await findRoles(cluster)).follower;
 }
 
 /**

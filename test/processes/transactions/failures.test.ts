@@ -108,7 +108,7 @@ describe('a large commit during a migration, a backup, a range and a watch', fun
     running = await startCluster({
       shards: 3,
       redis: true,
-      flags: { 'election-ticks': '50', 'redis-flush': 'true' },
+      flags: { 'redis-flush': 'true' },
     });
     folder = join(running.directory, 'backup');
     quorate = new QuorateCommand(running.cluster.endpoints);

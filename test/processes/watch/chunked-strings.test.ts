@@ -24,7 +24,7 @@ describe('a watch of strings in chunks, through a node that does not lead', func
 
   before(async () => {
     const flags = { 'watch-retain': '{s}=1h,256' };
-    fixture = await startCluster({ redis: true, shards: 2, hasDefaultTimers: true, flags });
+    fixture = await startCluster({ redis: true, shards: 2, flags });
     const leader = await leaderOf(fixture.cluster, await ownerOf(fixture.client, slot));
     const { redisPlainAddress = '' } = fixture.cluster.node(1 + (leader % 3));
     redis = new Redis(`redis://${redisPlainAddress}`, { retryStrategy: () => null });

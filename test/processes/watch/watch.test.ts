@@ -5,7 +5,7 @@ import type { KeyWatchReply } from '../../../proto/messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';
-import { bytes } from '../support/fixture.js';
+import { bytes, patientTimers } from '../support/fixture.js';
 import { ownerOf } from '../support/migrating.js';
 import { GrpcWatch, type WatchOptions } from './grpc-watch.js';
 
@@ -76,12 +76,7 @@ describe('KV.Watch with a plain gRPC client', function () {
   }
 
   before(async () => {
-    const serverOptions = {
-      'tick-ms': 20,
-      'election-ticks': 12,
-      'heartbeat-ticks': 3,
-      'watch-history-mib': 4,
-    };
+    const serverOptions = { ...patientTimers, 'watch-history-mib': 4 };
     cluster = await startCluster({ nodes: 4, shards: 2, replicas: 3, serverOptions });
     client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
   });

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { testSeed } from '../../../support/property-seed.js';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
@@ -86,7 +87,7 @@ describe('quorate redis import --follow', function () {
       const { run, url, client } = await startServer(this, server);
       await run(...listLargeValues(500), 'XGROUP CREATE X g 0', 'SETBIT B 1000000 1');
       const all = [...commands, ...(hasFieldExpiry(server) ? fieldCommands : [])];
-      let seed = Number(process.env['PROPERTY_SEED'] ?? 1);
+      let seed = testSeed;
       const writer = setInterval(() => {
         const drawn = drawCommands({ seed: seed++, count: 4, commands: all, words });
         void client.askAll(['INCR writes', ...drawn.map((command) => command.join(' '))]);

@@ -66,7 +66,7 @@ export function useTarget(options: ClusterOptions): () => Target {
   let target: Target;
   before(async () => {
     const flags = { 'redis-flush': 'true' };
-    const running = await startCluster({ ...options, redis: true, hasDefaultTimers: true, flags });
+    const running = await startCluster({ ...options, redis: true, flags });
     const { redisAddress = '', redisPlainAddress = '' } = running.cluster.node(1);
     const [quorate, plainPort] = [
       new QuorateCommand(running.cluster.endpoints),
