@@ -13,6 +13,10 @@ const allowedSkips: readonly { readonly title: string; readonly reason: string }
     reason: 'grpcurl is not in Debian, and a machine may have no access to conda-forge.',
   },
   {
+    title: 'actionlint',
+    reason: 'actionlint is not in Debian, and a machine may have no access to conda-forge.',
+  },
+  {
     title: 'redis-server of conda-forge',
     reason: 'Debian has only Redis 7.0, and a machine may have no access to conda-forge.',
   },
