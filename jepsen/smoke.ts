@@ -1,8 +1,8 @@
-/** Defines the short runs of `--smoke`, which CI uses. */
+/** Defines the short runs of `--smoke`, which the test suites use. */
 
 /**
- * The faults of each workload. CI always runs the first two workloads and rotates the others, so the
- * rarer faults rotate with them. A large snapshot takes too long for such a run.
+ * The faults of each workload. CI runs `append` and `txn`, and the release suite runs all of them.
+ * A large snapshot takes too long for such a run.
  */
 export const smokeFaults: ReadonlyMap<string, readonly string[]> = new Map([
   ['append', ['kill', 'partition', 'transfer', 'power', 'disk-error']],

@@ -1,6 +1,6 @@
 /**
  * Checks all Markdown pages: every link, heading anchor and named source file must exist.
- * Part of `npm test`.
+ * Part of `npm run check`.
  */
 import { execFileSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';

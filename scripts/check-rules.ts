@@ -1,6 +1,6 @@
 /**
  * Checks the rule codes (D.., R.., W., H., L. and T.): every cited code is defined in docs/internals/rules.md, every file
- * named there exists, and every rule has a test with the code in its title. Part of `npm test`.
+ * named there exists, and every rule has a test with the code in its title. Part of `npm run check`.
  */
 import { execFileSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
@@ -8,8 +8,8 @@ import { basename, join } from 'node:path';
 import { projectRoot } from './project-root.js';
 
 const rulesPagePath = 'docs/internals/rules.md';
-const ruleCodePattern = /\b(?:[DR]\d{2,3}|[KWHLT][1-9])\b/g;
-const ruleDefinitionPattern = /^\| ([DR]\d{2,3}|[KWHLT][1-9]) \| .+ \| `(.+)` \|$/gm;
+const ruleCodePattern = /\b(?:[DR]\d{2,3}|[KWHLT][1-9]\d?)\b/g;
+const ruleDefinitionPattern = /^\| ([DR]\d{2,3}|[KWHLT][1-9]\d?) \| .+ \| `(.+)` \|$/gm;
 const testTitlePattern = /\b(?:it|describe)\(\s*(['"`])((?:\\.|(?!\1)[\s\S])*?)\1/g;
 
 /** Lists hand-written files only, because recorded data may contain such codes by chance. */

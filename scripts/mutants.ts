@@ -3,11 +3,9 @@
  * - `npm run mutants` runs all mutants and writes .build/mutants.md.
  * - `--slice 2/5` runs every fifth mutant, starting with the second.
  * - `--only NAME` runs one mutant with all its checks, or one section: raft, storage or service.
- * - In CI's rotation, it runs mutants of recently changed files and five others.
  *
  * Exits with 0 if every mutant is caught, and each check that caught one passes on unmodified code.
  */
-import { execFileSync } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
@@ -17,11 +15,6 @@ import type { Check, Mutant } from './mutants/mutant.js';
 import { describeCheck, runCheck, type CheckResult } from './mutants/run-check.js';
 import { MutantWorkspace } from './mutants/workplace.js';
 import { projectRoot } from './project-root.js';
-import { rotate } from './rotation.js';
-
-/** A file counts as recently changed if one of this many commits to the product has touched it. */
-const recentCommits = 20;
-const rotatedCounts = { changed: 10, others: 5 } as const;
 
 export interface MutantResult {
   readonly mutant: Mutant;
@@ -55,11 +48,7 @@ function parseRunPlan(): MutationRunPlan {
     if (mutants.length === 0) throw new RangeError(`there is no mutant or section ${only}`);
     return { mutants, allChecks: mutants.length === 1, workers, isWhole: false };
   }
-  if (slice === undefined) {
-    const mutants = chooseMutants();
-    const isWhole = mutants.length === allMutants.length;
-    return { mutants, allChecks: isWhole, workers, isWhole };
-  }
+  if (slice === undefined) return { mutants: allMutants, allChecks: true, workers, isWhole: true };
   const { share, of } = parseSliceOption(slice);
   const mutants = allMutants.filter((_, n) => n % of === share);
   return { mutants, allChecks: false, workers, isWhole: false };
@@ -71,22 +60,6 @@ function parseSliceOption(text: string): { readonly share: number; readonly of: 
   const share = Number(which) - 1;
   if (!(share >= 0 && share < of)) throw new RangeError('--slice: 1/5 to 5/5');
   return { share, of };
-}
-
-function chooseMutants(): readonly Mutant[] {
-  // Only the rotation needs the git history.
-  if (process.env['ROTATE'] !== '1') return allMutants;
-  const log = ['log', `-${recentCommits}`, '--format=', '--name-only', 'src', 'raft', 'storage'];
-  const changedFiles = execFileSync('git', log, { cwd: projectRoot, encoding: 'utf8' }).split('\n');
-  const listNames = (isChanged: boolean): readonly string[] =>
-    allMutants
-      .filter(({ file }) => changedFiles.includes(file) === isChanged)
-      .map(({ name }) => name);
-  const names = [
-    ...rotate('mutants of changed files', listNames(true), rotatedCounts.changed),
-    ...rotate('other mutants', listNames(false), rotatedCounts.others),
-  ];
-  return allMutants.filter(({ name }) => names.includes(name));
 }
 
 async function runMutant(

@@ -1,46 +1,22 @@
 /**
- * `npm run node-versions` runs the demo and the runtime-dependent tests (HTTP/2, sockets,
- * processes) on newer Node.js versions. It prints one line per version, and finally `N passed, N
- * failed`.
+ * `npm run node-versions -- 22 24` runs the demo and `npm test` on newer versions of Node.js. With
+ * `--sockets`, it runs only the tests of HTTP/2 and sockets. It ends with `N passed, N failed`.
  */
 import { existsSync, mkdirSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
+import { Argument, Command } from 'commander';
 import { projectRoot } from './project-root.js';
-import { rotate } from './rotation.js';
-import { runProgram, type ProcessResult } from './run-program.js';
+import { countResults, runProgram } from './run-program.js';
+import { defineQuickTests } from './suites.js';
+import { listFilesInTier } from './test-files.js';
 
-const nodeVersions = rotate('Node.js versions', ['22.24.0', '24.24.0']);
-/** Directories under dist/test whose tests depend on Node.js APIs. */
-const testDirectories = [
-  'api',
-  'transport',
-  'wire',
-  ...rotate('further tests on those versions', ['cli', 'config', 'observe']),
-];
-/**
- * Repeats the flags of .mocharc.json, which cannot be used because it selects all tests. --exit is
- * needed because a failing test may leave a server running.
- */
-const mochaArguments = [
-  '--enable-source-maps',
-  '--unhandled-rejections=strict',
-  'node_modules/mocha/bin/mocha.js',
-  '--no-config',
-  '--exit',
-  '--require',
-  './dist/test/support/property-seed.js',
-  '--timeout',
-  '30000',
-  '--reporter',
-  'dot',
-];
+const exactVersions = new Map([
+  ['22', '22.24.0'],
+  ['24', '24.24.0'],
+]);
+const socketTestPattern = /^(api|transport|wire)\//;
 /** Number of output lines shown for a failure. */
 const failureOutputLines = 60;
-
-interface TestCounts {
-  readonly passed: number;
-  readonly failed: number;
-}
 
 /**
  * Installs a Node.js version from the npm registry, cached in .build. Rejects with the reason if it
@@ -65,54 +41,28 @@ async function installNode(version: string): Promise<string> {
   return program;
 }
 
-/**
- * Runs the tests on one Node.js version. The counts also include the result of `quorate demo`,
- * which has already run on that version.
- */
-async function runTestsOnVersion(
-  version: string,
-  node: string,
-  demo: ProcessResult,
-): Promise<TestCounts> {
-  const specs = testDirectories.map((folder) => `dist/test/${folder}/**/*.test.js`);
-  const tests = await runProgram([node, ...mochaArguments, ...specs], buildEnvironment(node));
-  for (const { code, output } of [demo, tests])
+const program = new Command('npm run node-versions --')
+  .addArgument(new Argument('<versions...>').choices([...exactVersions.keys()]))
+  .option('--sockets', 'run only the tests of HTTP/2 and sockets')
+  .parse();
+const { sockets = false } = program.opts<{ sockets?: boolean }>();
+const tests = defineQuickTests(
+  listFilesInTier('quick').filter((file) => !sockets || socketTestPattern.test(file)),
+);
+
+const total = { passed: 0, failed: 0 };
+for (const [major, version] of exactVersions) {
+  if (!program.args.includes(major)) continue;
+  // Both commands, and the processes that they start, find this version of `node` first.
+  const PATH = [dirname(await installNode(version)), process.env['PATH']].join(delimiter);
+  for (const command of [['node', 'dist/src/cli/quorate.js', 'demo'] as const, tests.command]) {
+    const { code, output } = await runProgram(command, { ...tests.environment, PATH });
     if (code !== 0) console.log(output.trimEnd().split('\n').slice(-failureOutputLines).join('\n'));
-  const counted = (what: string): number =>
-    Number(new RegExp(`^ *(\\d+) ${what}`, 'm').exec(tests.output)?.[1] ?? 0);
-  const demoFailed = demo.code === 0 ? 0 : 1;
-  const passed = counted('passing') + 1 - demoFailed;
-  // A nonzero exit code counts as a failure, even if mocha reported none.
-  const failed = Math.max(counted('failing'), tests.code === 0 ? 0 : 1) + demoFailed;
-  console.log(`Node ${version}: ${passed} passed, ${failed} failed`);
-  return { passed, failed };
-}
-
-/** Returns an environment in which child processes also find this version of `node`. */
-function buildEnvironment(node: string): Readonly<Record<string, string>> {
-  return { PATH: [dirname(node), process.env['PATH']].join(delimiter), TEST_CASES: 'tenth' };
-}
-
-const pendingTestRuns: Promise<TestCounts>[] = [];
-for (const version of nodeVersions) {
-  try {
-    const node = await installNode(version);
-    // Demos run sequentially because they use the same ports. Each version's tests overlap with the
-    // next demo.
-    const demo = await runProgram(
-      [node, 'dist/src/cli/quorate.js', 'demo'],
-      buildEnvironment(node),
-    );
-    pendingTestRuns.push(runTestsOnVersion(version, node, demo));
-  } catch (error) {
-    console.log(`skipped Node ${version}: ${error instanceof Error ? error.message : ''}`);
-    // In CI, a skipped version counts as a failure.
-    if (process.env['CI'] !== undefined)
-      pendingTestRuns.push(Promise.resolve({ passed: 0, failed: 1 }));
+    const { passed, failed } = countResults({ code, output });
+    total.passed += passed;
+    total.failed += failed;
+    console.log(`Node.js ${version}, ${command[1]}: ${failed === 0 ? 'ok' : 'FAILED'}`);
   }
 }
-const countsPerVersion = await Promise.all(pendingTestRuns);
-const sumCounts = (of: keyof TestCounts): number =>
-  countsPerVersion.reduce((total, count) => total + count[of], 0);
-console.log(`${sumCounts('passed')} passed, ${sumCounts('failed')} failed`);
-process.exitCode = sumCounts('failed') === 0 ? 0 : 1;
+console.log(`${total.passed} passed, ${total.failed} failed`);
+process.exitCode = total.failed === 0 ? 0 : 1;

@@ -35,3 +35,22 @@ export function runProgram(
     });
   });
 }
+
+/**
+ * Reads the counts from a last line of the form `N passed, N failed`. A program without such a line
+ * counts as one test. A nonzero exit code is a failure, even if the program reported none.
+ */
+export function countResults({
+  code,
+  output,
+}: ProcessResult): Record<'passed' | 'failed' | 'skipped', number> {
+  const [, passed = Number(code === 0), failed = 0, skipped = 0] =
+    /^(\d+) passed, (\d+) failed(?:, (\d+) skipped)?/.exec(
+      output.trimEnd().split('\n').at(-1) ?? '',
+    ) ?? [];
+  return {
+    passed: Number(passed),
+    failed: Math.max(Number(failed), Number(code !== 0)),
+    skipped: Number(skipped),
+  };
+}

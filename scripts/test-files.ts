@@ -1,4 +1,4 @@
-/** Assigns every test file to a tier. test/README.md describes the tiers. */
+/** Assigns every test file to a tier, by what it needs and costs. `suites.ts` builds the suites from the tiers. */
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from './project-root.js';
@@ -25,6 +25,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'processes/compat/toolchains',
       'processes/compat/stock-clients',
       'processes/compat/other-language',
+      'processes/compat/workflows',
       'processes/security/security-page',
       'processes/redis/redis-import',
       'processes/redis/import/',
@@ -101,28 +102,18 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
 ];
 
 /**
- * The files of the tiers `integration` and `compat` that every CI run includes: the promises about
- * released versions, and the main test of each feature. The other files of these tiers take turns.
+ * The files that only `npm run test:release` runs, because CI has no time for them. CI runs every
+ * other file. Add a whole file here only if CI still tests its feature on a real cluster.
  */
-const filesInEveryRun: readonly string[] = [
-  'release/',
-  'processes/applications/libraries',
-  'processes/backup/backup-create',
-  'processes/cli/guide-examples',
-  'processes/cli/tutorial',
-  'processes/client/connect',
-  'processes/cluster/forced-recovery',
-  'processes/cluster/grpc-transactions',
-  'processes/cluster/leases',
-  'processes/cluster/lock-rpcs',
+const releaseOnlyFiles: readonly string[] = [
+  // Other languages, libraries and deployment files.
+  'processes/applications/backlogs',
+  'processes/applications/job-queues',
   'processes/compat/grpc-guide',
-  'processes/migration/commands',
-  'processes/node/full-disk',
-  'processes/redis/redis',
-  'processes/redis/redis-followers',
-  'processes/security/permissions',
-  'processes/watch/history',
-  'processes/watch/watch',
+  'processes/compat/other-language',
+  'processes/compat/stock-clients',
+  'processes/compat/toolchains',
+  'processes/deploy/',
 ];
 
 const tierPatterns = tierAssignments.flatMap(([tier, names]) =>
@@ -152,16 +143,13 @@ export function listFilesInTier(tier: FileTier): readonly string[] {
   return listTestFiles().filter((file) => tierPatterns[findPatternIndex(file)]?.tier === tier);
 }
 
-/** Lists the files of a tier that take turns in CI. */
-export function listRotatingFiles(tier: 'integration' | 'compat'): readonly string[] {
-  return listFilesInTier(tier).filter(
-    (file) => !filesInEveryRun.some((pattern) => matchesPattern(pattern, file)),
-  );
+export function isReleaseOnly(file: string): boolean {
+  return releaseOnlyFiles.some((pattern) => matchesPattern(pattern, file));
 }
 
 /** Reports each file that has no tier, and each pattern that matches no file. */
 export function findTierProblems(files: readonly string[]): readonly string[] {
-  const unused = [...tierPatterns.map(({ name }) => name), ...filesInEveryRun].filter(
+  const unused = [...tierPatterns.map(({ name }) => name), ...releaseOnlyFiles].filter(
     (name) => !files.some((file) => matchesPattern(name, file)),
   );
   return [

@@ -1,4 +1,4 @@
-/** Checks what the linter does not: file names, silenced checks and unreliable tests. Part of `npm test`. */
+/** Checks what the linter does not: file names, silenced checks and unreliable tests. Part of `npm run check`. */
 import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';

@@ -1,15 +1,22 @@
 /**
- * Runs test tiers. `npm test` and `npm run test:TIER` run one tier; `npm run verify` runs all tiers
- * and the simulations. It prints one result line per part (command), and finally `N passed, N
- * failed`.
+ * Runs one of the suites of `suites.ts`. It prints one line for each part, and finally `N passed, N
+ * failed`. The output of each part is in .build/logs/.
  */
+import { randomInt } from 'node:crypto';
 import { appendFileSync, mkdirSync, writeFileSync } from 'node:fs';
+import { availableParallelism, cpus } from 'node:os';
 import { join } from 'node:path';
-import { Command, InvalidArgumentError } from 'commander';
+import { Argument, Command, InvalidArgumentError } from 'commander';
 import { projectRoot } from './project-root.js';
-import { rotationPrefix } from './rotation.js';
-import { runProgram } from './run-program.js';
-import { simulations, tiers, type TierPart, type TierStage } from './tiers.js';
+import { countResults, runProgram } from './run-program.js';
+import {
+  defineSuites,
+  listParts,
+  suiteNames,
+  type Part,
+  type Stage,
+  type SuiteName,
+} from './suites.js';
 
 /** Number of output lines shown for a failed part. */
 const failureOutputLines = 150;
@@ -20,10 +27,9 @@ const logDirectory = join(projectRoot, '.build/logs');
 const totalTestCounts = { passed: 0, failed: 0, skipped: 0 };
 
 /**
- * Runs one command of a tier. It counts as one test unless it prints its own counts. If `isLive` is
- * true, its output is printed as it arrives.
+ * Runs one part. If `isLive` is true, its output is printed as it arrives.
  */
-async function runPart({ name, command, environment }: TierPart, isLive: boolean): Promise<void> {
+async function runPart({ name, command, environment }: Part, isLive: boolean): Promise<void> {
   const begunAt = performance.now();
   const logFile = join(logDirectory, `${name}.log`);
   mkdirSync(logDirectory, { recursive: true });
@@ -34,66 +40,63 @@ async function runPart({ name, command, environment }: TierPart, isLive: boolean
   });
   const lines = output.trimEnd().split('\n');
   const last = lines.at(-1) ?? '';
-  const [, passed = Number(code === 0), failed = 0, skipped = 0] =
-    /^(\d+) passed, (\d+) failed(?:, (\d+) skipped)?/.exec(last) ?? [];
-  // A nonzero exit code counts as a failure, even if the part reported none.
-  const failures = Math.max(Number(failed), Number(code !== 0));
-  totalTestCounts.passed += Number(passed);
-  totalTestCounts.failed += failures;
-  totalTestCounts.skipped += Number(skipped);
+  const { passed, failed, skipped } = countResults({ code, output });
+  totalTestCounts.passed += passed;
+  totalTestCounts.failed += failed;
+  totalTestCounts.skipped += skipped;
   const told = lines.filter((line) => !fileDurationPattern.test(line));
-  if (failures > 0 && !isLive) console.log(told.slice(-failureOutputLines).join('\n'));
-  if (!isLive)
-    for (const line of new Set(lines)) if (line.startsWith(rotationPrefix)) console.log(line);
+  if (failed > 0 && !isLive) console.log(told.slice(-failureOutputLines).join('\n'));
   const seconds = Math.round((performance.now() - begunAt) / 1000);
-  console.log(`${failures === 0 ? 'ok    ' : 'FAILED'} ${name}, ${seconds} s: ${last}`);
+  console.log(`${failed === 0 ? 'ok    ' : 'FAILED'} ${name}, ${seconds} s: ${last}`);
 }
 
-const { quick, ...slower } = tiers;
-const flattenStages = (stages: readonly TierStage[]): readonly TierPart[] => stages.flat(2);
-const allParts = [...flattenStages(Object.values(tiers).flat()), ...simulations];
-
-function parseSelection(names: string): readonly TierPart[] {
-  const byName = new Map<string, readonly TierPart[]>([
-    ...allParts.map((part) => [part.name, [part]] as const),
-    ...Object.entries(tiers).map(([name, stages]) => [name, flattenStages(stages)] as const),
-  ]);
-  return names.split(',').flatMap((name) => {
-    const parts = byName.get(name);
-    if (parts !== undefined) return parts;
-    throw new InvalidArgumentError(`must be some of ${[...byName.keys()].join(',')}.`);
-  });
+function parseSeed(text: string): number {
+  if (!/^\d{1,9}$/.test(text)) throw new InvalidArgumentError('must have 1 to 9 digits.');
+  return Number(text);
 }
 
-const { only, setup } = new Command('verify')
-  .description('Runs all test tiers and the simulations.')
-  .option('--only <names>', 'tiers or parts, separated by commas', parseSelection)
-  .option('--setup <program>', 'runs beside the quick tier, to install what the other tiers need')
-  .parse()
-  .opts<{ only?: readonly TierPart[]; setup?: string }>();
+const program = new Command('verify')
+  .description('Runs a test suite.')
+  .addArgument(new Argument('<suite>').choices(suiteNames))
+  .option('--only <parts>', 'runs only these parts, separated by commas', (text) => text.split(','))
+  .option('--seed <n>', 'the seed of the release suite (default: a fresh one)', parseSeed)
+  .option('--setup <program>', 'runs beside the first stage, to install what the later ones need')
+  .parse();
+const suiteName = program.args[0] as SuiteName;
+const {
+  only,
+  setup,
+  seed = randomInt(1e9),
+} = program.opts<{ only?: readonly string[]; setup?: string; seed?: number }>();
 
-async function runPartsSequentially(row: readonly TierPart[]): Promise<void> {
-  for (const part of row) if (only?.includes(part) ?? true) await runPart(part, only !== undefined);
+const suite = defineSuites(seed)[suiteName];
+const partNames = listParts(suite).map(({ name }) => name);
+for (const name of only ?? [])
+  if (!partNames.includes(name))
+    program.error(`the suite ${suiteName} has no part ${name}, but only ${partNames.join(',')}`);
+const chosenNames = only ?? partNames;
+
+async function runRow(row: readonly Part[]): Promise<void> {
+  for (const part of row)
+    if (chosenNames.includes(part.name)) await runPart(part, chosenNames.length === 1);
 }
 
-async function runStages(stages: readonly TierStage[]): Promise<void> {
-  for (const rows of stages) await Promise.all(rows.map(runPartsSequentially));
+async function runStages(stages: readonly Stage[]): Promise<void> {
+  for (const rows of stages) await Promise.all(rows.map(runRow));
 }
 
-// A full run starts the simulations only after `npm test` has finished, so that the reported
-// duration of `npm test` is what a user would see.
-const npmTest: TierPart = {
-  name: 'npm-test',
-  command: ['npm', '--silent', 'test'],
-  environment: { ROTATE: '0' },
-};
+if (suiteName === 'release') console.log(`seed ${seed}; repeat this run with --seed ${seed}`);
 await Promise.all([
-  runStages(only === undefined ? [[[npmTest]]] : quick),
+  runStages(suite.stages.slice(0, 1)),
   setup === undefined
     ? undefined
     : runPart({ name: 'setup', command: ['nice', 'bash', setup] }, false),
 ]);
-await Promise.all([runStages(Object.values(slower).flat()), runPartsSequentially(simulations)]);
+await Promise.all([runStages(suite.stages.slice(1)), runRow(suite.simulations)]);
+const minutes = (process.uptime() / 60).toFixed(1);
+console.log(
+  `${minutes} minutes on ${availableParallelism()} cores of ${cpus()[0]?.model ?? 'an unknown CPU'}`,
+);
 if (totalTestCounts.skipped > 0) console.log(`${totalTestCounts.skipped} skipped`);
 console.log(`${totalTestCounts.passed} passed, ${totalTestCounts.failed} failed`);
 process.exitCode = totalTestCounts.failed === 0 ? 0 : 1;

@@ -1,5 +1,5 @@
 /**
- * The number of random cases that a test runs: `full`, or a tenth of it under `npm test`. `npm run test:full` repeats
+ * The number of random cases that a test runs: `full`, or a tenth of it under `npm test`. CI repeats
  * every test file that imports this module, at full size.
  */
 export function cases(full: number): number {

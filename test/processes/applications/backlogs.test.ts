@@ -4,7 +4,6 @@
  */
 import { expect } from 'chai';
 import { prepareProgram } from '../../../scripts/application-programs.js';
-import { rotate } from '../../../scripts/rotation.js';
 import { followerOf, startCluster, type RunningCluster } from '../support/fixture.js';
 import { areProgramsInstalled, RunningProgram } from './running-program.js';
 
@@ -18,8 +17,6 @@ const programs = {
   Celery: 'celery_backlog.py',
   RQ: 'rq_backlog.py',
 };
-/** Test clusters usually elect faster than real ones. */
-const defaultTiming = { 'tick-ms': '25', 'election-ticks': '16', 'heartbeat-ticks': '4' };
 const runs = Object.entries(programs).flatMap(([library, command]) =>
   [0, 1].map((database) => ({ name: `${library} in database ${database}`, command, database })),
 );
@@ -30,15 +27,11 @@ describe(`a backlog of ${jobCount} jobs`, function () {
 
   before(async function () {
     if (!areProgramsInstalled()) this.skip();
-    quorate = await startCluster({ shards: 4, redis: true, flags: defaultTiming });
+    quorate = await startCluster({ shards: 4, redis: true, hasDefaultTimers: true });
   });
   after(() => quorate?.stop());
 
-  const chosen = rotate(
-    'backlogs',
-    runs.map(({ name }) => name),
-  );
-  for (const { name, command, database } of runs.filter((run) => chosen.includes(run.name)))
+  for (const { name, command, database } of runs)
     it(`is removed by ${name}`, async () => {
       if (quorate === undefined) throw new Error('the cluster has not started');
       const { cluster } = quorate;

@@ -10,7 +10,6 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from 'chai';
 import { projectRoot } from '../../../scripts/project-root.js';
-import { hasTurn, rotate } from '../../../scripts/rotation.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
@@ -127,9 +126,8 @@ describe('the programs for generated gRPC stubs', function () {
       },
     };
     // Consecutive faults hit different nodes, because clients may not have returned to a healed one yet.
-    const killedNodes = rotate('nodes to kill under generated stubs', ['1', '2', '3']).map(Number);
     for (const [shift, [state, { inject, heal }]] of Object.entries(faults).entries())
-      for (const node of killedNodes.map((killed) => ((killed - 1 + shift) % 3) + 1))
+      for (const node of [0, 1, 2].map((n) => ((n + shift) % 3) + 1))
         it(`keep working while node ${node} is ${state}`, async () => {
           counters.request(burstLength);
           await counters.expectProgress();
@@ -172,8 +170,6 @@ describe('the programs for generated gRPC stubs', function () {
       while (election.formerLeaders.size < languages.length) await election.stopLeader();
     });
   });
-
-  if (!hasTurn('generated stubs beside lost shards', 4)) return;
 
   describe('on nodes that each host a shard without a quorum', () => {
     let prefix: string;
