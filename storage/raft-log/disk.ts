@@ -16,11 +16,11 @@ export interface DiskFile {
   /** Reads `length` bytes from `position`, or fewer at the end of the file. */
   read(position: number, length: number): Promise<Buffer>;
   /**
-   * Writes `bytes` at `position` and syncs the data and the file size. Until this resolves, any subset of the
-   * bytes may be on disk, and the caller must not modify them.
+   * Writes `bytes` at `position` and syncs them and the size that they need, but no other change of the file.
+   * Until this resolves, any subset of the bytes may be on disk, and the caller must not modify them.
    */
   writeDurably(bytes: Uint8Array, position: number): Promise<void>;
-  /** Truncates the file to `length` and syncs it. */
+  /** Truncates the file to `length` and syncs it. A crash may leave the new size visible but not durable. */
   truncateDurably(length: number): Promise<void>;
   size(): Promise<number>;
   close(): Promise<void>;

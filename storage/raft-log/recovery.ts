@@ -207,9 +207,9 @@ class Recovery {
     }
     const active = this.openSegments.at(-1);
     if (active !== undefined) {
-      if ((await active.file.size()) > active.size) {
-        await active.file.truncateDurably(active.size);
-      }
+      // Truncate even if the file has this size already. An earlier process may have died before it
+      // synced its truncation, and a power failure would then bring back the bytes (D542).
+      await active.file.truncateDurably(active.size);
       // Rewrite the last write instead of only syncing it. After a failed sync, the page cache may mark
       // unwritten pages as clean, and another sync would falsely succeed (R45).
       await active.file.writeDurably(this.lastWrite.bytes, this.lastWrite.start);

@@ -166,7 +166,7 @@ function relocationsOn(disk: SimulatedDisk): number {
 
 async function run(seed: number): Promise<void> {
   const random = randomFrom(seed);
-  const disk = new SimulatedDisk(64);
+  const disk = new SimulatedDisk(64, seed);
   const options = {
     // Preallocation happens only in segments that are much larger than a write.
     segmentBytes: 600 + (random() % (seed % 3 === 0 ? 12_000 : 4_000)),
@@ -176,8 +176,11 @@ async function run(seed: number): Promise<void> {
   let possible: readonly Model[] = [new Model()];
   for (let lives = 0; lives < livesPerSeed; lives++) {
     disk.operations.length = 0;
+    const sizes = new Map(disk.paths().map((path) => [path, disk.bytesOf(path).length]));
     const open = await openLog(disk, options);
-    met.tornWrites += operationsOf(disk, 'truncate');
+    met.tornWrites += disk
+      .paths()
+      .filter((path) => disk.bytesOf(path).length < (sizes.get(path) ?? 0)).length;
     met.unfinishedSegments += operationsOf(disk, 'remove');
     const found = describeRecovered(open.log, groupCount);
     const match = possible.find((model) => model.describe() === found);

@@ -392,3 +392,31 @@ describe('the recovery of the Raft log from its segment files', () => {
     }
   });
 });
+
+describe('a Raft log whose recovery is killed while it truncates a torn write', () => {
+  it('D11 D542: opens after a power failure, even if that segment has been sealed meanwhile', async () => {
+    for (let seed = 1; seed <= 40; seed++) {
+      const intact = new SimulatedDisk();
+      const first = await openLog(intact);
+      await createGroup(first.log, 1);
+      await first.log.close();
+      const path = join(directory, segmentName(1));
+      const disk = new SimulatedDisk(64, seed);
+      disk.place(path, Buffer.concat([intact.bytesOf(path), Buffer.alloc(200, 7)]));
+      await new Promise<void>((resolve) => {
+        disk.hook = ({ kind }) => {
+          if (kind !== 'truncate') return;
+          disk.kill();
+          resolve();
+        };
+        void openLog(disk);
+      });
+      // With this size, the next write begins a new segment.
+      const second = await openLog(disk, { segmentBytes: intact.bytesOf(path).length });
+      await createGroup(second.log, 2);
+      expect(disk.paths()).to.include(join(directory, segmentName(2)));
+      disk.cutPower(randomFrom(seed * 7919));
+      expect((await openLog(disk)).log.recovered).to.have.length(2);
+    }
+  });
+});

@@ -5,9 +5,14 @@
  *
  * A failed sync simulates the worst case: the file reads back as written and the next sync
  * succeeds, but the bytes never become durable unless they are written again.
+ *
+ * The disk also uses the other freedoms of `Disk`, at random from a seed (D542). A listing has any
+ * order. A process may die in the middle of a write, or between a truncation and its sync. As with
+ * O_DSYNC, a write makes only its own bytes durable.
  */
-import { dirname } from 'node:path';
+import { basename, dirname } from 'node:path';
 import type { Disk, DiskFile } from '../../../storage/index.js';
+import { SimRandom } from '../../sim/random.js';
 
 /** Returns a random unsigned 32-bit integer. */
 export type RandomNumber = () => number;
@@ -67,6 +72,7 @@ class Content {
 
   clone(): Content {
     const clone = new Content(this.visible, this.sectorBytes);
+    clone.reserve(this.durableSize);
     clone.durableSize = this.durableSize;
     for (const [sector, before] of this.unsynced) clone.unsynced.set(sector, before);
     for (const [sector, before] of this.neverWritten) clone.neverWritten.set(sector, before);
@@ -81,11 +87,7 @@ class Content {
     if (bytes.length === 0) return;
     const { sectorBytes } = this;
     const end = position + bytes.length;
-    if (end > this.bytes.length) {
-      const grown = Buffer.alloc(this.wholeSectors(Math.max(end, 2 * this.bytes.length)));
-      grown.set(this.visible);
-      this.bytes = grown;
-    }
+    this.reserve(end);
     const last = Math.floor((end - 1) / sectorBytes);
     for (let sector = Math.floor(position / sectorBytes); sector <= last; sector++) {
       if (this.unsynced.has(sector)) continue;
@@ -99,10 +101,23 @@ class Content {
     this.size = Math.max(this.size, end);
   }
 
+  /** Changes the size. Until the next sync, a power failure may bring back the bytes that are cut off. */
   truncate(size: number): void {
-    this.bytes.fill(0, size, this.size);
+    this.reserve(size);
+    if (size < this.size) this.write(Buffer.alloc(this.size - size), size);
     this.size = size;
-    this.sync();
+  }
+
+  /** Syncs the bytes of one write. A new size is durable only if they could not be found without it. */
+  syncRange(position: number, end: number, hasGrown: boolean): void {
+    const { sectorBytes } = this;
+    const syncsSize = hasGrown || end > this.durableSize;
+    for (const sector of this.unsynced.keys()) {
+      const start = sector * sectorBytes;
+      const isWritten = position < end && start < end && start + sectorBytes > position;
+      if (isWritten || (syncsSize && start >= this.size)) this.unsynced.delete(sector);
+    }
+    if (syncsSize) this.durableSize = this.size;
   }
 
   sync(): void {
@@ -121,7 +136,11 @@ class Content {
   cutPower(random: RandomNumber): void {
     const { sectorBytes } = this;
     const survival = random() % 4;
-    const size = random() % 2 === 0 ? this.size : this.durableSize;
+    const choice = random();
+    const grownBy = this.size - this.durableSize;
+    // A file grows as its pages are written back, so it may end anywhere in the new part.
+    const partly = grownBy > 0 && choice % 8 === 1 ? (choice >>> 3) % grownBy : 0;
+    const size = choice % 2 === 0 ? this.size : this.durableSize + partly;
     for (const [sector, before] of this.unsynced) {
       if (random() % 4 <= survival) continue;
       const kept = random() % 16 === 0 ? random() % sectorBytes : 0;
@@ -129,7 +148,16 @@ class Content {
     }
     for (const [sector, before] of this.neverWritten) this.bytes.set(before, sector * sectorBytes);
     this.neverWritten.clear();
-    this.truncate(size);
+    this.bytes.fill(0, size);
+    this.size = size;
+    this.sync();
+  }
+
+  private reserve(capacity: number): void {
+    if (capacity <= this.bytes.length) return;
+    const grown = Buffer.alloc(this.wholeSectors(Math.max(capacity, 2 * this.bytes.length)));
+    grown.set(this.visible);
+    this.bytes = grown;
   }
 
   private wholeSectors(bytes: number): number {
@@ -148,10 +176,12 @@ export class SimulatedDisk {
   private durableNames = new Map<string, Content>();
   private readonly directories = new Set<string>();
   private life = 0;
+  private readonly random: SimRandom;
   private readonly sectorBytes: number;
 
   /** `sectorBytes` is the unit of atomic writes. Small sectors let even small writes tear. */
-  constructor(sectorBytes = 512) {
+  constructor(sectorBytes = 512, seed = 1) {
+    this.random = new SimRandom(seed);
     this.sectorBytes = sectorBytes;
   }
 
@@ -174,6 +204,7 @@ export class SimulatedDisk {
       },
       create: async (path) => {
         await enter('create', path);
+        this.requireDirectory(dirname(path));
         if (this.names.has(path)) throw systemError('EEXIST', path);
         const content = new Content(Buffer.alloc(0), this.sectorBytes);
         this.names.set(path, content);
@@ -189,6 +220,7 @@ export class SimulatedDisk {
       },
       syncDirectory: async (path) => {
         await enter('syncDirectory', path);
+        this.requireDirectory(path);
         this.syncNames(path);
       },
     };
@@ -207,7 +239,8 @@ export class SimulatedDisk {
     this.kill();
     const survivors = new Map(this.durableNames);
     for (const [name, content] of this.names) {
-      if (!this.durableNames.has(name) && random() % 2 === 0) survivors.set(name, content);
+      if (this.durableNames.get(name) !== content && random() % 2 === 0)
+        survivors.set(name, content);
     }
     for (const name of this.durableNames.keys()) {
       if (!this.names.has(name) && random() % 2 === 0) survivors.delete(name);
@@ -239,7 +272,7 @@ export class SimulatedDisk {
    * Copies the disk, including its unsynced state, so that a test can corrupt it in several ways.
    */
   copy(): SimulatedDisk {
-    const copy = new SimulatedDisk(this.sectorBytes);
+    const copy = new SimulatedDisk(this.sectorBytes, this.random.bits());
     for (const directory of this.directories) copy.directories.add(directory);
     const clones = new Map<Content, Content>();
     const cloneOf = (content: Content): Content => {
@@ -270,24 +303,40 @@ export class SimulatedDisk {
         assertOpen();
         const grows = Math.max(0, position + bytes.length - content.visible.length);
         const fits = bytes.length - Math.max(0, grows - (this.bytesMax - this.used()));
-        content.write(bytes.subarray(0, Math.max(0, fits)), position);
-        if (fits < bytes.length) throw systemError('ENOSPC', path);
-        // At this point the bytes are visible but not synced, so a power failure can lose them.
+        if (fits < bytes.length) {
+          content.write(bytes.subarray(0, Math.max(0, fits)), position);
+          throw systemError('ENOSPC', path);
+        }
+        const original = Buffer.from(bytes);
+        const early = this.random.chance(0.25) ? this.random.integer(0, fits) : fits;
+        content.write(bytes.subarray(0, early), position);
+        // At this point some or all bytes are visible but not synced, so a power failure can lose them.
         try {
           await this.enter({ kind: 'write', path, bytes: bytes.length }, life);
           assertOpen();
         } catch (error) {
+          content.write(bytes.subarray(early), position + early);
           content.failSync();
           throw error;
         }
-        content.sync();
+        if (!original.equals(bytes))
+          throw new Error(`the bytes of a write to ${path} were modified`);
+        content.write(bytes.subarray(early), position + early);
+        content.syncRange(position, position + bytes.length, grows > 0);
       },
       truncateDurably: async (length) => {
+        if (life !== this.life) return forever();
         assertOpen();
+        if (this.random.chance(0.5)) content.truncate(length);
         await this.enter({ kind: 'truncate', path }, life);
+        assertOpen();
         content.truncate(length);
+        content.sync();
       },
-      size: async () => content.visible.length,
+      size: async () => {
+        assertOpen();
+        return content.visible.length;
+      },
       close: async () => {
         assertOpen();
         await this.enter({ kind: 'close', path }, life);
@@ -303,9 +352,15 @@ export class SimulatedDisk {
   }
 
   private list(path: string): readonly string[] {
+    this.requireDirectory(path);
+    const all = [...this.names.keys(), ...this.directories];
+    return this.random.shuffled(
+      all.filter((name) => dirname(name) === path).map((name) => basename(name)),
+    );
+  }
+
+  private requireDirectory(path: string): void {
     if (!this.directories.has(path)) throw systemError('ENOENT', path);
-    const inside = [...this.names.keys()].filter((name) => dirname(name) === path);
-    return inside.map((name) => name.slice(path.length + 1));
   }
 
   private syncNames(path: string): void {
