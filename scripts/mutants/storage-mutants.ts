@@ -153,6 +153,23 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [logRecoveryTests],
   },
   {
+    name: 'interrupted-truncation-not-synced',
+    breaks: 'A power failure brings a torn write back into a segment that is sealed by then (D542)',
+    file: 'storage/raft-log/recovery.ts',
+    find: 'await active.file.truncateDurably(active.size);',
+    replace:
+      'if ((await active.file.size()) > active.size) await active.file.truncateDurably(active.size);',
+    checks: [tests('storage/raft-log-recovery', 'D542')],
+  },
+  {
+    name: 'backup-removal-not-synced',
+    breaks: 'A power failure brings back a pruned manifest without its packs (D544)',
+    file: 'src/backup/stores/store.ts',
+    find: 'await ignoreNotFound(syncDirectory(dirname(target)));',
+    replace: '',
+    checks: [tests('backup/store-comparison', 'sync the directories')],
+  },
+  {
     name: 'torn-tail-not-cut',
     breaks: 'A torn write stays in the file before new ones (D11)',
     file: 'storage/raft-log/recovery.ts',

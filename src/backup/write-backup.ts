@@ -76,7 +76,7 @@ export interface WrittenBackup {
 
 /**
  * Writes a backup. Rejects with UsageError if the repository belongs to another cluster. A failure
- * leaves no new backup.
+ * leaves no new backup, unless it comes after the store has taken the manifest.
  */
 export async function writeBackup(
   repository: BackupRepository,

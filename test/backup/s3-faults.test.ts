@@ -39,6 +39,7 @@ describe('the S3 client', () => {
     [nowMs, warnings] = [0, []];
     server.objects.clear();
     server.fault = () => undefined;
+    server.brokenReplyShare = 0;
   });
   after(() => {
     server.close();

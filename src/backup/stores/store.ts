@@ -4,14 +4,19 @@
  */
 import { randomBytes } from 'node:crypto';
 import { lstat, mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
-import { dirname, join } from 'node:path';
+import { dirname, join, resolve } from 'node:path';
 
+/**
+ * Calls that overlap take effect in any order. A write or removal is durable once it resolves, and may
+ * also have taken effect if it rejects.
+ */
 export interface BackupStore {
   /** The store's path or URL, as the user gave it. */
   readonly name: string;
   /**
-   * Returns the size of each entry in a directory ('' is the root), by name. Subdirectory names end
-   * with a slash. Rejects unless the listing is complete.
+   * Returns the size of each entry in a directory ('' is the root), by name and in any order. Subdirectory
+   * names end with a slash, and their sizes mean nothing. Rejects unless the listing is complete, but
+   * a file that is written or removed meanwhile may be missing from it.
    */
   list(directory: string): Promise<ReadonlyMap<string, number>>;
   /**
@@ -22,7 +27,9 @@ export interface BackupStore {
     path: string,
     part?: { readonly from: number; readonly length: number },
   ): Promise<Buffer | undefined>;
+  /** Creates or replaces a file. The caller must not modify `bytes` until the call has ended. */
   write(path: string, bytes: Uint8Array): Promise<void>;
+  /** Removes a file, if it exists. */
   remove(path: string): Promise<void>;
 }
 
@@ -66,8 +73,19 @@ export class DirectoryStore implements BackupStore {
     if (file === undefined) return undefined;
     try {
       const buffer = Buffer.allocUnsafe(part.length);
-      const { bytesRead } = await file.read(buffer, 0, part.length, part.from);
-      return buffer.subarray(0, bytesRead);
+      let filled = 0;
+      // A network file system may return fewer bytes than the file has.
+      while (filled < part.length) {
+        const { bytesRead } = await file.read(
+          buffer,
+          filled,
+          part.length - filled,
+          part.from + filled,
+        );
+        if (bytesRead === 0) break;
+        filled += bytesRead;
+      }
+      return buffer.subarray(0, filled);
     } finally {
       await file.close();
     }
@@ -76,7 +94,7 @@ export class DirectoryStore implements BackupStore {
   async write(path: string, bytes: Uint8Array): Promise<void> {
     const target = join(this.name, path);
     const part = `${target}.${randomBytes(6).toString('hex')}.part`;
-    await mkdir(dirname(target), { recursive: true, mode: directoryMode });
+    await makeDirectoryDurably(dirname(target));
     try {
       const file = await open(part, 'wx', fileMode);
       try {
@@ -90,13 +108,29 @@ export class DirectoryStore implements BackupStore {
       await rm(part, { force: true });
       throw error;
     }
-    const directory = await open(dirname(target));
-    await directory.sync().finally(() => directory.close());
+    await syncDirectory(dirname(target));
   }
 
   async remove(path: string): Promise<void> {
-    await rm(join(this.name, path), { force: true });
+    const target = join(this.name, path);
+    await rm(target, { force: true });
+    // Otherwise a power failure could bring back a manifest whose packs were removed after it.
+    await ignoreNotFound(syncDirectory(dirname(target)));
   }
+}
+
+/** Creates a directory and its missing parents, and syncs the name of each. */
+async function makeDirectoryDurably(path: string): Promise<void> {
+  const directory = resolve(path);
+  const first = await mkdir(directory, { recursive: true, mode: directoryMode });
+  if (first === undefined) return;
+  for (let made = directory; made.length >= first.length; made = dirname(made))
+    await syncDirectory(dirname(made));
+}
+
+async function syncDirectory(path: string): Promise<void> {
+  const directory = await open(path);
+  await directory.sync().finally(() => directory.close());
 }
 
 async function ignoreNotFound<T>(operation: Promise<T>): Promise<T | undefined> {
