@@ -40,7 +40,7 @@ export const defaultConnectionLimits: ConnectionLimits = {
 };
 
 /** The maximum number of concurrent incoming snapshots. Each holds a few MiB and writes at full speed. */
-const incomingSnapshotsMax = 4;
+export const incomingSnapshotsMax = 4;
 
 /** The maximum number of connections that have not completed the handshake. Beyond it, the oldest is closed. */
 const pendingHandshakesMax = 256;

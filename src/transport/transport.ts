@@ -2,8 +2,9 @@
  * The interface for sending Raft messages and snapshots between nodes. It is implemented over TCP, and in
  * memory for tests and simulation.
  *
- * Delivery is at most once, and messages may be reordered across connections; Raft retransmits. All messages
- * for one node in one event-loop tick are sent as one frame.
+ * Delivery is at most once, and messages may be reordered across connections; Raft retransmits. The messages
+ * for one node in one event-loop tick usually share a frame. On a congested connection, other messages overtake
+ * appends, and only the appends of one group keep their order (R80).
  */
 import type {
   Generation,
@@ -43,7 +44,10 @@ export interface IncomingSnapshot {
   readonly header: SnapshotHeader;
   /** The node that sends the snapshot. */
   readonly node: NodeId;
-  /** The snapshot data. The sender is slowed to the pace at which the chunks are read. */
+  /**
+   * The snapshot's chunks without the empty ones.
+   * Each may be a view of a larger buffer. The sender is slowed to the pace at which they are read.
+   */
   readonly chunks: AsyncIterable<Uint8Array>;
   /** Reports the result to the sender, and must be called exactly once. `reason` is for logs. */
   finish(result: { readonly ok: boolean; readonly reason?: string }): void;
@@ -96,7 +100,8 @@ export interface Transport {
   send(to: NodeId, message: GroupMessage): void;
   /**
    * Sends a snapshot, reading chunks only as fast as the receiver accepts them. Resolves with the receiver's
-   * result, or with `ok: false` if the connection breaks. Each chunk must end with the CRC-32 of its other
+   * result, or with `ok: false` if the connection breaks or the receiver has too many transfers. Rejects
+   * with the error of `chunks`, if that throws. Each chunk must end with the CRC-32 of its other
    * bytes, and the receiver must verify that (frame.ts).
    */
   sendSnapshot(

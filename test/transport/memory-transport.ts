@@ -3,11 +3,9 @@
  * that tests can partition, delay and inspect.
  */
 import type { NodeId } from '../../raft/index.js';
-import { ByteReader } from '../../src/bytes.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
 import type { Clock } from '../../src/observe/clock.js';
-import { FrameKind, FrameParser, FrameWriter } from '../../src/transport/frame.js';
-import { decodeMessage, encodeMessage } from '../../src/transport/message-codec.js';
+import { incomingSnapshotsMax } from '../../src/transport/tcp-transport.js';
 import {
   SnapshotInterrupted,
   type GroupMessage,
@@ -16,6 +14,8 @@ import {
   type Transport,
   type TransportReceiver,
 } from '../../src/transport/transport.js';
+import { SimRandom } from '../sim/random.js';
+import { SimulatedWire } from './simulated-wire.js';
 
 /** Decides, when a message is sent, whether the network delivers or loses it. */
 export type LinkFilter = (from: NodeId, to: NodeId, message: GroupMessage) => 'pass' | 'lose';
@@ -35,6 +35,8 @@ export interface MemoryNetworkOptions {
   readonly clock: Clock;
   /** The delay of every frame. With 0, frames arrive at the end of the event-loop tick. */
   readonly delayMs?: number;
+  /** The seed from which frames are cut and appends overtaken. */
+  readonly seed?: number;
 }
 
 export class MemoryNetwork {
@@ -45,6 +47,7 @@ export class MemoryNetwork {
     Promise.resolve(chunk);
   /** The number of frames delivered so far. */
   frames = 0;
+  readonly wire: SimulatedWire;
   private readonly options: MemoryNetworkOptions;
   private readonly transports = new Map<NodeId, MemoryTransport>();
   private readonly transfers = new Set<SnapshotTransfer>();
@@ -53,6 +56,7 @@ export class MemoryNetwork {
 
   constructor(options: MemoryNetworkOptions) {
     this.options = options;
+    this.wire = new SimulatedWire(new SimRandom(options.seed ?? 1));
   }
 
   /** Creates the transport for a starting node. An earlier transport with the same id receives nothing more. */
@@ -64,8 +68,10 @@ export class MemoryNetwork {
 
   /** Cuts or restores the link from one node to another. The reverse direction is not affected. */
   setLink(from: NodeId, to: NodeId, up: boolean): void {
-    if (up) this.cutLinks.delete(linkName(from, to));
-    else if (!this.cutLinks.has(linkName(from, to))) {
+    if (up) {
+      if (this.cutLinks.delete(linkName(from, to)) && this.isUp(from, to))
+        this.transports.get(from)?.connectionChanged(to, true);
+    } else if (!this.cutLinks.has(linkName(from, to))) {
       this.cutLinks.add(linkName(from, to));
       this.transports.get(from)?.connectionChanged(to, false);
       this.breakTransfers();
@@ -109,7 +115,9 @@ export class MemoryNetwork {
   ): Promise<TransferResult> {
     const receiver = this.isUp(from, to) ? this.transports.get(to)?.receiver : undefined;
     if (receiver === undefined) return Promise.resolve({ ok: false, reason: 'no connection' });
-    return new Promise((resolve) => {
+    if ([...this.transfers].filter((each) => each.to === to).length >= incomingSnapshotsMax)
+      return Promise.resolve({ ok: false, reason: 'too many incoming snapshots at once' });
+    return new Promise((resolve, reject) => {
       const transfer: SnapshotTransfer = {
         from,
         to,
@@ -119,10 +127,14 @@ export class MemoryNetwork {
         },
       };
       this.transfers.add(transfer);
+      const relayed = this.wire.relayChunks(chunks, (error) => {
+        this.transfers.delete(transfer);
+        reject(error);
+      });
       receiver.onSnapshot({
         header,
         node: from,
-        chunks: this.forwardChunks(from, to, chunks),
+        chunks: this.forwardChunks(from, to, relayed),
         finish: ({ ok, reason = '' }) => {
           transfer.end({ ok, reason });
         },
@@ -157,9 +169,8 @@ export class MemoryTransport implements Transport {
   private readonly network: MemoryNetwork;
   private readonly node: NodeId;
   private readonly clock: Clock;
-  private readonly parser = new FrameParser();
-  /** The frame under construction for each peer. */
-  private readonly pendingFrames = new Map<NodeId, FrameWriter>();
+  /** The messages of this tick for each peer. */
+  private readonly pendingMessages = new Map<NodeId, GroupMessage[]>();
   private readonly counts = { framesOut: 0, messagesOut: 0, messagesIn: 0, messagesDropped: 0 };
   private flushScheduled = false;
 
@@ -182,7 +193,9 @@ export class MemoryTransport implements Transport {
     if (!this.isOpen || !this.network.isUp(this.node, to)) {
       this.counts.messagesDropped++;
     } else if (this.network.filter(this.node, to, message) === 'pass') {
-      encodeMessage(this.getPendingFrame(to).payload, message);
+      if (this.pendingMessages.get(to)?.push(message) === undefined)
+        this.pendingMessages.set(to, [message]);
+      this.scheduleFlush();
       this.counts.messagesOut++;
     }
   }
@@ -217,35 +230,20 @@ export class MemoryTransport implements Transport {
   /** Stops sending and receiving, as if the process had exited. */
   async close(): Promise<void> {
     this.receiver = undefined;
-    this.pendingFrames.clear();
+    this.pendingMessages.clear();
     this.network.breakTransfers();
     return Promise.resolve();
   }
 
   /** Decodes a frame from the network and delivers its messages. */
   onFrame(from: NodeId, bytes: Buffer): void {
-    this.parser.push(bytes, ({ body }) => {
-      const reader = new ByteReader(body);
-      const messages: GroupMessage[] = [];
-      while (reader.remaining > 0) messages.push(decodeMessage(reader));
-      this.counts.messagesIn += messages.length;
-      this.receiver?.onMessages(from, messages);
-    });
+    const messages = this.network.wire.receiveMessages(bytes);
+    this.counts.messagesIn += messages.length;
+    this.receiver?.onMessages(from, messages);
   }
 
   connectionChanged(to: NodeId, connected: boolean): void {
     this.receiver?.onConnection(to, connected);
-  }
-
-  private getPendingFrame(to: NodeId): FrameWriter {
-    let frame = this.pendingFrames.get(to);
-    if (frame === undefined) {
-      frame = new FrameWriter();
-      frame.begin(FrameKind.messages);
-      this.pendingFrames.set(to, frame);
-      this.scheduleFlush();
-    }
-    return frame;
   }
 
   private scheduleFlush(): void {
@@ -253,12 +251,13 @@ export class MemoryTransport implements Transport {
     this.flushScheduled = true;
     this.clock.atEndOfTick(() => {
       this.flushScheduled = false;
-      const frames = [...this.pendingFrames];
-      this.pendingFrames.clear();
-      for (const [to, frame] of frames) {
-        this.counts.framesOut++;
-        this.network.deliverFrame(this.node, to, frame.end());
-      }
+      const pending = [...this.pendingMessages];
+      this.pendingMessages.clear();
+      for (const [to, messages] of pending)
+        for (const frame of this.network.wire.encodeFrames(messages)) {
+          this.counts.framesOut++;
+          this.network.deliverFrame(this.node, to, frame);
+        }
     });
   }
 }

@@ -9,7 +9,6 @@ import {
   type CallHandlers,
   type ChannelHandler,
 } from '../../../src/transport/call-channel.js';
-import { FrameParser } from '../../../src/transport/frame.js';
 import type { Links } from './links.js';
 import type { Life } from './process-lifetime.js';
 
@@ -89,7 +88,7 @@ export class CallConnection {
       this.onFrame();
       life.atEndOfTick(onSent);
       own.send(() => {
-        new FrameParser().push(frame, ({ body }) => other.channel?.onFrame(body));
+        other.channel?.onFrame(this.links.wire.receiveFrame(frame));
       });
       if (this.links.resetsConnection()) this.break();
     };

@@ -2,6 +2,7 @@
  * The simulated network links between machines (nodes and clients). Each direction fails
  * independently.
  */
+import { SimulatedWire } from '../../transport/simulated-wire.js';
 import type { SimRandom } from '../random.js';
 import type { Timeline } from '../timeline.js';
 import type { LinkPlan } from './plan.js';
@@ -18,6 +19,7 @@ interface Link {
 }
 
 export class Links {
+  readonly wire: SimulatedWire;
   private readonly links = new Map<string, Link>();
   private readonly timeline: Timeline;
   private readonly random: SimRandom;
@@ -35,6 +37,7 @@ export class Links {
     this.timeline = parts.timeline;
     this.plan = parts.plan;
     this.random = parts.random;
+    this.wire = new SimulatedWire(parts.random.split());
     this.count = parts.count;
   }
 
@@ -88,6 +91,11 @@ export class Links {
     const isReset = this.plan !== healedPlan && this.random.chance(this.plan.reset ?? 0.04);
     if (isReset) this.count('peer connection reset');
     return isReset;
+  }
+
+  /** Decides whether a connection that was reset stays down long enough to lose Raft messages. */
+  reconnectsSlowly(): boolean {
+    return this.plan !== healedPlan && this.random.chance(0.1);
   }
 
   delayMs(from: number, to: number): number {

@@ -3,13 +3,13 @@
  * delay and reorder. As with TCP, a broken connection is noticed only after a while.
  */
 import type { NodeId } from '../../../raft/index.js';
-import { ByteReader } from '../../../src/bytes.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import type { PeerTransport } from '../../../src/node/platform.js';
 import type { CallHandlers } from '../../../src/transport/call-channel.js';
-import { FrameKind, FrameParser, FrameWriter } from '../../../src/transport/frame.js';
-import { decodeMessage, encodeMessage } from '../../../src/transport/message-codec.js';
-import type { TcpTransportOptions } from '../../../src/transport/tcp-transport.js';
+import {
+  incomingSnapshotsMax,
+  type TcpTransportOptions,
+} from '../../../src/transport/tcp-transport.js';
 import {
   SnapshotInterrupted,
   type GroupMessage,
@@ -72,6 +72,11 @@ export class Peers {
     });
   }
 
+  countSnapshotsTo(node: NodeId): number {
+    const receivers = [...this.open.values()].flatMap(({ transfers }) => [...transfers.values()]);
+    return receivers.filter((to) => to === node).length;
+  }
+
   canTalk(from: NodeId, to: NodeId): boolean {
     const { links } = this.options;
     return this.open.has(to) && !links.isCut(from, to) && !links.isCut(to, from);
@@ -90,10 +95,10 @@ class SimTransport implements PeerTransport {
   private readonly own: NodeId;
   private readonly onFrame: (bytes: number) => void;
   private addresses: ReadonlyMap<NodeId, unknown>;
-  private readonly frames = new Map<NodeId, FrameWriter>();
+  private readonly pendingMessages = new Map<NodeId, GroupMessage[]>();
   /** The time at which each connected node was last heard from. */
   private readonly heardMs = new Map<NodeId, number>();
-  private readonly transfers = new Map<(verdict: Verdict) => void, NodeId>();
+  readonly transfers = new Map<(verdict: Verdict) => void, NodeId>();
   private readonly callConnections = new Map<NodeId, CallConnection>();
   private flushScheduled = false;
 
@@ -116,10 +121,19 @@ class SimTransport implements PeerTransport {
   }
 
   look(now: number): void {
-    const { silenceMs } = this.peersOf.options;
+    const { silenceMs, links } = this.peersOf.options;
     for (const node of this.addresses.keys()) {
       if (node === this.own) continue;
       const known = this.heardMs.get(node);
+      // Raft messages share the connection of the calls, so a reset may also disconnect the peer.
+      if (
+        known !== undefined &&
+        this.callConnections.get(node)?.isBroken === true &&
+        links.reconnectsSlowly()
+      ) {
+        this.lost(node);
+        continue;
+      }
       const talks = this.peersOf.canTalk(this.own, node);
       if (talks) this.heardMs.set(node, now);
       if (talks && known === undefined) this.tell(node, true);
@@ -156,13 +170,8 @@ class SimTransport implements PeerTransport {
   send(to: NodeId, message: GroupMessage): void {
     if (!this.heardMs.has(to)) return;
     this.peersOf.options.onSend(this.own, message);
-    let frame = this.frames.get(to);
-    if (frame === undefined) {
-      frame = new FrameWriter();
-      frame.begin(FrameKind.messages);
-      this.frames.set(to, frame);
-    }
-    encodeMessage(frame.payload, message);
+    if (this.pendingMessages.get(to)?.push(message) === undefined)
+      this.pendingMessages.set(to, [message]);
     if (this.flushScheduled) return;
     this.flushScheduled = true;
     this.life.atEndOfTick(() => {
@@ -178,10 +187,12 @@ class SimTransport implements PeerTransport {
     const target = this.peersOf.open.get(to);
     if (target?.receiver === undefined || !this.heardMs.has(to))
       return Promise.resolve({ ok: false, reason: 'no connection' });
+    if (this.peersOf.countSnapshotsTo(to) >= incomingSnapshotsMax)
+      return Promise.resolve({ ok: false, reason: 'too many incoming snapshots at once' });
     this.peersOf.options.count('snapshot sent');
     const { links } = this.peersOf.options;
     const broke = this.breakage(target);
-    return new Promise((resolve) => {
+    return new Promise((resolve, reject) => {
       const end = (verdict: Verdict): void => {
         if (!this.transfers.delete(end)) return;
         broke.happens();
@@ -189,7 +200,12 @@ class SimTransport implements PeerTransport {
         resolve(verdict);
       };
       this.transfers.set(end, to);
-      const coming = target.chunksFrom(this, chunks, broke.promise);
+      const relayed = links.wire.relayChunks(chunks, (error) => {
+        this.life.enter(() => {
+          if (this.transfers.delete(end)) reject(error);
+        });
+      });
+      const coming = target.chunksFrom(this, relayed, broke.promise);
       const finish = ({ ok, reason = '' }: { ok: boolean; reason?: string }): void => {
         links.carrySurely(to, this.own, () => {
           this.life.enter(() => {
@@ -273,30 +289,21 @@ class SimTransport implements PeerTransport {
 
   private flush(): void {
     this.flushScheduled = false;
-    const frames = [...this.frames];
-    this.frames.clear();
+    const pending = [...this.pendingMessages];
+    this.pendingMessages.clear();
     const { links } = this.peersOf.options;
-    for (const [to, writer] of frames) {
-      const frame = writer.end();
-      this.onFrame(frame.byteLength);
-      // Bind the frame to the current connection, so that a restarted node does not receive it.
-      const target = this.peersOf.open.get(to);
-      if (target === undefined) continue;
-      links.carry(this.own, to, () => {
-        target.life.enter(() => {
-          target.take(this.own, frame);
+    for (const [to, messages] of pending)
+      for (const frame of links.wire.encodeFrames(messages)) {
+        this.onFrame(frame.byteLength);
+        // Bind the frame to the current connection, so that a restarted node does not receive it.
+        const target = this.peersOf.open.get(to);
+        if (target === undefined) continue;
+        links.carry(this.own, to, () => {
+          target.life.enter(() => {
+            target.receiver?.onMessages(this.own, links.wire.receiveMessages(frame));
+          });
         });
-      });
-    }
-  }
-
-  private take(from: NodeId, frame: Buffer): void {
-    new FrameParser().push(frame, ({ body: rest }) => {
-      const reader = new ByteReader(rest);
-      const messages: GroupMessage[] = [];
-      while (reader.remaining > 0) messages.push(decodeMessage(reader));
-      this.receiver?.onMessages(from, messages);
-    });
+      }
   }
 
   /** Yields the snapshot chunks as they arrive, each after its network delay. */
