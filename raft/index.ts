@@ -19,3 +19,4 @@ export {
   createMembership,
 } from './membership.js';
 export { newGroupState } from './new-group.js';
+export { Random } from './random.js';

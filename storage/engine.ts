@@ -27,7 +27,7 @@ export interface EngineBatch {
 
 export interface IterateOptions extends KeyRange {
   readonly reverse?: boolean;
-  /** The maximum size of the keys and values in one page. A page has at least one pair. */
+  /** The size limit of the keys and values in one page. The last pair of a page may exceed it. */
   readonly pageBytesMax: number;
   /** The maximum number of key-value pairs in one page. */
   readonly pageLengthMax?: number;
@@ -44,8 +44,8 @@ export interface Pair {
 /** Iterates in pages over the data as it was when the iterator was opened. The caller must close it. */
 export interface EngineIterator {
   /**
-   * Returns the next page, or an empty one at the end. Rejects with `EngineClosed` after `close()`, so that
-   * an interrupted scan is not mistaken for a complete one.
+   * Returns the next page, which may end before its limits. Only an empty page marks the end. Rejects with
+   * `EngineClosed` after `close()`, so that an interrupted scan is not mistaken for a complete one.
    */
   next(): Promise<readonly Pair[]>;
   close(): Promise<void>;
@@ -56,9 +56,10 @@ export function measurePairs(pairs: readonly Pair[]): number {
   return pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
 }
 
+/** Selects a page, whose range must lie within that of the snapshot. */
 export interface SnapshotPageOptions extends KeyRange {
   readonly reverse?: boolean;
-  /** The maximum number of key-value pairs to return. */
+  /** The maximum number of key-value pairs to return, at least 1. */
   readonly lengthMax: number;
   /**
    * If true, a full page (`lengthMax` pairs) may leave each `key` empty, which saves copying it. A
@@ -69,7 +70,7 @@ export interface SnapshotPageOptions extends KeyRange {
   readonly mayOmitValues?: boolean | undefined;
 }
 
-/** A snapshot's page that is larger than this may end before it has `lengthMax` pairs. */
+/** The value of `EngineSnapshot.fullPageBytesMin` in every real node. The simulators lower it. */
 export const fullPageBytesMin = 256 * 1024;
 
 /**
@@ -77,12 +78,15 @@ export const fullPageBytesMin = 256 * 1024;
  * about 10 us plus 1 us per pair. The caller must close it.
  */
 export interface EngineSnapshot {
+  /** A page may end before `lengthMax` pairs only if the keys and values that it returns are larger than this (D540). */
+  readonly fullPageBytesMin: number;
+  /** Returns undefined if the key does not exist, or lies outside the range. */
   get(key: Uint8Array): Uint8Array | undefined;
-  /** Returns the first pairs of a range, or the last ones with `reverse`. Only a page of more than 256 KiB may end early. */
+  /** Returns the first pairs of a range, or the last ones with `reverse`. See `isLastPage` for its end. */
   page(options: SnapshotPageOptions): readonly Pair[];
   /**
    * Works like `page`, but yields to the event loop while it skips many tombstones (R83). It returns a
-   * promise only if it yields. An engine without tombstones omits this method.
+   * promise only if it yields. An engine that never yields may omit this method.
    */
   pageInSteps?(options: SnapshotPageOptions): readonly Pair[] | Promise<readonly Pair[]>;
   /**
@@ -109,6 +113,15 @@ export function readPageInSteps(
   page: SnapshotPageOptions,
 ): readonly Pair[] | Promise<readonly Pair[]> {
   return view.pageInSteps?.(page) ?? view.page(page);
+}
+
+/** Returns true if a snapshot's page is known to have reached the end of its range. */
+export function isLastPage(
+  view: EngineSnapshot,
+  pairs: readonly Pair[],
+  lengthMax: number,
+): boolean {
+  return pairs.length < lengthMax && measurePairs(pairs) <= view.fullPageBytesMin;
 }
 
 /** Tells a worker thread where to find a value: the URL of a module and the name of its export. */
@@ -166,8 +179,8 @@ export interface Engine {
   /** Reads the values of `keys` atomically and in order. A missing key yields undefined. */
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]>;
   /**
-   * Like `getMany`, but stops after about `bytesMax` bytes of values. `null` marks a key that was not read
-   * and may or may not exist. At least one key is read.
+   * Like `getMany`, but stops after about `bytesMax` bytes of values, or sooner. `null` marks a key that was
+   * not read and may or may not exist. At least one key is read, but that need not be the first.
    *
    * On a slow disk this call waits for worker threads, and writes can happen meanwhile. The values are
    * those of the moment at which the promise resolves, so check preconditions after the call (D80).

@@ -4,6 +4,7 @@ export * from './raft-log/types.js';
 export * from './raft-log/disk.js';
 export * from './raft-log/failure.js';
 export * from './keys.js';
+export * from './engine-variation.js';
 export * from './memory-engine.js';
 export * from './packed-chunk.js';
 export * from './replica-markers.js';

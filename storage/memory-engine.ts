@@ -1,11 +1,15 @@
 /**
  * An in-memory state engine with fault injection. Tests and simulations use it in place of RocksDB, and so
  * can nodes whose state may be rebuilt from the Raft log.
+ *
+ * Except in those nodes, it uses all the freedom of the engine's contract (engine-variation.ts), and
+ * throws at every read whose result the contract leaves undefined (D541).
  */
 import { asBuffer, noBytes } from './buffers.js';
 import {
   EngineClosed,
   EngineFailure,
+  fullPageBytesMin,
   type Engine,
   type EngineBatch,
   type EngineIterator,
@@ -17,13 +21,17 @@ import {
   type TaskStore,
   type KeyRange,
   type Pair,
+  type SnapshotOptions,
   type SnapshotPageOptions,
 } from './engine.js';
 import { createArrayScan } from './engine-task.js';
+import { EngineVariation } from './engine-variation.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 
 /** Converts a key to a string with the same sort order; latin1 maps each byte to one code unit. */
 const keyToString = (key: Uint8Array): string => asBuffer(key).toString('latin1');
+
+const copyBytes = (bytes: Uint8Array): Buffer => Buffer.from(bytes);
 
 const extraUnsortedKeysMax = 1024;
 
@@ -124,6 +132,12 @@ export class MemoryEngine implements Engine {
   private failure: EngineFailure | undefined;
   private closed = false;
   private nextWriteError: Error | undefined;
+  private readonly variation: EngineVariation | undefined;
+
+  /** With `'steady'`, the engine always reads as much as it may, and checks nothing. */
+  constructor(variation: EngineVariation | 'steady' = new EngineVariation(1)) {
+    this.variation = variation === 'steady' ? undefined : variation;
+  }
 
   /** Makes the next write fail with `cause`, which breaks the engine. */
   failNextWrite(cause: Error): void {
@@ -141,7 +155,7 @@ export class MemoryEngine implements Engine {
    */
   crash(kept = 0): MemoryEngine {
     this.closed = true;
-    const after = new MemoryEngine();
+    const after = new MemoryEngine(this.variation ?? 'steady');
     for (const change of this.unsyncedChanges.slice(0, kept))
       applyChange(this.durableState, change);
     after.durableState = this.durableState;
@@ -160,24 +174,28 @@ export class MemoryEngine implements Engine {
     keys: readonly Uint8Array[],
     bytesMax: number,
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
+    const values: (Uint8Array | undefined | null)[] = [...(await this.getMany(keys))];
+    const plan = this.variation?.planLookup(keys.length, bytesMax) ?? { first: 0, bytesMax };
     let bytes = 0;
-    return (await this.getMany(keys)).map((value) => {
-      if (bytes > bytesMax) return null;
-      bytes += value?.length ?? 0;
-      return value;
-    });
+    for (let n = 0; n < values.length; n++) {
+      const at = (plan.first + n) % values.length;
+      if (n > 0 && bytes >= plan.bytesMax) values[at] = null;
+      bytes += values[at]?.length ?? 0;
+    }
+    return values;
   }
 
   iterate(options: IterateOptions): EngineIterator {
     this.assertUsable();
-    return new MemoryIterator(this.currentState.range(options), options, () => {
+    return new MemoryIterator(this.currentState.range(options), options, this.variation, () => {
       this.assertUsable();
     });
   }
 
-  openSnapshot(range: KeyRange): EngineSnapshot {
+  openSnapshot(range: KeyRange, options: SnapshotOptions = {}): EngineSnapshot {
     this.assertUsable();
-    const view = new MemorySnapshot(this.currentState, range, {
+    const view = new MemorySnapshot(this.currentState, range, options, {
+      variation: this.variation,
       check: () => {
         this.assertUsable();
       },
@@ -191,11 +209,13 @@ export class MemoryEngine implements Engine {
 
   async openScan(range: KeyRange): Promise<EngineScan> {
     this.assertUsable();
-    return Promise.resolve(
-      createArrayScan(this.currentState.range(range), () => {
-        this.assertUsable();
-      }),
-    );
+    const scan = createArrayScan(this.currentState.range(range), () => {
+      this.assertUsable();
+    });
+    return Promise.resolve({
+      run: async (task, input) => this.pass(await scan.run(task, this.pass(input))),
+      close: () => scan.close(),
+    });
   }
 
   async runTask<I, O>(task: EngineTask<I, O>, input: I, { range }: TaskOptions): Promise<O> {
@@ -214,7 +234,7 @@ export class MemoryEngine implements Engine {
         batch.delete(key);
       },
     };
-    const result = task.run(store, input);
+    const result = this.pass(task.run(store, this.pass(input)));
     if (batch.length > 0) await this.write(batch, { sync: false });
     return result;
   }
@@ -229,10 +249,11 @@ export class MemoryEngine implements Engine {
       throw new TypeError('the batch belongs to another engine');
     this.throwInjectedFailure();
     // Copy the bytes, because keys and values may be slices of large pooled buffers, which they
-    // would keep alive.
+    // would keep alive. RocksDB's write buffer keeps the caller's bytes, so a variation may too.
+    const keep = this.variation?.flipCoin() === true ? asBuffer : copyBytes;
     const operations = batch.operations.map(({ key, value }) => ({
-      key: Buffer.from(key),
-      value: value && Buffer.from(value),
+      key: keep(key),
+      value: value && keep(value),
     }));
     this.applyUnsyncedChange({ operations });
     if (sync) this.sync();
@@ -262,6 +283,10 @@ export class MemoryEngine implements Engine {
   async close(): Promise<void> {
     this.closed = true;
     return Promise.resolve();
+  }
+
+  private pass<T>(value: T): T {
+    return this.variation === undefined ? value : this.variation.passBetweenThreads(value);
   }
 
   private applyUnsyncedChange(change: EngineChange): void {
@@ -301,16 +326,28 @@ function applyChange(map: SortedMap, change: EngineChange): void {
   }
 }
 
+interface SnapshotOwner {
+  readonly variation: EngineVariation | undefined;
+  /** Throws if the engine is closed or has failed. */
+  readonly check: () => void;
+  readonly unregister: () => void;
+}
+
 /** A copy-on-write engine snapshot: it copies its range only if the engine is written before it is closed. */
 class MemorySnapshot implements EngineSnapshot {
+  readonly fullPageBytesMin: number;
   private map: SortedMap;
   private isClosed = false;
-  private readonly range: KeyRange;
-  private readonly engine: { readonly check: () => void; readonly unregister: () => void };
+  private isNarrowed = false;
+  private range: KeyRange;
+  private readonly options: SnapshotOptions;
+  private readonly engine: SnapshotOwner;
 
-  constructor(map: SortedMap, range: KeyRange, engine: MemorySnapshot['engine']) {
+  constructor(map: SortedMap, range: KeyRange, options: SnapshotOptions, engine: SnapshotOwner) {
+    this.fullPageBytesMin = engine.variation?.fullPageBytesMin ?? fullPageBytesMin;
     this.map = map;
     this.range = range;
+    this.options = options;
     this.engine = engine;
   }
 
@@ -322,17 +359,45 @@ class MemorySnapshot implements EngineSnapshot {
 
   get(key: Uint8Array): Uint8Array | undefined {
     this.checkOpen();
-    return this.map.values.get(keyToString(key))?.value;
+    const { start, end } = this.range;
+    if (Buffer.compare(key, start) >= 0 && Buffer.compare(key, end) < 0)
+      return this.map.values.get(keyToString(key))?.value;
+    if (this.isNarrowed && this.engine.variation !== undefined)
+      throw new RangeError('a key outside the range of a narrowed engine snapshot was read');
+    return undefined;
   }
 
-  page({ lengthMax, ...range }: SnapshotPageOptions): readonly Pair[] {
+  page(options: SnapshotPageOptions): readonly Pair[] {
     this.checkOpen();
-    return this.map.range(range, lengthMax);
+    const pairs = this.map.range(options, options.lengthMax);
+    const { variation } = this.engine;
+    if (variation === undefined) return pairs;
+    this.checkPage(options);
+    return variation.varyPage(pairs, options);
+  }
+
+  pageInSteps(options: SnapshotPageOptions): readonly Pair[] | Promise<readonly Pair[]> {
+    if (this.engine.variation?.flipCoin() !== true) return this.page(options);
+    return Promise.resolve().then(() => this.page(options));
+  }
+
+  narrow(range: KeyRange): void {
+    this.range = range;
+    this.isNarrowed = true;
   }
 
   close(): void {
     this.isClosed = true;
     this.engine.unregister();
+  }
+
+  private checkPage({ start, end, reverse, lengthMax }: SnapshotPageOptions): void {
+    if (Buffer.compare(start, this.range.start) < 0 || Buffer.compare(end, this.range.end) > 0)
+      throw new RangeError('a page reaches beyond the range of its engine snapshot');
+    if (reverse === true && this.options.isForwardOnly === true)
+      throw new Error('a forward-only engine snapshot was read in reverse');
+    if (lengthMax < 1 || Math.floor(lengthMax) !== lengthMax)
+      throw new RangeError(`the length of a page must be a positive integer, not ${lengthMax}`);
   }
 
   private checkOpen(): void {
@@ -346,9 +411,16 @@ class MemoryIterator implements EngineIterator {
   private closed = false;
   private readonly pairs: readonly Pair[];
   private readonly options: IterateOptions;
+  private readonly variation: EngineVariation | undefined;
   private readonly assertEngineUsable: () => void;
 
-  constructor(pairs: readonly Pair[], options: IterateOptions, check: () => void) {
+  constructor(
+    pairs: readonly Pair[],
+    options: IterateOptions,
+    variation: EngineVariation | undefined,
+    check: () => void,
+  ) {
+    this.variation = variation;
     this.pairs = pairs;
     this.options = options;
     this.assertEngineUsable = check;
@@ -364,9 +436,11 @@ class MemoryIterator implements EngineIterator {
       const pair = this.pairs[this.position];
       if (pair === undefined) break;
       bytes += pair.key.length + (keysOnly ? 0 : pair.value.length);
-      if (page.length > 0 && bytes > pageBytesMax) break;
+      const isOverLimit = bytes > pageBytesMax;
+      if (isOverLimit && page.length > 0 && this.variation?.flipCoin() !== true) break;
       page.push(keysOnly ? { key: pair.key, value: noBytes } : pair);
       this.position++;
+      if (isOverLimit || this.variation?.endsPage(bytes) === true) break;
     }
     return Promise.resolve(page);
   }

@@ -65,6 +65,7 @@ export function rowsToPairs(rows: Rows): readonly Pair[] {
  * many deleted keys scans all their tombstones. Its undo log hides later writes until it holds iterators.
  */
 export class RocksSnapshot implements EngineSnapshot {
+  readonly fullPageBytesMin = fullPageBytesMin;
   private isClosed = false;
   private heldIterators: readonly [forward: RocksIterator, ...reverse: RocksIterator[]] | undefined;
   private readonly engine: IteratorOwner;

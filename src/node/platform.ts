@@ -98,7 +98,7 @@ class LockingMemoryEngine extends MemoryEngine {
   private readonly lockHolder: DirectoryLock;
 
   constructor(lockHolder: DirectoryLock) {
-    super();
+    super('steady');
     this.lockHolder = lockHolder;
   }
 

@@ -29,6 +29,7 @@ import { bytes, put, text } from '../shard/support/command-texts.js';
 import { randomFrom, SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { HistoryRing } from '../../src/shard/watch/history-ring.js';
+import { readAllPairs } from '../support/engine-pairs.js';
 
 const noMetadata: MetadataReplica = {
   open: () => Promise.reject(new Error('there is no metadata group here')),
@@ -134,12 +135,7 @@ export class ShardNode {
   /** Returns all engine entries of a replica, including its markers. */
   async pairsOf(replica: number): Promise<readonly Pair[]> {
     const range = replicaRange(replicaPrefix(shardId, replicaId(replica)));
-    const iterator = this.engine.iterate({ ...range, pageBytesMax: 1e9 });
-    try {
-      return await iterator.next();
-    } finally {
-      await iterator.close();
-    }
+    return readAllPairs(this.engine, range);
   }
 
   /** Stops the node like kill -9. All written data is retained. */

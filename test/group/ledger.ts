@@ -2,7 +2,7 @@
  * An append-only state machine. Each command is stored under the next sequence number, so a
  * duplicated, skipped or reordered command stays visible in the data.
  */
-import { stateMachineKey, stateMachineRange } from '../../storage/index.js';
+import { stateMachineKey, stateMachineRange, toKeyText } from '../../storage/index.js';
 import type { Engine, EngineBatch, KeyRange } from '../../storage/index.js';
 import type { Entry } from '../../raft/index.js';
 import type {
@@ -11,6 +11,7 @@ import type {
   Leadership,
   StateMachine,
 } from '../../src/group/state-machine.js';
+import { readAllPairs } from '../support/engine-pairs.js';
 
 export interface LedgerResult {
   /** Number of commands applied up to this one. */
@@ -18,7 +19,8 @@ export interface LedgerResult {
   readonly text: string;
 }
 
-const numberOf = (number: number): string => String(number).padStart(9, '0');
+const numberDigits = 9;
+const numberOf = (number: number): string => String(number).padStart(numberDigits, '0');
 
 export class Ledger implements StateMachine<LedgerResult> {
   readonly range: KeyRange;
@@ -44,7 +46,9 @@ export class Ledger implements StateMachine<LedgerResult> {
   }
 
   async load(): Promise<void> {
-    this.length = (await this.texts()).length;
+    const iterator = this.engine.iterate({ ...this.range, reverse: true, pageBytesMax: 1 });
+    const [last] = await iterator.next().finally(() => iterator.close());
+    this.length = last === undefined ? 0 : Number(toKeyText(last.key.subarray(-numberDigits)));
     this.pending = this.length;
   }
 
@@ -84,12 +88,7 @@ export class Ledger implements StateMachine<LedgerResult> {
 
   /** All commands in the order in which they were applied. */
   async texts(): Promise<readonly string[]> {
-    const iterator = this.engine.iterate({ ...this.range, pageBytesMax: 64 * 1024 * 1024 });
-    try {
-      const pairs = await iterator.next();
-      return pairs.map(({ value }) => Buffer.from(value).toString());
-    } finally {
-      await iterator.close();
-    }
+    const pairs = await readAllPairs(this.engine, this.range);
+    return pairs.map(({ value }) => Buffer.from(value).toString());
   }
 }

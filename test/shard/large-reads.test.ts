@@ -25,6 +25,11 @@ class CountingEngine extends MemoryEngine {
   /** Called before each engine read except the first. */
   between: () => Promise<void> = () => Promise.resolve();
 
+  /** These tests rely on the keys being read in order. */
+  constructor() {
+    super('steady');
+  }
+
   get bytes(): number {
     return this.looks.reduce((sum, each) => sum + each, 0);
   }

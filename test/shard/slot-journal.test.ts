@@ -11,16 +11,14 @@ import { cases } from '../support/cases.js';
 import { put, remove, write } from './support/command-texts.js';
 import { Replica } from './support/replica.js';
 import { ServedShard } from './support/served-shard.js';
+import { readAllPairs } from '../support/engine-pairs.js';
 
 const puts = (count: number): Write[] =>
   Array.from({ length: count }, (_, n) => write(put(`k${n}`, 'v')));
 
 async function stored({ engine, prefix }: Replica, name: string): Promise<readonly Pair[]> {
   const start = stateMachineKey(prefix, name);
-  const pages = engine.iterate({ start, end: prefixUpperBound(start), pageBytesMax: 1 << 24 });
-  const page = await pages.next();
-  await pages.close();
-  return page;
+  return readAllPairs(engine, { start, end: prefixUpperBound(start) });
 }
 
 async function withJournal(): Promise<Replica> {

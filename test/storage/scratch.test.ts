@@ -10,7 +10,7 @@ describe('scratch buffers (short-lived slices of a shared allocation)', () => {
   });
 
   it('are copied by the in-memory storage engine, so that a stored value does not keep the shared allocation alive', async () => {
-    const [engine, piece] = [new MemoryEngine(), allocateScratch(8).fill(1)];
+    const [engine, piece] = [new MemoryEngine('steady'), allocateScratch(8).fill(1)];
     const batch = engine.batch();
     batch.put(piece, piece);
     await engine.write(batch, { sync: false });

@@ -4,6 +4,7 @@ import { parseRetentionRules } from '../../src/config/watch-retain.js';
 import type { Clock } from '../../src/observe/clock.js';
 import { HistoryRetention } from '../../src/shard/watch/stored/history-retention.js';
 import { MemoryEngine, type Pair } from '../../storage/index.js';
+import { readSnapshotPairs } from '../support/engine-pairs.js';
 
 export class FakeDisk {
   engine = new MemoryEngine();
@@ -30,7 +31,7 @@ export class FakeDisk {
   listPairs(name: string): readonly Pair[] {
     const range = { start: Buffer.of(0), end: Buffer.of(0xff) };
     const view = this.engine.openSnapshot(range);
-    const pairs = view.page({ ...range, lengthMax: Infinity });
+    const pairs = readSnapshotPairs(view, range);
     view.close();
     return pairs.filter(({ key }) => Buffer.from(key).toString('latin1', 10).startsWith(name));
   }

@@ -121,8 +121,11 @@ export class KeySnapshot {
       if (bytes === null) throw valuesTooLargeError();
       return { key: uniqueKeys[n] ?? noKey, stored: bytes && decodeValue(bytes) };
     };
-    const values = (await engine.getManyWithinBytes(engineKeys, snapshotBytesMax)).map(toEntry);
-    if (!loadsKeys && !values.some(({ stored }) => stored?.isExpanded === true))
+    const found = await engine.getManyWithinBytes(engineKeys, snapshotBytesMax);
+    // If the engine has stopped before the limit, the values are read from its snapshot below.
+    const hasStoppedEarly = found.includes(null) && measureValues(found) < snapshotBytesMax;
+    const values = hasStoppedEarly ? undefined : found.map(toEntry);
+    if (!loadsKeys && values?.some(({ stored }) => stored?.isExpanded === true) === false)
       return new KeySnapshot(now(), values, support);
     const slotInstance = { slot, instance: state.instance };
     const range = instanceRange(prefix, slotInstance);
@@ -239,6 +242,10 @@ function readWithinLimit(
     bytes += value?.length ?? 0;
     return value;
   });
+}
+
+function measureValues(values: readonly (Uint8Array | undefined | null)[]): number {
+  return values.reduce((sum, value) => sum + (value?.length ?? 0), 0);
 }
 
 export function toKeyEntry(

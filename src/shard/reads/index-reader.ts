@@ -1,8 +1,8 @@
 /** Reads the entries of a complete key index page by page, as they were when the reader was opened. */
 import {
   decodeIndexEntry,
-  fullPageBytesMin,
   getNextKey,
+  isLastPage,
   keyIndexRange,
   readPageInSteps,
   type Engine,
@@ -46,8 +46,7 @@ export class IndexReader {
     const page = { ...unread, reverse, lengthMax };
     await this.engine.prefetchPage?.(() => page);
     const pairs = await readPageInSteps(this.snapshot, page);
-    const bytes = pairs.reduce((sum, { key }) => sum + key.length, 0);
-    this.isExhausted = pairs.length < lengthMax && bytes < fullPageBytesMin;
+    this.isExhausted = isLastPage(this.snapshot, pairs, lengthMax);
     const last = pairs.at(-1)?.key;
     if (last !== undefined)
       this.unread = reverse ? { ...unread, end: last } : { ...unread, start: getNextKey(last) };

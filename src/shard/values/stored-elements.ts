@@ -183,6 +183,8 @@ interface ElementPage extends SnapshotPageOptions {
 export interface StoredElements {
   readonly collectionId: Buffer;
   readonly cleanup: CleanupBudget;
+  /** A page whose records are larger than this may end early; see `isLastElementPage`. */
+  readonly fullPageBytesMin: number;
   /** Announces the ids that `get` will be asked for next. Only a source that batches its reads has this. */
   expect?(ids: Iterator<ElementId>): void;
   /** Waits until an element can be read without delay, or yields to the event loop if that is due. */
@@ -239,6 +241,10 @@ class EngineElements implements StoredElements {
 
   get cleanup(): CleanupBudget {
     return this.reader.cleanup;
+  }
+
+  get fullPageBytesMin(): number {
+    return this.reader.source.view.fullPageBytesMin;
   }
 
   prepareGet(getId: () => ElementId): Promise<void> | undefined {

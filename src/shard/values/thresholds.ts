@@ -2,6 +2,7 @@
  * The sizes at which an executor changes how it stores or reads a value. No stored format depends on
  * them, and `apply` never reads them, so the simulator can lower them until small data crosses each.
  */
+import { fullPageBytesMin } from '../../../storage/index.js';
 import { KiB } from '../../bytes.js';
 import { recordValueBytesMax } from '../../config/limits.js';
 
@@ -33,6 +34,8 @@ export interface ValueThresholds {
   readonly streamRewrittenRecordsMax: number;
   /** Up to this many entries of a stream are counted from the front only. */
   readonly streamShortCountMax: number;
+  /** A page that a round reads from another node may end early above this size. It must not exceed that of any engine. */
+  readonly fullPageBytesMin: number;
 }
 
 export const defaultValueThresholds: ValueThresholds = {
@@ -48,4 +51,5 @@ export const defaultValueThresholds: ValueThresholds = {
   streamSweptRecordsMax: 1000,
   streamRewrittenRecordsMax: 2000,
   streamShortCountMax: 1000,
+  fullPageBytesMin,
 };

@@ -101,6 +101,7 @@ describe('Redis commands whose reads wait for the disk', () => {
       // The first read of a snapshot is the collection's own record, which the command has just read.
       let reads = 0;
       return {
+        fullPageBytesMin: view.fullPageBytesMin,
         get: (key) => {
           if (reads++ > 0) expectPrefetched(key);
           return view.get(key);

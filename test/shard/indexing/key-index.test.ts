@@ -32,6 +32,7 @@ class CountingEngine extends HookedEngine {
       return result;
     };
     return {
+      fullPageBytesMin: snapshot.fullPageBytesMin,
       get: (key) => count(snapshot.get(key)),
       page: (options) => count(snapshot.page(options)),
       close: () => snapshot.close(),

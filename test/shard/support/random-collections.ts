@@ -18,6 +18,7 @@ import { parseCollectionType } from '../../../src/shard/values/collection-type.j
 import { bytes } from './command-texts.js';
 import { birth, putElement, storeExpanded } from './expanded.js';
 import type { Replica } from './replica.js';
+import { readAllPairs } from '../../support/engine-pairs.js';
 
 const types: readonly CollectionType[] = ['hash', 'list', 'set', 'zset'];
 const names = ['a', 'b\u0000', 'c', 'cc', 'd'];
@@ -123,9 +124,7 @@ async function elementsOf(
   const found: Uint8Array[] = [];
   for (const [slot, { instance }] of machine.servedSlots()) {
     const range = kindRange(prefix, { slot, instance }, KeyKind.element, of);
-    const view = engine.iterate({ ...range, pageBytesMax: 1 << 20, keysOnly: true });
-    found.push(...(await view.next()).map(({ key }) => decodeSlotKey(key).userKey));
-    await view.close();
+    for (const { key } of await readAllPairs(engine, range)) found.push(decodeSlotKey(key).userKey);
   }
   return found;
 }

@@ -32,6 +32,7 @@ import { encodeSlotState, type SlotState } from '../../../src/shard/migration/sl
 import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
 import { hashReplica } from '../../support/replica-hash.js';
 import { bytes } from './command-texts.js';
+import { readAllPairs } from '../../support/engine-pairs.js';
 
 const everySlot: readonly SlotSpan[] = [{ first: 0, last: 16_383 }];
 
@@ -178,13 +179,8 @@ export class Replica {
   async count(key: string, kind: KeyKind): Promise<number> {
     const slot = slotOf(bytes(key));
     const { instance } = this.machine.slotState(slot);
-    const view = this.engine.iterate({
-      ...kindRange(this.prefix, { slot, instance }, kind),
-      pageBytesMax: 1 << 24,
-    });
-    const page = await view.next();
-    await view.close();
-    return page.length;
+    const range = kindRange(this.prefix, { slot, instance }, kind);
+    return (await readAllPairs(this.engine, range)).length;
   }
 
   change(key: string): number {

@@ -31,6 +31,7 @@ import {
 import { text } from './command-texts.js';
 import type { Model, ModelElement } from './model.js';
 import type { Replica } from './replica.js';
+import { readAllPairs } from '../../support/engine-pairs.js';
 
 export interface SlotContent {
   readonly values: ReadonlyMap<string, ContentValue>;
@@ -83,10 +84,7 @@ function isAlive({ instance, kind, userKey }: SlotKeyParts, state: SlotState): b
 export async function slotPairs(replica: Replica): Promise<readonly Pair[]> {
   const { engine, prefix, machine } = replica;
   const end = stateMachineKey(prefix, '').subarray(0, prefix.byteLength + 2);
-  const view = engine.iterate({ start: machine.range.start, end, pageBytesMax: 1 << 28 });
-  const page = await view.next();
-  await view.close();
-  return page;
+  return readAllPairs(engine, { start: machine.range.start, end });
 }
 
 /**

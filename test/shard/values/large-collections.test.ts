@@ -9,6 +9,7 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { cases } from '../../support/cases.js';
 import { bytes, put, remove, write } from '../support/command-texts.js';
 import { Call, ServedShard } from '../support/served-shard.js';
+import { readAllPairs } from '../../support/engine-pairs.js';
 
 /** These keys share one slot. */
 const names = ['{s}a', '{s}b', '{s}c'] as const;
@@ -132,10 +133,7 @@ async function count(served: ServedShard, kind: KeyKind): Promise<number> {
   const { machine } = served.replica;
   const slot = slotOf(bytes(names[0]));
   const range = kindRange(machine.prefix, { slot, instance: 0 }, kind);
-  const view = machine.engine.iterate({ ...range, pageBytesMax: 1 << 30, pageLengthMax: 1e6 });
-  const found = await view.next();
-  await view.close();
-  return found.length;
+  return (await readAllPairs(machine.engine, range)).length;
 }
 
 describe('large collections', () => {

@@ -26,6 +26,7 @@ import {
   replicaPrefix,
   slotKey,
 } from '../../../storage/index.js';
+import { readSnapshotPairs } from '../../support/engine-pairs.js';
 
 export interface CollectionClass<T extends CollectionValue> {
   new (): T;
@@ -89,7 +90,7 @@ export class StoredCollection<T extends CollectionValue> {
   async loseRecord(index: number): Promise<void> {
     const range = kindRange(prefix, place, KeyKind.element);
     const batch = this.engine.batch();
-    for (const { key } of this.view.page({ ...range, lengthMax: index + 1 }).slice(index))
+    for (const { key } of readSnapshotPairs(this.view, range).slice(index, index + 1))
       batch.delete(key);
     await this.engine.write(batch, { sync: true });
     const damaged = this.engine.openSnapshot(instanceRange(prefix, place));
@@ -131,7 +132,7 @@ export class StoredCollection<T extends CollectionValue> {
   }
 
   private count(kind: KeyKind, birth: Buffer): number {
-    return this.view.page({ ...kindRange(prefix, place, kind, birth), lengthMax: Infinity }).length;
+    return readSnapshotPairs(this.view, kindRange(prefix, place, kind, birth)).length;
   }
 }
 

@@ -2,19 +2,31 @@
  * Wraps the state engine for one simulated process: writes and some reads take virtual time, and calls never
  * settle after the process has died.
  */
-import type {
-  Engine,
-  EngineBatch,
-  EngineIterator,
-  EngineTask,
-  EngineScan,
-  EngineSnapshot,
-  IterateOptions,
-  TaskOptions,
-  KeyRange,
-  MemoryEngine,
+import {
+  fullPageBytesMin,
+  readPageInSteps,
+  type Engine,
+  type EngineBatch,
+  type EngineIterator,
+  type EngineTask,
+  type EngineScan,
+  type EngineSnapshot,
+  type IterateOptions,
+  type TaskOptions,
+  type KeyRange,
+  type MemoryEngine,
+  type SnapshotOptions,
 } from '../../../storage/index.js';
+import { SimRandom } from '../random.js';
 import type { Life } from './process-lifetime.js';
+
+/**
+ * Returns the size from which the engines of a run may end a read early. It is so low in four of five
+ * runs that pages and lookups of a few small records are cut short.
+ */
+export function drawShortReadBytes(seed: number): number {
+  return new SimRandom(seed ^ 0x9a6e5).pick([1, 100, 300, 2000, fullPageBytesMin]) ?? 0;
+}
 
 export class LivedEngine implements Engine {
   private readonly inner: MemoryEngine;
@@ -58,14 +70,24 @@ export class LivedEngine implements Engine {
     };
   }
 
-  openSnapshot(range: KeyRange): EngineSnapshot {
+  openSnapshot(range: KeyRange, options?: SnapshotOptions): EngineSnapshot {
     const { life } = this;
     // A synchronous call must return something. The process is dead, so the result has no effect.
-    if (life.isOver) return { get: () => undefined, page: () => [], close: () => undefined };
-    const view = this.inner.openSnapshot(range);
+    if (life.isOver)
+      return { fullPageBytesMin: 0, get: () => undefined, page: () => [], close: () => undefined };
+    const view = this.inner.openSnapshot(range, options);
     return {
+      fullPageBytesMin: view.fullPageBytesMin,
       get: (key) => (life.isOver ? undefined : view.get(key)),
-      page: (options) => (life.isOver ? [] : view.page(options)),
+      page: (page) => (life.isOver ? [] : view.page(page)),
+      pageInSteps: (page) => {
+        if (life.isOver) return never();
+        if (!this.isDiskSlow()) return readPageInSteps(view, page);
+        return this.pause().then(() => (life.isOver ? never() : view.page(page)));
+      },
+      narrow: (rest) => {
+        view.narrow?.(rest);
+      },
       close: () => {
         view.close();
       },

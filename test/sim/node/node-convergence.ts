@@ -23,6 +23,7 @@ import { decodeSlotKey, replicaPrefix, slotRange } from '../../../storage/index.
 import type { NodeOperator } from './node-operator.js';
 import type { SimNode } from './sim-node.js';
 import type { NodeWorld } from './sim-node.js';
+import { readAllPairs } from '../../support/engine-pairs.js';
 
 const slotLast = 0xfffd;
 
@@ -196,8 +197,7 @@ async function requireNoOrphans(node: SimNode, { id, replica }: HostedGroup): Pr
   if (shard === undefined) return;
   const prefix = replicaPrefix(id, replica);
   const range = { start: slotRange(prefix, 0).start, end: slotRange(prefix, slotLast).end };
-  const iterator = node.engine.iterate({ ...range, pageBytesMax: 1e9 });
-  for (const { key } of await iterator.next()) {
+  for (const { key } of await readAllPairs(node.engine, range)) {
     const { slot: number, instance } = decodeSlotKey(key);
     const slot = toSlotOrPin(number);
     const state = shard.slotState(slot);
@@ -207,5 +207,4 @@ async function requireNoOrphans(node: SimNode, { id, replica }: HostedGroup): Pr
           JSON.stringify(state),
       );
   }
-  await iterator.close();
 }

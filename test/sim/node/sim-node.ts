@@ -3,7 +3,7 @@
  * which is a real `QuorateNode` on simulated I/O.
  */
 import { KiB, MiB } from '../../../src/bytes.js';
-import { MemoryEngine } from '../../../storage/index.js';
+import { EngineVariation, MemoryEngine } from '../../../storage/index.js';
 import { RaftLogDamaged } from '../../../storage/raft-log/failure.js';
 import type { Config } from '../../../src/config/config.js';
 import { KvError } from '../../../src/errors.js';
@@ -11,9 +11,10 @@ import type { Platform, NodeIdentity } from '../../../src/node/platform.js';
 import { parseTopology, type Topology } from '../../../src/meta/topology/topology.js';
 import type { ClientPortOptions } from '../../../src/node/client-port.js';
 import { QuorateNode } from '../../../src/node/node.js';
+import { defaultValueThresholds } from '../../../src/shard/values/thresholds.js';
 import { SimulatedDisk, type DiskOperation } from '../../storage/raft-log/simulated-disk.js';
 import type { SimRandom } from '../random.js';
-import { LivedEngine } from './engine.js';
+import { drawShortReadBytes, LivedEngine } from './engine.js';
 import { Life } from './process-lifetime.js';
 import { clockRate, electionTicks, leasePercent, type NodePlan } from './plan.js';
 import type { Coverage } from '../coverage.js';
@@ -82,8 +83,8 @@ export class SimNode {
   /** The location of an injected bit flip in the Raft log. */
   damage: { readonly path: string; readonly at: number; readonly byte: number } | undefined;
   wallOffsetMs: number;
-  readonly disk = new SimulatedDisk();
-  engine = new MemoryEngine();
+  readonly disk: SimulatedDisk;
+  engine: MemoryEngine;
   private topology: string | undefined;
   private readonly joins: readonly string[];
   private readonly rate: number;
@@ -112,6 +113,11 @@ export class SimNode {
     const { wallOffsetMs } = world.plan;
     this.wallOffsetMs = Math.round(random.between(-wallOffsetMs, wallOffsetMs));
     this.directoryId = directoryIdOf(place);
+    const storageSeed = world.plan.seed ^ (place << 20);
+    this.disk = new SimulatedDisk(undefined, storageSeed);
+    this.engine = new MemoryEngine(
+      new EngineVariation(storageSeed, drawShortReadBytes(world.plan.seed)),
+    );
     world.calls.know(addressOf(host), place);
   }
 
@@ -293,6 +299,11 @@ export class SimNode {
         },
       },
       roundLimits: world.plan.roundLimits,
+      valueThresholds: {
+        ...defaultValueThresholds,
+        fullPageBytesMin: drawShortReadBytes(world.plan.seed),
+      },
+      random: () => random.unit(),
       readTopology: () => (this.topology === undefined ? undefined : parseTopology(this.topology)),
       writeTopology: (_config: Config, topology: Topology) => {
         if (!life.isOver) this.topology = JSON.stringify(topology);

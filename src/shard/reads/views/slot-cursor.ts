@@ -5,7 +5,7 @@
  */
 import {
   decodeSlotKey,
-  fullPageBytesMin,
+  isLastPage,
   KeyKind,
   kindRange,
   slotKey,
@@ -103,7 +103,7 @@ export class SlotCursor {
     }
     this.buffer.reverse();
     const hasKeptAll = this.buffer.length === pairs.length;
-    this.isExhausted = hasKeptAll && pairs.length < this.pageLength && bytes < fullPageBytesMin;
+    this.isExhausted = hasKeptAll && isLastPage(snapshot, pairs, this.pageLength);
     const fitting = Math.floor((bufferBytesMax * pairs.length) / Math.max(1, bytes));
     this.pageLength = Math.max(1, Math.min(4 * this.pageLength, fitting, pageLengthMax));
   }

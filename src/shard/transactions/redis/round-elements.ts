@@ -66,6 +66,10 @@ export class RoundElements implements StoredElements {
     return this.budget.cleanup;
   }
 
+  get fullPageBytesMin(): number {
+    return this.budget.thresholds.fullPageBytesMin;
+  }
+
   expect(ids: Iterator<ElementId>): void {
     this.expectedIds = ids;
   }
@@ -187,6 +191,6 @@ export class RoundElements implements StoredElements {
   }
 }
 
-export function measurePage(elements: readonly StoredElement[]): number {
+function measurePage(elements: readonly StoredElement[]): number {
   return elements.reduce((sum, { id, content }) => sum + id.length + content.length, 0);
 }

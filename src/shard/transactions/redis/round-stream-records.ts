@@ -7,17 +7,16 @@ import { prefixUpperBound } from '../../../../storage/index.js';
 import { asBuffer, KiB } from '../../../bytes.js';
 import { keySuccessor } from '../../../slots/pins.js';
 import { toMapKey } from '../../values/packed.js';
+import { isLastElementPage } from '../../values/page-end.js';
 import {
   type ElementId,
   type ElementRange,
   type StoredElement,
 } from '../../values/stored-elements.js';
 import { findIdPrefix } from '../../values/stream/stream-codec.js';
-import { measurePage, RoundElements } from './round-elements.js';
+import { RoundElements } from './round-elements.js';
 
 const [windowLengthMax, windowBytesMax] = [128, 32 * KiB];
-/** A page below this size was not cut short by the byte limit, even allowing for its engine keys. */
-const wholePageBytes = 128 * KiB;
 
 /** All records from `from` up to, but not including, `to`. */
 interface Window {
@@ -70,8 +69,7 @@ export class RoundStreamRecords extends RoundElements {
     const end = asBuffer(prefixUpperBound(prefix));
     const lengthMax = this.countFitting(windowLengthMax, windowBytesMax);
     const records = await super.skimPage({ from, to: end, lengthMax });
-    const isWhole = records.length < lengthMax && measurePage(records) < wholePageBytes;
-    const last = isWhole ? undefined : records.at(-1);
+    const last = isLastElementPage(this, records, lengthMax) ? undefined : records.at(-1);
     const to = last === undefined ? end : asBuffer(keySuccessor(last.id));
     this.windows.set(toMapKey(prefix), { from, to, records });
   }

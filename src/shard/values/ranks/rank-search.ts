@@ -6,8 +6,8 @@
  * For example, the first ZRANK of the tenth best among 500,000 members reads one page from each end.
  * The first ZRANK of a member in the middle reads the whole index. Later ones read about one page.
  */
-import { fullPageBytesMin } from '../../../../storage/index.js';
 import { scoreBytes, successorId } from '../element-codec.js';
+import { isLastElementPage } from '../page-end.js';
 
 /** A position in the score index. The id need not belong to a member. */
 export interface Landmark {
@@ -50,16 +50,17 @@ interface PageRange {
   readonly reverse?: boolean;
 }
 
-/** The methods of `StoredElements` that read the score index. */
+type ScorePage = readonly { readonly id: Buffer; readonly content: Buffer }[];
+
+/** The members of `StoredElements` that read the score index. */
 interface ScorePages {
+  readonly fullPageBytesMin: number;
   prepareScorePage(range: PageRange): Promise<void> | undefined;
-  readScorePage(range: PageRange): readonly { readonly id: Buffer }[];
+  readScorePage(range: PageRange): ScorePage;
 }
 
 /** A search reads this many entries at a time, and leaves a landmark after each page. */
 export const rankPageLength = 128;
-/** An engine key is at most this much longer than twice its id, which allows for escaped bytes. */
-const keyOverheadBytesMax = 64;
 
 /** Returns the landmark at the target, or undefined if the search has not reached it yet. */
 export function findResult({ target, low, high }: RankSearch): Landmark | undefined {
@@ -76,15 +77,15 @@ export async function advanceSearch(
   let search = (known?.findNear(start.target) ?? []).reduce(narrowSearch, start);
   for (const range of planPages(search)) {
     if (findResult(search) !== undefined) break;
-    const ids = await readIds(index, range);
-    const { count, edge, isLast } = summarizePage(ids, range);
+    const page = await readPage(index, range);
+    const { count, edge, isLast } = summarizePage(index, page, range);
     if (isLast && search.target.kind === 'rank')
       throw new Error('the score index has fewer entries than its sorted set has members');
     const isReversed = range.reverse === true;
     const rank = isReversed ? search.high.rank - count : search.low.rank + count;
     search = { ...search, [isReversed ? 'high' : 'low']: { id: edge, rank } };
     // The cached landmark lies between the last two entries read, so its rank differs by one.
-    const [previous, last] = ids.slice(-2);
+    const [previous, last] = page.slice(-2).map(({ id }) => id);
     if (count > rankPageLength / 2 && previous !== undefined && last !== undefined)
       known?.add({ id: findSeparator(previous, last), rank: isReversed ? rank + 1 : rank - 1 });
   }
@@ -93,7 +94,7 @@ export async function advanceSearch(
 
 /** Counts the entries in the first page of a range, or with `reverse` in the last. */
 export async function countPage(index: ScorePages, range: PageRange): Promise<CountedPage> {
-  return summarizePage(await readIds(index, range), range);
+  return summarizePage(index, await readPage(index, range), range);
 }
 
 /**
@@ -123,17 +124,15 @@ function compareWithTarget({ id, rank }: Landmark, target: RankTarget): number {
   return target.kind === 'id' ? id.compare(target.id) : rank - target.rank;
 }
 
-async function readIds(index: ScorePages, range: PageRange): Promise<readonly Buffer[]> {
+async function readPage(index: ScorePages, range: PageRange): Promise<ScorePage> {
   await index.prepareScorePage(range);
-  return index.readScorePage(range).map(({ id }) => id);
+  return index.readScorePage(range);
 }
 
-function summarizePage(ids: readonly Buffer[], range: PageRange): CountedPage {
+function summarizePage(index: ScorePages, page: ScorePage, range: PageRange): CountedPage {
   const { from, to, lengthMax, reverse = false } = range;
-  const [count, last] = [ids.length, ids.at(-1)];
-  // The engine may also cut a page short because of its size in bytes.
-  const bytesMax = ids.reduce((sum, id) => sum + 2 * id.length + keyOverheadBytesMax, 0);
-  if (last === undefined || (count < lengthMax && bytesMax <= fullPageBytesMin))
+  const [count, last] = [page.length, page.at(-1)?.id];
+  if (last === undefined || isLastElementPage(index, page, lengthMax))
     return { count, edge: reverse ? from : to, isLast: true };
   return { count, edge: reverse ? last : successorId(last), isLast: false };
 }
