@@ -31,7 +31,7 @@ const layers: readonly (readonly string[])[] = [
   ['src/shard/executor'],
   ['src/shard/transactions'],
   ['src/shard/export'],
-  ['src/shard/expiry', 'src/shard/indexing'],
+  ['src/shard/expiry', 'src/shard/indexing', 'src/shard/checking'],
   ['src/shard', 'src/meta'],
   ['src/cluster/migration'],
   ['src/cluster'],

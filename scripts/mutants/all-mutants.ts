@@ -5,6 +5,7 @@ import { clientMutants } from './client-mutants.js';
 import { chunkMutants } from './chunk-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
 import { coordinatorMutants } from './coordinator-mutants.js';
+import { damageMutants } from './damage-mutants.js';
 import { dashboardMutants } from './dashboard-mutants.js';
 import { eventMutants } from './event-mutants.js';
 import { historyMutants } from './history-mutants.js';
@@ -75,6 +76,7 @@ export const allMutants: readonly Mutant[] = [
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...largeValueMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...damageMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...lockGateMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

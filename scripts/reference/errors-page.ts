@@ -46,6 +46,10 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
     'The session token or resume token is from another cluster or a lost state: start a new one',
   ],
   KV_COMPACTED: ['notApplied', 'A strict watch has lost events: start it again with `current`'],
+  KV_DAMAGED: [
+    'notApplied',
+    'The records of a collection contradict its metadata: run `quorate cluster check --deep --repair`, or delete the key',
+  ],
   KV_LOCK_HELD: [
     'notApplied',
     'TryLock has found that another client holds the lock: try again later, or wait with Lock',

@@ -7,11 +7,14 @@ import type {
   InitClusterRequest,
   PlanRebalanceReply,
   PlanRebalanceRequest,
+  PollCollectionCheckReply,
+  PollCollectionCheckRequest,
   RecordBackupRequest,
   ReplicaHashReply,
   ReplicaHashRequest,
   ShardFiguresReply,
   ShardFiguresRequest,
+  StartCollectionCheckRequest,
   StatusReply,
   StepMigrationReply,
   StepMigrationRequest,
@@ -166,6 +169,23 @@ export abstract class AdminClient {
     options: OperationOptions = {},
   ): Promise<AdvanceRevisionsReply> {
     return this.calls.call(rpc.advanceRevisions, request, this.createContext(options));
+  }
+
+  /** Starts a check of a shard's collections. `quorate cluster check --deep` uses this. */
+  async startCollectionCheck(
+    request: StartCollectionCheckRequest,
+    options: OperationOptions = {},
+  ): Promise<void> {
+    await this.calls.call(rpc.startCollectionCheck, request, this.createContext(options));
+  }
+
+  /** Returns the progress and the next findings of a check that `startCollectionCheck` has started. */
+  async pollCollectionCheck(
+    request: PollCollectionCheckRequest,
+    options: OperationOptions = {},
+  ): Promise<PollCollectionCheckReply> {
+    const context = { ...this.createContext(options), isRead: true, attemptMsMin: 3000 };
+    return this.calls.call(rpc.pollCollectionCheck, request, context);
   }
 
   /** Executes migration steps at the target shard. Restoring a backup uses this to import slots. */

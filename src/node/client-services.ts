@@ -123,10 +123,7 @@ export class ClientServices {
     this.notifications = new KeyspaceNotifications(components, messages, options.metadataCalls);
     this.limits = limits;
     this.dispatch = dispatch;
-    const { transactionLink: link } = components;
-    const atEndOfTick = clock.atEndOfTick.bind(clock);
-    const { random, valueThresholds: thresholds } = components.infrastructure.platform;
-    this.jobs = new JobRouter(dispatch, { clock, link, atEndOfTick, random, thresholds });
+    this.jobs = createJobRouter(dispatch, components);
     this.deadlines = deadlines;
     this.locks = this.createLockService();
     this.unaryMethods = new Map([
@@ -372,4 +369,11 @@ function noShardError(mapVersion: number): KvError {
       ? noClusterMessage
       : 'the slot has moved to a shard that this node does not know yet: try again';
   return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 });
+}
+
+function createJobRouter(dispatch: Dispatch, components: NodeComponents): JobRouter {
+  const { clock, log, transactionLink: link } = components;
+  const { random, valueThresholds: thresholds } = components.infrastructure.platform;
+  const atEndOfTick = clock.atEndOfTick.bind(clock);
+  return new JobRouter(dispatch, { clock, log, link, atEndOfTick, random, thresholds });
 }

@@ -16,12 +16,16 @@ import type {
   FenceShardRequest,
   FlushShardReply,
   FlushShardRequest,
+  PollCollectionCheckReply,
+  PollCollectionCheckRequest,
   ReplicaHashReply,
   ReplicaHashRequest,
   ShardFiguresReply,
   ShardFiguresRequest,
   ShardReplicationReply,
   ShardReplicationRequest,
+  StartCollectionCheckReply,
+  StartCollectionCheckRequest,
   StepMigrationReply,
   StepMigrationRequest,
   TakeHashReply,
@@ -33,6 +37,7 @@ import { FenceStep } from '../../proto/messages.js';
 import type { ReplicaHash } from '../group/group.js';
 import type { HostedGroup } from '../group/host.js';
 import { readError } from '../shard/base/shard-errors.js';
+import type { CheckRuns } from '../shard/checking/check-runs.js';
 import { buildShardStats } from '../router/shard-stats.js';
 import { applyStepsAtTarget } from '../router/migration-steps.js';
 import { databaseCount } from '../slots/databases.js';
@@ -40,6 +45,7 @@ import { pinSlotMax, slotCount } from '../slots/slot.js';
 import { mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
 
 const fenceIdLengthMax = 64;
+const checkIdLengthMax = 64;
 
 export class ReplicaAdmin implements LeaderHandlers {
   private readonly components: NodeComponents;
@@ -164,9 +170,44 @@ export class ReplicaAdmin implements LeaderHandlers {
   }: AdvanceRevisionsRequest): Promise<AdvanceRevisionsReply> {
     const local = this.components.shards.get(groupId(shardId));
     if (local === undefined) throw invalid('only shards have revisions: name one, from 1 up');
-    if (skippedSlots.some(({ first, last }) => first > last || last > pinSlotMax))
-      throw invalid(`skipped_slots takes ascending ranges of slots, from 0 to ${pinSlotMax}`);
+    checkSkippedSlots(skippedSlots);
     return { advancedSlots: [...(await local.shard.advanceRevisions(mergeSpans(skippedSlots)))] };
+  }
+
+  startCollectionCheck(request: StartCollectionCheckRequest): Promise<StartCollectionCheckReply> {
+    const { shardId, checkId, repair, skippedSlots } = request;
+    if (checkId.length === 0 || checkId.length > checkIdLengthMax)
+      throw invalid(`check_id has 1 to ${checkIdLengthMax} characters`);
+    checkSkippedSlots(skippedSlots);
+    const checks = this.requireCollectionChecks(shardId);
+    checks.start(checkId, { shouldRepair: repair, skippedSlots: mergeSpans(skippedSlots) });
+    return Promise.resolve({});
+  }
+
+  async pollCollectionCheck(
+    request: PollCollectionCheckRequest,
+  ): Promise<PollCollectionCheckReply> {
+    const checks = this.requireCollectionChecks(request.shardId);
+    const { findings, checkedSlots, isDone, ...rest } = await checks.poll(
+      request.checkId,
+      request.findingsRead,
+    );
+    return {
+      ...rest,
+      done: isDone,
+      checkedSlots: [...checkedSlots],
+      findings: findings.map(({ lostCount, hiddenCount, ...finding }) => ({
+        ...finding,
+        lost: lostCount,
+        hidden: hiddenCount,
+      })),
+    };
+  }
+
+  private requireCollectionChecks(shardId: number): CheckRuns {
+    const local = this.components.shards.get(groupId(shardId));
+    if (local === undefined) throw invalid('only shards have collections: name one, from 1 up');
+    return local.shard.collectionChecks;
   }
 
   async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {
@@ -188,6 +229,11 @@ export class ReplicaAdmin implements LeaderHandlers {
     const ids = this.components.infrastructure.host.allGroups().map((each) => each.id);
     throw invalid(`no group ${id} on this node: it has ${ids.join(', ')}`);
   }
+}
+
+function checkSkippedSlots(slots: readonly SlotSpan[]): void {
+  if (slots.some(({ first, last }) => first > last || last > pinSlotMax))
+    throw invalid(`skipped_slots takes ascending ranges of slots, from 0 to ${pinSlotMax}`);
 }
 
 function checkFlushedSlots(slots: readonly SlotSpan[]): void {

@@ -17,6 +17,7 @@ import { slotCount, slotOf, type Slot } from '../slots/slot.js';
 import { countSlots, iterateSlots, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { encodeCommitsCommand, encodeTimeCommand } from './apply/codecs/command-codec.js';
 import type { CommandResult, CommitResult, Write } from './apply/command.js';
+import { CheckRuns } from './checking/check-runs.js';
 import { ExpirySweep, type ExpirySweepOptions } from './expiry/expiry-sweep.js';
 import { LeaseTimers } from './expiry/leases/lease-timers.js';
 import { UnloggedRenewals } from './expiry/leases/unlogged-renewals.js';
@@ -98,6 +99,7 @@ export class Shard {
   readonly transactions: ShardTransactions;
   readonly reservations: Reservations;
   readonly fences: Fences;
+  readonly collectionChecks: CheckRuns;
   /** Receives the keyspace notifications for the hash fields that the expiry sweep expires. */
   onFieldEvent: SweepEventListener | undefined;
   private readonly turns: SlotTurns;
@@ -175,7 +177,9 @@ export class Shard {
       initialSlots,
       lockWaits: gate.lockWaits,
     });
-    this.expirySweep = new ExpirySweep({ ...common, ...this.createSweepHooks() });
+    const hooks = { ...common, ...this.createSweepHooks() };
+    this.expirySweep = new ExpirySweep(hooks);
+    this.collectionChecks = new CheckRuns({ ...hooks, gate });
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
     this.executor = new OptimisticExecutor({
       ...common,
@@ -301,6 +305,7 @@ export class Shard {
     this.logTime.stop();
     this.expirySweep.close();
     this.keyCounter.close();
+    this.collectionChecks.close();
     this.history.close();
     this.leaseTimers.setLeading(false);
     this.turns.onLeadershipLost();

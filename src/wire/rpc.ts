@@ -102,6 +102,16 @@ export const rpc = {
     leaderOf: 'shardId',
     timeoutMs: 5000,
   }),
+  startCollectionCheck: defineRpc('Admin/StartCollectionCheck', {
+    permission: 'operate',
+    audited: true,
+    leaderOf: 'shardId',
+  }),
+  pollCollectionCheck: defineRpc('Admin/PollCollectionCheck', {
+    permission: 'operate',
+    leaderOf: 'shardId',
+    timeoutMs: 5000,
+  }),
   shardReplication: defineRpc('Admin/ShardReplication', {
     permission: 'node',
     leaderOf: 'shardId',

@@ -285,6 +285,7 @@ describe('a data directory written by a release and opened by the current code',
           const count = { key: bytesOf('first-count'), delta: 1 };
           expect((await client.increment(count)).value).to.equal(36);
           const command = new ReusedQuorateCommand(cluster.endpoints);
+          await command.expect('cluster check --deep', 0, /ok: .* 0 damaged/);
           const open = (await client.topology()).migrations.find(({ endedMs }) => endedMs === 0);
           await command.expect(`migration resume ${open?.migrationId}`, 0, /ok/);
           await command.expect(`migration watch ${open?.migrationId}`, 0, /done/);

@@ -48,6 +48,8 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/GetRights': 'operate',
   'Admin/StepMigration': 'operate',
   'Admin/AdvanceRevisions': 'operate',
+  'Admin/StartCollectionCheck': 'operate',
+  'Admin/PollCollectionCheck': 'operate',
   'Admin/Discover': 'node',
   'Admin/Join': 'node',
   'Admin/FenceShard': 'node',

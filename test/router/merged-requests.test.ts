@@ -65,6 +65,7 @@ describe('requests that are merged with one for a locked slot', () => {
     });
     const atEndOfTick = clock.atEndOfTick.bind(clock);
     const jobs = new JobRouter(dispatch, {
+      log: () => undefined,
       random: createSeededRandom(),
       atEndOfTick,
       clock,

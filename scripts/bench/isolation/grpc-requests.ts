@@ -398,6 +398,8 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
     ),
   ],
   advanceRevisions: 'It changes one counter for each slot of a shard.',
+  startCollectionCheck: 'It only starts a check, which runs in the background at a limited pace.',
+  pollCollectionCheck: 'It returns at most 50 findings.',
   drainShard: backupRequests,
   openView: backupRequests,
   releaseView: backupRequests,

@@ -1,13 +1,20 @@
 /**
  * Implements `quorate cluster check`, which verifies that all replicas of every Raft group are
  * identical. Each group logs a command that makes its replicas hash their state at the same log
- * index, so the hashes are comparable while writes continue.
+ * index, so the hashes are comparable while writes continue. With `--deep`, deep-check.ts follows.
  */
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
 import { KvError } from '../../errors.js';
 import { fetchClusterOverview } from './cluster-overview.js';
+import {
+  DeepCheck,
+  describeFinding,
+  formatFindingJson,
+  requireDeepCheckSupport,
+  type DeepCheckResult,
+} from './deep-check.js';
 import type { GroupOverview, NodeStatus, ClusterOverview } from '../../overview/overview.js';
 import { listLockProblems, unservedSlotsRemedy } from '../../overview/problems.js';
 import { runWorkers } from '../../parallel.js';
@@ -51,6 +58,8 @@ interface GroupResult {
 export interface CheckFlags extends ClientFlags {
   /** The value of `--within`: how long to wait for a replica that makes no progress. */
   readonly within: string;
+  readonly deep?: boolean;
+  readonly repair?: boolean;
 }
 
 export async function runClusterCheck(
@@ -59,13 +68,24 @@ export async function runClusterCheck(
   withinMs: number,
 ): Promise<void> {
   const overview = await fetchClusterOverview(client);
-  const results = await runCheckWithProgress(new ReplicaCheck(client, overview, withinMs));
-  const problems = [
+  if (flags.deep === true) requireDeepCheckSupport(overview.nodes);
+  const check = new ReplicaCheck(client, overview, withinMs);
+  const results = await showProgress(check, check.checkAllGroups());
+  const deep =
+    flags.deep === true ? await runDeepCheck(client, flags, withinMs, results) : undefined;
+  const findings = deep?.findings ?? [];
+  const replicaProblems = [
     ...results.flatMap(listProblems),
     ...listRunningReplacements(overview),
     ...(await findUnservedSlots(client, overview)),
   ];
+  const problems = [
+    ...replicaProblems,
+    ...findings.filter(({ state }) => state !== 'repaired').map(describeFinding),
+    ...(deep?.error ? [deep.error] : []),
+  ];
   const warnings = [
+    ...findings.filter(({ state }) => state === 'repaired').map(describeFinding),
     ...overview.groups.flatMap(listLockProblems).map(({ text }) => text),
     ...findRedisPortWarnings(overview),
     ...findPlainPortWarnings(overview),
@@ -75,23 +95,64 @@ export async function runClusterCheck(
     const { clusterId, version } = overview.topology;
     const ok = problems.length === 0;
     const hash = combineHashes(results);
-    printJson({ ok, clusterId, mapVersion: version, hash, problems, warnings, groups: results });
+    const report = {
+      ok,
+      clusterId,
+      mapVersion: version,
+      hash,
+      problems,
+      warnings,
+      groups: results,
+    };
+    const damage = deep && {
+      collections: deep.collections,
+      findings: findings.map(formatFindingJson),
+    };
+    printJson({ ...report, ...damage });
     return;
   }
   for (const problem of problems) console.log(`${paint.red('!')} ${problem}`);
   for (const warning of warnings) console.log(`${paint.yellow('!')} ${warning}`);
-  console.log(formatSummary(overview, results, problems.length === 0));
+  console.log(formatSummary(overview, results, replicaProblems.length === 0));
+  if (deep !== undefined) console.log(formatDeepSummary(deep));
 }
 
-/**
- * Runs the check. Progress is shown only on a terminal, because it would clutter a pipe or a log.
- */
-async function runCheckWithProgress(check: ReplicaCheck): Promise<readonly GroupResult[]> {
-  if (!process.stderr.isTTY) return check.checkAllGroups();
+/** Repairs nothing while replicas differ, because the leader's records may be the wrong ones. */
+function runDeepCheck(
+  client: QuorateClient,
+  { repair = false }: CheckFlags,
+  withinMs: number,
+  results: readonly GroupResult[],
+): Promise<DeepCheckResult> {
+  if (repair && results.some(hasDivergentReplicas)) {
+    const error =
+      'no collection was checked or repaired, because replicas differ: replace the wrong ones first';
+    return Promise.resolve({ collections: 0, findings: [], error });
+  }
+  const check = new DeepCheck(client, repair, withinMs);
+  return showProgress(check, check.checkAllSlots());
+}
+
+function formatDeepSummary({ collections, findings, error }: DeepCheckResult): string {
+  const repaired = findings.filter(({ state }) => state === 'repaired').length;
+  const damaged = findings.length - repaired;
+  const counts =
+    `${formatCountWithNoun(collections, 'large collection')} checked, ${formatCount(damaged)} damaged` +
+    (repaired > 0 ? `, ${formatCount(repaired)} repaired` : '');
+  if (damaged > 0) return paint.red(`DAMAGED: ${counts}`);
+  return error === '' ? `${paint.green('ok')}: ${counts}` : paint.red(`incomplete: ${counts}`);
+}
+
+/** Shows the progress of a running check only on a terminal, because it would clutter a pipe or a log. */
+async function showProgress<T>(
+  check: { readonly progressText: string },
+  result: Promise<T>,
+): Promise<T> {
+  if (!process.stderr.isTTY) return result;
   const show = (text: string): boolean => process.stderr.write(`\r${text}\x1b[K`);
   const timer = setInterval(() => show(check.progressText), progressEveryMs);
   try {
-    return await check.checkAllGroups();
+    return await result;
   } finally {
     clearInterval(timer);
     show('');

@@ -122,14 +122,20 @@ function addCheckCommand(cluster: Command): void {
       'timeout for a replica that makes no progress, 1s to 1h (bare number: seconds)',
       '60s',
     )
+    .option('--deep', "also compare each collection's count and bounds with its records")
+    .option('--repair', 'with --deep: correct the count and bounds of damaged collections')
     .addHelpText(
       'after',
       `
 Each group logs a command that makes its replicas hash their state, so all hashes are taken
 at the same index. Each node reads all its data once. The last line sums up the result.
-Exit code 3 if replicas differ or one could not be compared.`,
+With --deep, each leader then reads its collections once more. A repair brings back hidden
+members of sorted sets, and reports what is lost.
+Exit code 3 if replicas differ, a collection remains damaged, or something could not be checked.`,
     )
     .action((flags: CheckFlags) => {
+      if (flags.repair === true && flags.deep !== true)
+        throw new UsageError('--repair needs --deep');
       const withinMs = parseDurationMs('--within', flags.within, { unit: 's', min: 1, max: 3600 });
       return withClient(flags, (client) => runClusterCheck(client, flags, withinMs));
     });

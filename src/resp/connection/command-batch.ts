@@ -39,6 +39,7 @@ const singleCommandErrorCodes: ReadonlySet<string> = new Set([
   'KV_TOO_LARGE',
   'KV_INVALID',
   'KV_DISK_FULL',
+  'KV_DAMAGED',
   'KV_UNIMPLEMENTED',
 ]);
 /**

@@ -7,6 +7,7 @@
  * A job that finds no memory for a large reply waits here, outside all locks, and starts again (rule D480).
  */
 import type { Clock } from '../../observe/clock.js';
+import type { Log } from '../../observe/log.js';
 import type { Dispatch, Done } from '../../router/dispatch.js';
 import { ReplyMemoryError } from '../../router/reply-memory.js';
 import type { Job, JobCall } from '../../shard/executor/job.js';
@@ -30,6 +31,8 @@ import type { RoutedJob } from './store.js';
 import { HeavyJobError } from '../../shard/executor/job-size.js';
 import { RunQueue } from '../../observe/run-queue.js';
 import { abandonedError } from '../../shard/base/shard-errors.js';
+import { DamageLog } from '../../shard/base/damage-log.js';
+import { DamagedCollectionError } from '../../shard/values/damage.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
 import { FieldsDueError } from '../../shard/values/field-expiry/expire-fields.js';
 
@@ -37,6 +40,7 @@ type Replies = readonly Reply[];
 
 export interface JobRouterOptions extends Omit<RedisRoundExecutorOptions, 'listKeys'> {
   readonly clock: Clock;
+  readonly log: Log;
   readonly link: TransactionLink;
 }
 
@@ -46,10 +50,12 @@ export class JobRouter {
   /** All jobs of this node have the same executor, so that they can share rounds. */
   private readonly executor: RedisRoundExecutor;
   private readonly blockedJobs: BlockedRoundJobs;
+  private readonly damageLog: DamageLog;
 
   constructor(dispatch: Dispatch, options: JobRouterOptions) {
     this.dispatch = dispatch;
     this.clock = options.clock;
+    this.damageLog = new DamageLog(options.log, options.clock);
     this.executor = new RedisRoundExecutor({
       ...options,
       listKeys: createKeyLister(dispatch, options.clock),
@@ -62,6 +68,7 @@ export class JobRouter {
   execute(request: RoutedJob, done: Done<Replies>): void {
     if (request.reservation !== undefined) request.reservation.call = request.call;
     this.route(request, (error, replies) => {
+      if (error instanceof DamagedCollectionError) this.damageLog.add(error);
       if (error instanceof FieldsDueError) this.restartAsWrite(request, done);
       else done(error, replies);
     });
@@ -74,6 +81,7 @@ export class JobRouter {
   private restartAsWrite(read: RoutedJob, done: Done<Replies>): void {
     this.route({ ...read, isRead: false }, (error, replies) => {
       read.call.mayHaveApplied = false;
+      if (error instanceof DamagedCollectionError) this.damageLog.add(error);
       if (error?.code === 'KV_UNKNOWN_OUTCOME' && !read.call.ended) this.execute(read, done);
       else done(error, replies);
     });

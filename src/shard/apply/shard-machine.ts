@@ -496,6 +496,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
     const { events, leaseChanges, hasLevel5Records } = this.unwrittenState;
     const roundEvents = this.rounds.publish();
+    for (const slot of this.unwrittenState.repairedSlots) this.ranks.dropSlot(slot);
     this.prefixBitmaps.onInserted(this.unwrittenState.insertedKeys);
     this.expiringKeys.apply(this.unwrittenState.tallyChanges);
     this.unwrittenState = undefined;

@@ -39,6 +39,8 @@ export interface Job<T> {
    * (rule D67).
    */
   readonly isExclusive?: boolean;
+  /** True if the job overtakes the queued jobs of its slot. */
+  readonly goesFirst?: boolean;
   /** If set, the job's result is stored with its writes, and it takes effect at most once. */
   readonly session?: JobSession<T> | undefined;
 }

@@ -177,7 +177,7 @@ export class KeySnapshot {
     const { wallMs } = this.now;
     const decode = ({ key, stored, expired }: SnapshotEntry): FoundKey => [
       key,
-      stored && toKeyEntry(stored, reader, this.now),
+      stored && toKeyEntry(key, stored, reader, this.now),
       expired?.revision,
     ];
     this.loaded = [];
@@ -249,6 +249,7 @@ function measureValues(values: readonly (Uint8Array | undefined | null)[]): numb
 }
 
 export function toKeyEntry(
+  key: Uint8Array,
   stored: StoredValue,
   reader: ElementOpener | undefined,
   time: ShardTime,
@@ -263,7 +264,11 @@ export function toKeyEntry(
   if (isExpanded !== true && type !== 'string')
     return { value: decodeCollection(type, bytes), expiresAtMs, revision };
   if (reader === undefined) throw new Error('a collection without a view of its elements');
-  return { value: openCollection(type, bytes, reader, time, revision), expiresAtMs, revision };
+  return {
+    value: openCollection(type, bytes, reader, time, { key, revision }),
+    expiresAtMs,
+    revision,
+  };
 }
 
 function valuesTooLargeError(): KvError {

@@ -23,10 +23,12 @@ import {
   abandonedError,
   crossSlotError,
   notServedError,
+  slotInUseError,
   writeError,
 } from '../base/shard-errors.js';
 import type { ShardTime } from '../base/time-scale.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
+import { DamagedCollectionError } from '../values/damage.js';
 import { OutsideSlotError } from '../values/key-source.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
 import type { CommitPosition, Job, JobCall } from './job.js';
@@ -139,6 +141,8 @@ export class OptimisticExecutor {
   private readonly receipts: JobReceipts;
   /** Incremented whenever leadership is lost or the shard's slots change. */
   private routingVersion = 0;
+  /** Counts the batches that have read their keys although a round had locked the slot. */
+  private lockedReadCount = 0;
 
   constructor(options: OptimisticExecutorOptions) {
     this.options = options;
@@ -159,15 +163,21 @@ export class OptimisticExecutor {
   submit<T>(job: Job<T>, call: JobCall): Promise<T> {
     return new Promise<unknown>((resolve, reject) => {
       const startedAtMs = this.options.clock.monotonicMs();
+      const { routingVersion, lockedReadCount } = this;
       this.enqueue({
         call,
         startedAtMs,
-        routingVersion: this.routingVersion,
+        routingVersion,
         resolve,
         reject: (error) => {
           if (error instanceof KvError && error.outcome === 'notApplied')
             call.mayHaveApplied = false;
-          reject(error);
+          // No commit validates an error. A job that has read while a pin moved the records, or a staged
+          // round wrote them, has seen no damage, and must run again.
+          const mayBeFalse =
+            error instanceof DamagedCollectionError &&
+            (this.routingVersion !== routingVersion || this.lockedReadCount !== lockedReadCount);
+          reject(mayBeFalse ? slotInUseError() : error);
         },
         ...job,
       });
@@ -191,7 +201,7 @@ export class OptimisticExecutor {
       void this.drainQueue(slot);
       return;
     }
-    if (job.isWakeup === true) queue.unshift(job);
+    if (job.isWakeup === true || job.goesFirst === true) queue.unshift(job);
     else queue.push(job);
     if (this.options.turns.findCoordinator(slot) !== undefined) this.limitWait(slot, queue, job);
   }
@@ -452,6 +462,7 @@ export class OptimisticExecutor {
       },
       checkLookups: (count) => this.checkLookups(batch?.running, count),
     });
+    if (isLocked || machine.locks.has(slot)) this.lockedReadCount++;
     let commit: ExecutedBatch['commit'];
     try {
       await yieldIfManyKeys(lane, declaredKeys);

@@ -8,9 +8,12 @@
  */
 import { KiB } from '../../bytes.js';
 import { KvError, messageOf } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
+import { DamageLog } from '../base/damage-log.js';
 import type { CommitPosition, Job } from '../executor/job.js';
+import { DamagedCollectionError } from '../values/damage.js';
 import { expireDueFields, FieldsDueError, findHash } from '../values/field-expiry/expire-fields.js';
 import type { KeyspaceEvent } from '../values/keyspace-events.js';
 import { rewriteSparseCollections } from '../values/sparse-collections.js';
@@ -32,6 +35,7 @@ export type SweepEventListener = (
 ) => void;
 
 export interface FieldSweepOptions {
+  readonly clock: Clock;
   readonly log: Log;
   readonly submitJob: <T>(job: Job<T>) => Promise<T>;
   /** Receives the keyspace notifications of each job that has committed. */
@@ -48,6 +52,7 @@ interface SlotJobs {
 export class FieldSweep {
   private readonly options: FieldSweepOptions;
   private readonly onBacklog: () => void;
+  private readonly damageLog: DamageLog;
   private readonly jobsBySlot = new Map<Slot, SlotJobs>();
   private jobCount = 0;
   private onJobFinished: (() => void) | undefined;
@@ -58,6 +63,7 @@ export class FieldSweep {
   constructor(options: FieldSweepOptions, onBacklog: () => void) {
     this.options = options;
     this.onBacklog = onBacklog;
+    this.damageLog = new DamageLog(options.log, options.clock);
   }
 
   isBusy(slot: Slot): boolean {
@@ -138,6 +144,7 @@ export class FieldSweep {
    * migration. The next sweep retries the job in any case.
    */
   private logFailure(cause: unknown): void {
+    if (cause instanceof DamagedCollectionError) this.damageLog.add(cause);
     const error = messageOf(cause);
     if ((cause instanceof KvError && cause.code !== 'KV_TOO_LARGE') || error === this.lastFailure)
       return;

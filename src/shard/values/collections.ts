@@ -12,14 +12,14 @@
  */
 import { asBuffer } from '../../bytes.js';
 import { hasFeature } from '../../config/level.js';
-import type { ScoreBounds } from './collection-value.js';
+import type { CollectionMetadata, ScoreBounds } from './collection-value.js';
 import { collectionIdBytes, metadataBytes } from './element-codec.js';
 import { readExpirySummary } from './field-expiry/field-codec.js';
 import { HashValue, type FieldTime } from './hash-value.js';
 import { ListValue } from './list-value.js';
 import { SetValue } from './set-value.js';
 import { SortedSetValue } from './sorted-set-value.js';
-import type { ElementOpener } from './stored-elements.js';
+import type { ElementOpener, OpenOptions } from './stored-elements.js';
 import { StreamValue } from './stream/stream-value.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
 import { nonYieldingMeter } from './work-meter.js';
@@ -54,36 +54,59 @@ export function openCollection(
   bytes: Uint8Array,
   reader: ElementOpener,
   time: FieldTime,
-  revision?: number,
+  { key, revision }: Required<Pick<OpenOptions, 'key' | 'revision'>>,
 ): Collection | ExpandedString {
-  const metadata = asBuffer(bytes);
-  const [size, byteLength, firstOrRemoved = 0] = [0, 8, 16].map((at) =>
-    Number(metadata.readBigUInt64BE(collectionIdBytes + at)),
-  );
   const summary = readExpirySummary({ type, isExpanded: true, bytes });
   // A hash with expiries needs the header of each record, which tells whether the field has an expiry.
   const decodeContent = summary && asBuffer;
-  const elements = reader.openElements(
-    metadata.subarray(0, collectionIdBytes),
-    decodeContent,
-    revision,
+  const collectionId = asBuffer(bytes).subarray(0, collectionIdBytes);
+  const elements = reader.openElements(collectionId, { key, revision, decodeContent });
+  const decoded = Object.assign(decodeMetadata(type, bytes), { elements });
+  if (type === 'string') return ExpandedString.open(decoded);
+  return summary === undefined
+    ? classByType[type].open(decoded)
+    : HashValue.openWithExpiries(decoded, summary, time);
+}
+
+/** Decodes all metadata except a hash's expiry summary. Throws RangeError if it is too short. */
+export function decodeMetadata(
+  type: CollectionType | 'string',
+  bytes: Uint8Array,
+): Omit<CollectionMetadata, 'elements'> {
+  const metadata = asBuffer(bytes);
+  const [size = 0, byteLength = 0, firstOrRemoved = 0] = [0, 8, 16].map((at) =>
+    Number(metadata.readBigUInt64BE(collectionIdBytes + at)),
   );
-  const decoded = {
-    elements,
-    size: size ?? 0,
-    byteLength: byteLength ?? 0,
-    first: type === 'list' ? firstOrRemoved : 0,
-    removedCount: type === 'list' ? 0 : firstOrRemoved,
+  const hasFirst = type === 'list' || type === 'string';
+  return {
+    size,
+    byteLength,
+    first: hasFirst ? firstOrRemoved : 0,
+    removedCount: hasFirst ? 0 : firstOrRemoved,
     scoreBounds:
       type === 'zset' && metadata.length > metadataBytes
         ? decodeScoreBounds(metadata.subarray(metadataBytes))
         : undefined,
     streamHead: type === 'stream' ? readStreamHead(metadata) : undefined,
   };
-  if (type === 'string') return ExpandedString.open({ ...decoded, first: firstOrRemoved });
-  return summary === undefined
-    ? classByType[type].open(decoded)
-    : HashValue.openWithExpiries(decoded, summary, time);
+}
+
+export interface MetadataCounts {
+  readonly size: number;
+  readonly byteLength: number;
+  /** The sequence number of a list's first element. */
+  readonly first?: number;
+}
+
+/** Returns the metadata that all types have, with other counts. */
+export function replaceCounts(
+  bytes: Uint8Array,
+  { size, byteLength, first }: MetadataCounts,
+): Buffer {
+  const metadata = Buffer.from(bytes.subarray(0, metadataBytes));
+  for (const [n, number] of [size, byteLength, first].entries())
+    if (number !== undefined) metadata.writeBigUInt64BE(BigInt(number), collectionIdBytes + 8 * n);
+  return metadata;
 }
 
 /** Returns the part of a stream's metadata that stream-codec.ts decodes. */

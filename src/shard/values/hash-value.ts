@@ -11,6 +11,7 @@
  */
 import { noBytes } from '../../bytes.js';
 import type { CollectionValue, CollectionMetadata, ElementChange } from './collection-value.js';
+import { damageError } from './damage.js';
 import {
   decodeField,
   emptySummary,
@@ -68,6 +69,8 @@ export class HashValue extends NamedElements implements CollectionValue {
   private isFirstExpiringStale = false;
   /** The time scale of the shard to which the hash is written. */
   private commitScale: ExpiryScale | undefined;
+  /** A contradiction that the expiry of fields has met; see `deferDamage`. */
+  private damage: Error | undefined;
   /** The list from which `pickRandom` chooses. It is valid until the hash changes. */
   private cachedFields: { readonly changes: number; readonly fields: readonly Field[] } | undefined;
 
@@ -180,6 +183,8 @@ export class HashValue extends NamedElements implements CollectionValue {
     if (stored === undefined || time === undefined) throw new Error('no field is due');
     const due = { from: summary.firstExpiringId, to: encodeIndexId(time.logMs + 1) };
     const count = await countIndexRange(stored, due, this.expiringCount);
+    if (count === undefined)
+      return this.deferDamage('its expiry index has more fields than its count');
     const firstExpiredId = this.expiredCount > 0 ? summary.firstExpiredId : due.from;
     this.summary = { ...summary, watermarkMs: time.logMs, firstExpiringId: due.to, firstExpiredId };
     this.isFirstExpiringStale = true;
@@ -208,10 +213,21 @@ export class HashValue extends NamedElements implements CollectionValue {
         return;
       }
     }
+    this.deferDamage('its expiry index lacks an expired field');
+  }
+
+  /**
+   * Makes the commit of this hash fail. Fields expire before every command, so an immediate error
+   * would also fail DEL and SET, which do not store the hash.
+   */
+  private deferDamage(contradiction: string): void {
+    this.damage ??= damageError(this.stored, contradiction);
+    this.changes++;
   }
 
   /** Updates the expiry summary. Called before the hash is written to a slot with this time scale. */
   async prepareCommit(scale: ExpiryScale): Promise<void> {
+    if (this.damage !== undefined) throw this.damage;
     const { expiringCount, expiredCount } = this;
     this.commitScale = scale;
     const summary = { ...(expiredCount > 0 ? this.summary : emptySummary), expiredCount };
@@ -244,7 +260,7 @@ export class HashValue extends NamedElements implements CollectionValue {
       const first = ids.find((id) => !this.hasChanged(extractFieldName(id)));
       if (first !== undefined) return first;
     }
-    throw new Error('the score index of a hash lacks an expiring field');
+    throw damageError(this.stored, 'its expiry index lacks an expiring field');
   }
 
   /**

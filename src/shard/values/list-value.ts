@@ -5,6 +5,7 @@
  */
 import { jobBudget, requireWithinBudget } from '../../config/job-budget.js';
 import type { CollectionValue, ElementChange, CollectionMetadata } from './collection-value.js';
+import { damageError } from './damage.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import { entryOverheadBytes, type ElementId, type StoredElements } from './stored-elements.js';
 import { nonYieldingMeter, cheapStepUnits, tightLoopUnits } from './work-meter.js';
@@ -326,7 +327,7 @@ export class ListValue implements CollectionValue {
       page.length < lengthMax &&
       page.at(-1)?.id.equals(encodeElementId(from + page.length - 1)) !== true
     )
-      throw new Error(`the list has no record of each element from number ${from} on`);
+      throw damageError(this.stored, 'the record of one of its elements is missing');
     if (this.overwrittenElements.size === 0) return page.map(({ content }) => content);
     return page.map(({ content }, at) => this.overwrittenElements.get(from + at) ?? content);
   }
@@ -351,6 +352,10 @@ function encodeElementId(sequence: number): ElementId {
   id.writeUInt8(Math.floor(sequence / 2 ** 48));
   id.writeUIntBE(sequence % 2 ** 48, 1, 6);
   return id;
+}
+
+export function decodeSequence(id: ElementId): number {
+  return id.readUInt8() * 2 ** 48 + id.readUIntBE(1, 6);
 }
 
 function toRemoval(sequence: number): ElementChange {

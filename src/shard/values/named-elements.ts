@@ -11,6 +11,7 @@ import { crc32 } from 'node:zlib';
 import { KiB, MiB } from '../../bytes.js';
 import { type Awaitable, mapAwaitable } from './awaitable.js';
 import type { ElementChange, CollectionMetadata } from './collection-value.js';
+import { damageError, requireCount } from './damage.js';
 import { IndexedSet } from './indexed-set.js';
 import { mixHash } from './mix-hash.js';
 import { toMapKey } from './packed.js';
@@ -179,6 +180,9 @@ export abstract class NamedElements {
     this.byteLength -= this.measureElement(old);
     this.size--;
     this.changes++;
+    // An empty collection is deleted, together with any records that its count has missed.
+    if (this.size + this.expiredCount === 0 && this.byteLength > 0)
+      throw damageError(this.stored, 'its count ends before its size in bytes does');
   }
 
   /** Lists the elements of a collection that is small enough to be packed. */
@@ -207,6 +211,7 @@ export abstract class NamedElements {
     stored.requireRoom(storedBytes + (this.size - elements.length) * entryOverheadBytes);
     for await (const page of iteratePages(stored, {}, pageLength))
       for (const element of this.filterUnchanged(page)) elements.push(element);
+    requireCount(stored, 'elements', this.size, elements.length);
     return elements;
   }
 
@@ -239,6 +244,7 @@ export abstract class NamedElements {
       unreadCount -= elements.length;
       if (this.expiredCount > 0 && unreadCount === 0) return;
     }
+    requireCount(this.stored, 'elements', this.size, this.size - unreadCount);
   }
 
   /**
@@ -301,6 +307,8 @@ export abstract class NamedElements {
       unchanged.push(...this.filterUnchanged(page));
       stored.countSkipped(tombstonesPerPage);
     }
+    const inMemory = await this.listInMemory();
+    requireCount(stored, 'elements', this.size, inMemory.length + unchanged.length);
     await this.work.forEach(unchanged, (element) => this.replace(element, element));
     await this.work.forEach(
       this.inMemoryElements,
@@ -320,7 +328,10 @@ export abstract class NamedElements {
       return this.inMemoryElements.get(own.at(Math.floor(position)) ?? '');
     const rest = (position - own.size) / (this.size - own.size);
     const picked = await this.pickStored(this.stored, rest * hashSpaceSize);
-    if (picked === undefined) return undefined;
+    if (picked === undefined) {
+      requireCount(this.stored, 'elements', this.size, own.size);
+      return undefined;
+    }
     this.stored.chargeRetained(this.measureElement(picked), 1);
     return copyElement(picked);
   }

@@ -43,6 +43,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
       metadata &&
       new StoredScores(metadata, {
         has: (member) => this.hasChanged(member),
+        countAllShadowed: () => this.shadowedMembers.length + this.unsortedShadowed.length,
         count: (range) => countInRange(this.sortedMembers, range),
         countShadowed: (range) => this.countShadowed(range),
         select: (selection) => this.selectInMemory(selection),
@@ -218,7 +219,10 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   private removeFromSorted(element: NamedElement): void {
     if (this.hasChanged(element.name))
       this.sortedMembers.remove(this.findIndex(boundBefore(toScoredMember(element))));
-    else this.unsortedShadowed.push(element);
+    else {
+      this.scoreIndex?.requireWithinBounds(toScoredMember(element));
+      this.unsortedShadowed.push(element);
+    }
   }
 
   private async countShadowed(range: ScoreRange): Promise<number> {

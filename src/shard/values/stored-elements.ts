@@ -115,12 +115,15 @@ export type ContentDecoder = (record: Uint8Array) => Uint8Array;
 
 /** Opens the expanded collections of one slot. */
 export interface ElementOpener {
-  /** `revision` is that of the collection's key. */
-  openElements(
-    collectionId: Buffer,
-    decodeContent?: ContentDecoder,
-    revision?: number,
-  ): StoredElements;
+  openElements(collectionId: Buffer, options?: OpenOptions): StoredElements;
+}
+
+export interface OpenOptions {
+  /** The stored key of the collection. */
+  readonly key?: Uint8Array;
+  /** The revision of that key. */
+  readonly revision?: number;
+  readonly decodeContent?: ContentDecoder | undefined;
 }
 
 /** Reads elements from a snapshot of this node's engine. */
@@ -132,12 +135,8 @@ export class ElementReader extends ElementBudget implements ElementOpener {
     this.source = source;
   }
 
-  openElements(
-    collectionId: Buffer,
-    decodeContent = decodeElementContent,
-    revision = 0,
-  ): StoredElements {
-    return new EngineElements(this, collectionId, decodeContent, revision);
+  openElements(collectionId: Buffer, options: OpenOptions = {}): StoredElements {
+    return new EngineElements(this, collectionId, options);
   }
 
   /** Yields to the event loop if that is due, and prefetches the page on a slow disk. */
@@ -181,6 +180,8 @@ interface ElementPage extends SnapshotPageOptions {
  * follow its `prepare` call.
  */
 export interface StoredElements {
+  /** The stored key from which the collection was loaded, for error messages. */
+  readonly key: Uint8Array;
   readonly collectionId: Buffer;
   readonly cleanup: CleanupBudget;
   /** A page whose records are larger than this may end early; see `isLastElementPage`. */
@@ -212,6 +213,7 @@ export interface StoredElements {
 }
 
 class EngineElements implements StoredElements {
+  readonly key: Uint8Array;
   readonly collectionId: Buffer;
   private readonly reader: ElementReader;
   private readonly revision: number;
@@ -230,9 +232,9 @@ class EngineElements implements StoredElements {
   constructor(
     reader: ElementReader,
     collectionId: Buffer,
-    decodeContent: ContentDecoder,
-    revision: number,
+    { key = noBytes, revision = 0, decodeContent = decodeElementContent }: OpenOptions,
   ) {
+    this.key = key;
     this.decodeContent = decodeContent;
     this.reader = reader;
     this.revision = revision;

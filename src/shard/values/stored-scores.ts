@@ -8,6 +8,7 @@
  */
 import { prefixUpperBound } from '../../../storage/index.js';
 import type { CollectionMetadata, ScoreBounds } from './collection-value.js';
+import { damageError, requireCount } from './damage.js';
 import {
   lowestBound,
   highestBound,
@@ -28,6 +29,8 @@ import { pageLength, splitIntoPages } from './pages.js';
 export interface ChangedScores {
   /** Returns whether the job has set or removed this member. */
   readonly has: (member: Buffer) => boolean;
+  /** Counts all entries of the index whose members the job has set or removed. */
+  readonly countAllShadowed: () => number;
   /** Counts the changed members in a range that still exist. */
   readonly count: (range: ScoreRange) => number;
   /** Counts the entries of the index in a range whose members the job has set or removed. */
@@ -63,6 +66,8 @@ export class StoredScores {
    */
   private readonly unchangedRange: { from: ElementId; to: ElementId };
   private readonly scoreBounds: ScoreBounds | undefined;
+  /** The number of entries in the index, according to the metadata. */
+  private readonly size: number;
   private readonly ranks: StoredRanks;
   private loadedBounds: Record<keyof ScoreBounds, ElementId | undefined> | undefined;
 
@@ -70,10 +75,17 @@ export class StoredScores {
     this.elements = elements;
     this.changedMembers = changed;
     this.scoreBounds = scoreBounds;
+    this.size = size;
     this.unchangedRange = scoreBounds
       ? { from: scoreBounds.first, to: Buffer.from(prefixUpperBound(scoreBounds.last)) }
       : { from: encodeBound(lowestBound), to: encodeBound(highestBound) };
     this.ranks = new StoredRanks(elements, this.unchangedRange, size);
+  }
+
+  /** Throws KvError if the bounds exclude a member that has a record. */
+  requireWithinBounds(stored: ScoredMember): void {
+    if (!isWithinBounds(encodeScoreBound(stored), this.scoreBounds))
+      throw damageError(this.elements, 'one of its members lies outside its score bounds');
   }
 
   /** Returns the first or last unchanged id of the index as a score bound, or undefined if none. */
@@ -197,7 +209,10 @@ export class StoredScores {
     yield this.changedMembers.select({ ...unchangedRange, isReversed, count });
   }
 
-  /** Iterates over the members of the index that the job has not changed, page by page. */
+  /**
+   * Iterates over the members of the index that the job has not changed, page by page. Throws KvError if
+   * a walk over all of them finds another number than the metadata implies.
+   */
   private *iterateUnchanged(scan: IndexScan): Generator<UnreadPage> {
     const { isReversed } = scan;
     const near = isReversed ? 'to' : 'from';
@@ -206,6 +221,8 @@ export class StoredScores {
       to: minId(this.unchangedRange.to, encodeBound(scan.to)),
     };
     let isAtEdge = range[near] === this.unchangedRange[near];
+    const isWhole = range.from === this.unchangedRange.from && range.to === this.unchangedRange.to;
+    let foundCount = this.changedMembers.countAllShadowed();
     let length = Math.max(scan.length, pageLengthMin);
     const readPage = (pageRange: ElementRange): readonly ScoredMember[] => {
       const page = this.elements.readScorePage(pageRange).map(({ id }) => decodeScoreId(id));
@@ -214,6 +231,9 @@ export class StoredScores {
       if (last === undefined) return [];
       range[near] = encodeBound({ ...last, isAfter: !isReversed });
       const left = page.filter(({ member }) => !this.changedMembers.has(member));
+      foundCount += left.length;
+      if (foundCount > this.size)
+        throw damageError(this.elements, 'its score index has more members than its count');
       const [next] = left;
       if (isAtEdge)
         this.unchangedRange[near] = next
@@ -228,7 +248,14 @@ export class StoredScores {
       const pageRange = { ...range, reverse: isReversed, lengthMax };
       yield { range: pageRange, readPage: () => readPage(pageRange) };
     }
+    if (isWhole) requireCount(this.elements, 'members in score order', this.size, foundCount);
   }
+}
+
+export function isWithinBounds(indexId: ElementId, bounds: ScoreBounds | undefined): boolean {
+  if (bounds === undefined) return true;
+  const id = indexId.subarray(0, boundBytesMax);
+  return id.compare(bounds.first) >= 0 && id.compare(bounds.last) <= 0;
 }
 
 export function encodeScoreBound(scored: ScoredMember): ElementId {

@@ -42,6 +42,11 @@ export class WorkMeter {
     return this.unitsSinceYield >= unitsPerTurn;
   }
 
+  /** The work that has been counted since the last `pause`. */
+  get pendingUnits(): number {
+    return this.unitsSinceYield;
+  }
+
   /** Yields to the event loop. Rejects if the job must stop. */
   pause(): Promise<void> {
     this.unitsSinceYield = 0;

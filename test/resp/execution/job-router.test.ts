@@ -30,6 +30,7 @@ function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): re
     atEndOfTick: setImmediate,
     clock: new ManualClock(),
     link: noLink,
+    log: () => undefined,
   };
   new JobRouter(dispatch as unknown as Dispatch, options).execute(
     request as never,

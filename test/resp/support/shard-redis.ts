@@ -54,7 +54,7 @@ export class ShardRedis {
     served = ServedShard.leading(),
     buffers?: BufferBudget,
   ): Promise<ShardRedis> {
-    const { clock, shard, link } = served;
+    const { clock, shard, link, log } = served;
     const dispatch = new Dispatch({
       clock,
       findSlot: slotOf,
@@ -74,7 +74,7 @@ export class ShardRedis {
       ...routing,
     });
     const atEndOfTick = clock.atEndOfTick.bind(clock);
-    const jobs = new JobRouter(dispatch, { random: Math.random, atEndOfTick, clock, link });
+    const jobs = new JobRouter(dispatch, { random: Math.random, atEndOfTick, clock, link, log });
     const deadlines = new Deadlines(clock);
     const listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },

@@ -37,6 +37,7 @@ describe('blocked Redis clients on three shards', () => {
     const options = {
       clock,
       link,
+      log: () => undefined,
       random: Math.random,
       atEndOfTick: clock.atEndOfTick.bind(clock),
     };

@@ -1,5 +1,6 @@
 /** A shard on a fake Raft group with a manual clock. */
 import type { KvError } from '../../../src/errors.js';
+import type { Log } from '../../../src/observe/log.js';
 import type { Write } from '../../../src/shard/apply/command.js';
 import {
   Shard,
@@ -70,6 +71,12 @@ export class ServedShard {
   level = supportedClusterLevel;
   readonly fatal: Error[] = [];
   readonly logged: string[] = [];
+  /** The fields of each line in `logged`. */
+  readonly loggedFields: Parameters<Log>[1][] = [];
+  readonly log: Log = (_level, fields, message) => {
+    this.logged.push(message);
+    this.loggedFields.push(fields);
+  };
 
   constructor(replica = Replica.fresh(), clock = new ManualClock()) {
     this.replica = replica;
@@ -79,7 +86,7 @@ export class ServedShard {
       group: this.group,
       machine: replica.machine,
       clock,
-      log: (_level, _fields, message) => this.logged.push(message),
+      log: this.log,
       onFatal: (error) => this.fatal.push(error),
       initialSlots: () => undefined,
       level: () => this.level,

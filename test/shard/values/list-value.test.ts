@@ -67,7 +67,10 @@ describe('the value of a list', () => {
     const collection = await storedList(numbersTo(1200));
     await collection.loseRecord(499);
     const outcome = await collection.value.slice(0, 1200).catch((error: unknown) => error);
-    expect(outcome).to.be.an('error').with.property('message').that.includes('has no record');
+    expect(outcome)
+      .to.be.an('error')
+      .with.property('message')
+      .that.includes('the record of one of its elements is missing');
   });
 
   it('accepts more elements at once than the JavaScript argument limit', async () => {

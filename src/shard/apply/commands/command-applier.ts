@@ -229,6 +229,7 @@ export class CommandApplier {
       yield receipt;
       storeReceipt(this.state, slot, receipt, revision);
     }
+    if (isSortedSetRepair(writeSet)) this.state.repairedSlots.push(slot);
     const liveCollections = listCollectionIds(writeSet);
     for (const [n, mutation] of writeSet.entries()) {
       if (isElementMutation(mutation)) {
@@ -301,4 +302,10 @@ export class CommandApplier {
     if (value?.revision !== due.revision || value.expiresAtMs !== due.dueMs) return;
     this.values.expireValue(slot, due.key, value);
   }
+}
+
+/** Only a repair stores the metadata of a sorted set and changes nothing else (D524). */
+function isSortedSetRepair([first, second]: OptimisticCommit['writeSet']): boolean {
+  const isSortedSet = first?.kind === 'store' && first.type === 'zset' && first.isExpanded === true;
+  return isSortedSet && second === undefined;
 }

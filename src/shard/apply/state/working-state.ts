@@ -131,6 +131,8 @@ export class WorkingState {
   private editedSlots = new Set<Slot>();
   /** The keys whose streams this batch deleted or replaced. */
   readonly droppedStreams: Uint8Array[] = [];
+  /** The slots in which this batch may have repaired a sorted set, whose cached ranks are then wrong. */
+  readonly repairedSlots: Slot[] = [];
   /** Collects the batch's events for watchers. Undefined if this node has no use for them. */
   readonly events: EventBatch | undefined;
   /** The keys that this batch added to a slot. */

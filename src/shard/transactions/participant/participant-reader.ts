@@ -36,7 +36,7 @@ import {
   type ReservedSlot,
   type SlotAnswer,
 } from '../calls.js';
-import { findResult } from '../../values/ranks/rank-search.js';
+import { findResult, hasRunOut } from '../../values/ranks/rank-search.js';
 import { ElementReader } from '../../values/stored-elements.js';
 
 /** Limits the bytes of the records in one reply. It equals the read limit of one job. */
@@ -236,8 +236,10 @@ export class ParticipantReader {
         yieldToLoop: async () => pause(),
       }).openElements(query.collectionId);
       let { search } = query;
-      for (let steps = 0; steps < rankStepsMax && findResult(search) === undefined; steps++)
+      for (let steps = 0; steps < rankStepsMax && findResult(search) === undefined; steps++) {
         search = await elements.advanceRankSearch(search, query.size);
+        if (hasRunOut(search)) break;
+      }
       return { kind: 'rank', search };
     } finally {
       view.close();

@@ -15,6 +15,7 @@ import {
   type ElementBudget,
   type ElementId,
   type ElementRange,
+  type OpenOptions,
   type StoredElement,
   type StoredElements,
 } from '../../values/stored-elements.js';
@@ -25,17 +26,17 @@ const [fetchedElementsMax, fetchedBytesMax] = [2000, MiB];
 /** After this many calls for single elements, each further call also reads a page ahead. */
 const [singleFetchesMax, readAheadLength] = [1024, 128];
 
-export interface RoundElementsOptions {
+export interface RoundElementsOptions extends Omit<OpenOptions, 'revision'> {
   readonly slot: SlotSnapshot;
   readonly budget: ElementBudget;
   /** The average size of the collection's elements. */
   readonly elementBytes: number;
-  readonly decodeContent?: ContentDecoder | undefined;
   /** True if the slot's node can search for ranks. Otherwise its score index is fetched and counted here. */
   readonly hasRankQueries?: boolean;
 }
 
 export class RoundElements implements StoredElements {
+  readonly key: Uint8Array;
   readonly collectionId: Buffer;
   readonly slot: SlotSnapshot;
   protected readonly budget: ElementBudget;
@@ -52,8 +53,16 @@ export class RoundElements implements StoredElements {
 
   constructor(
     collectionId: Buffer,
-    { slot, budget, elementBytes, decodeContent, hasRankQueries = false }: RoundElementsOptions,
+    {
+      key = noBytes,
+      slot,
+      budget,
+      elementBytes,
+      decodeContent,
+      hasRankQueries = false,
+    }: RoundElementsOptions,
   ) {
+    this.key = key;
     this.decodeContent = decodeContent ?? decodeElementContent;
     this.hasRankQueries = hasRankQueries;
     this.collectionId = collectionId;

@@ -15,7 +15,7 @@ import { readExpirySummary } from '../../values/field-expiry/field-codec.js';
 import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../../values/key-source.js';
 import type { ReadBudget } from '../../values/keyspace.js';
 import { toMapKey } from '../../values/packed.js';
-import { ElementBudget, type ContentDecoder } from '../../values/stored-elements.js';
+import { ElementBudget, type OpenOptions } from '../../values/stored-elements.js';
 import { toKeyEntry, type SnapshotEntry } from '../../executor/key-snapshot.js';
 import type { JobCall } from '../../executor/job.js';
 import { LoadedKeys, readTooMuchError, scannedKeysMax } from '../../executor/snapshot-loader.js';
@@ -103,12 +103,13 @@ export class RoundSource implements KeySource, ReadBudget {
     const decodeStored = (value: StoredValue): FoundKey[1] => {
       const openElements = (
         collectionId: Buffer,
-        decodeContent?: ContentDecoder,
+        { decodeContent }: OpenOptions = {},
       ): RoundElements => {
         const elementBytes = readAverageElementBytes(value.bytes);
         const Elements = value.type === 'stream' ? RoundStreamRecords : RoundElements;
         const { hasRankQueries = false } = this.reader;
         return new Elements(collectionId, {
+          key,
           slot,
           budget,
           elementBytes,
@@ -116,7 +117,7 @@ export class RoundSource implements KeySource, ReadBudget {
           hasRankQueries,
         });
       };
-      return toKeyEntry(value, { openElements }, slot.time);
+      return toKeyEntry(key, value, { openElements }, slot.time);
     };
     return [key, stored && decodeStored(stored), expired?.revision];
   }

@@ -32,20 +32,22 @@ export async function* iterateIndex(
 /**
  * Counts the entries of a range, given the `total` number of entries from its start to the end of the
  * index. It reads the range and the entries after it in turn, and stops when either side ends. So the
- * count is fast if few fields are due, and also if nearly all are.
+ * count is fast if few fields are due, and also if nearly all are. Returns undefined if it has read
+ * more than `total` entries.
  */
 export async function countIndexRange(
   stored: StoredElements,
   range: { readonly from: ElementId; readonly to: ElementId },
   total: number,
-): Promise<number> {
+): Promise<number | undefined> {
   const [inside, after] = [iterateIndex(stored, range), iterateIndex(stored, { from: range.to })];
-  for (let [insideCount, afterCount] = [0, 0]; ;) {
+  for (let [insideCount, afterCount] = [0, 0]; insideCount + afterCount <= total;) {
     const { value: insideIds } = await inside.next();
     if (insideIds === undefined) return insideCount;
     insideCount += insideIds.length;
     const { value: afterIds } = await after.next();
-    if (afterIds === undefined) return total - afterCount;
-    afterCount += afterIds.length;
+    if (afterIds === undefined && insideCount + afterCount <= total) return total - afterCount;
+    afterCount += afterIds?.length ?? 0;
   }
+  return undefined;
 }

@@ -68,19 +68,25 @@ export function findResult({ target, low, high }: RankSearch): Landmark | undefi
   return compareWithTarget(high, target) <= 0 ? high : undefined;
 }
 
+/** Returns whether the landmarks have met without reaching the target, which only damage can cause. */
+export function hasRunOut(search: RankSearch): boolean {
+  return findResult(search) === undefined && search.low.id.compare(search.high.id) >= 0;
+}
+
 /** Moves the landmarks of a search closer to its target, by reading at most one page from each side. */
 export async function advanceSearch(
   start: RankSearch,
   index: ScorePages,
   known?: KnownLandmarks,
 ): Promise<RankSearch> {
+  // A coordinator of an earlier release does not check this, and would ask again forever.
+  if (hasRunOut(start))
+    throw new Error('the score index has fewer entries than its sorted set has members');
   let search = (known?.findNear(start.target) ?? []).reduce(narrowSearch, start);
   for (const range of planPages(search)) {
     if (findResult(search) !== undefined) break;
     const page = await readPage(index, range);
-    const { count, edge, isLast } = summarizePage(index, page, range);
-    if (isLast && search.target.kind === 'rank')
-      throw new Error('the score index has fewer entries than its sorted set has members');
+    const { count, edge } = summarizePage(index, page, range);
     const isReversed = range.reverse === true;
     const rank = isReversed ? search.high.rank - count : search.low.rank + count;
     search = { ...search, [isReversed ? 'high' : 'low']: { id: edge, rank } };

@@ -4,10 +4,12 @@
  * Two methods take turns until one of them finishes: reading the range itself, and searching for the
  * ranks of its ends. The first is faster for a short range in a set that the rank cache does not know.
  */
+import { damageError } from '../damage.js';
 import type { ElementId, StoredElements } from '../stored-elements.js';
 import {
   countPage,
   findResult,
+  hasRunOut,
   type Landmark,
   type RankSearch,
   type RankTarget,
@@ -97,6 +99,8 @@ export class StoredRanks {
     for (let steps = 0; ; steps++) {
       const result = findResult(search);
       if (result !== undefined) return result;
+      if (hasRunOut(search))
+        throw damageError(this.elements, 'its score bounds hold fewer members than its count');
       if (steps > 0) yield;
       search = await this.elements.advanceRankSearch(search, this.high.rank);
     }

@@ -6,6 +6,7 @@
  * counts in one commit.
  */
 import { noBytes } from '../../../bytes.js';
+import { damageError, requireCount } from '../damage.js';
 import {
   consumerPrefix,
   decodeConsumer,
@@ -132,11 +133,13 @@ export class ConsumerGroup {
     await this.stream.records.set(this.toConsumerKey(name), undefined);
     this.state.consumerCount--;
     this.state.pendingCount -= pendingCount;
+    let first: StreamId | undefined;
     for await (const { id, consumerNumber } of this.scanPending({ expected: 1 })) {
       if (consumerNumber === number) continue;
-      this.state.firstPendingId = id;
+      first = id;
       break;
     }
+    this.setFirstPendingId(this.state, first);
     await this.save();
     const prefix = indexPrefix(this.state.number, number);
     if (pendingCount > 0) await this.stream.discard(toIdRange(prefix, firstPendingId, streamIdMax));
@@ -231,19 +234,30 @@ export class ConsumerGroup {
   private async uncountPending(id: StreamId, consumer: Consumer | undefined): Promise<void> {
     const summary = consumer ?? this.state;
     summary.pendingCount--;
-    if (id !== summary.firstPendingId) return;
+    if (id !== summary.firstPendingId) {
+      if (summary.pendingCount > 0) return;
+      throw damageError(this.stream.records.stored, 'it has more pending entries than it counts');
+    }
     const { value: next } = await this.scanPending({
       first: id + 1n,
       consumer,
       expected: 1,
       readsAhead: true,
     }).next();
-    summary.firstPendingId = next?.id ?? 0n;
+    this.setFirstPendingId(summary, next?.id);
+  }
+
+  /** Throws KvError if no pending entry was found, although the summary counts some. */
+  private setFirstPendingId(summary: PendingSummary, id: StreamId | undefined): void {
+    if (id === undefined)
+      requireCount(this.stream.records.stored, 'other pending entries', summary.pendingCount, 0);
+    summary.firstPendingId = id ?? 0n;
   }
 
   private async requireConsumer(name: Buffer): Promise<Consumer> {
     const consumer = await this.findConsumer(name);
-    if (consumer === undefined) throw new RangeError('a pending entry without its consumer');
+    if (consumer === undefined)
+      throw damageError(this.stream.records.stored, 'a pending entry has no consumer');
     return consumer;
   }
 
@@ -264,7 +278,7 @@ export class ConsumerGroup {
   }
 }
 
-function countPending(summary: PendingSummary, id: StreamId): void {
+export function countPending(summary: PendingSummary, id: StreamId): void {
   if (summary.pendingCount++ === 0 || id < summary.firstPendingId) summary.firstPendingId = id;
 }
 

@@ -7,6 +7,7 @@
  */
 import { KiB } from '../../../bytes.js';
 import type { CollectionMetadata, CollectionValue, ElementChange } from '../collection-value.js';
+import { damageError, requireCount } from '../damage.js';
 import { PackedReader } from '../packed.js';
 import type { CleanupBudget, StoredElement, StoredElements } from '../stored-elements.js';
 import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../work-meter.js';
@@ -158,6 +159,7 @@ export class StreamValue implements CollectionValue {
 
   /** Adds an entry, whose id must be above the last id. */
   async append({ id, fields }: StreamEntry): Promise<void> {
+    this.requireFirstId();
     const content = encodeStrings(fields);
     if (this.work.charge(1 + fields.length * cheapStepUnits + content.length / bytesPerUnit))
       await this.work.pause();
@@ -234,9 +236,11 @@ export class StreamValue implements CollectionValue {
     const { length, firstId, deletedIdMax } = this.head;
     const { value: record } = await this.scanEntries(id, id, { expected: 1 }).next();
     if (record === undefined) return false;
+    this.requireFirstId();
     this.records.replace(record.id, record.content, undefined);
     this.update({ length: length - 1, deletedIdMax: id > deletedIdMax ? id : deletedIdMax });
-    if (id !== firstId) return true;
+    if (id !== firstId && length > 1) return true;
+    if (id !== firstId) throw damageError(this.stored, 'its only entry does not have its first id');
     const following = this.scanEntries(id + 1n, streamIdMax, { expected: 1, readsAhead: true });
     const { value: next } = await following.next();
     this.setFirstId(next === undefined ? undefined : decodeId(next.id));
@@ -273,6 +277,7 @@ export class StreamValue implements CollectionValue {
   async trim(count: number): Promise<void> {
     const { length, firstId, lastId, generation } = this.head;
     if (count === 0) return;
+    this.requireFirstId();
     const left = length - count;
     const newFirstId =
       left === 0 ? undefined : await this.findNthId(count < left ? count + 1 : -left);
@@ -287,14 +292,28 @@ export class StreamValue implements CollectionValue {
   private setFirstId(firstId: StreamId | undefined): void {
     const number = this.head.lastNumber + 1;
     if (firstId !== undefined) this.update({ firstId });
-    else this.update({ firstId: 0n, generation: number, lastNumber: number });
+    else {
+      requireCount(this.stored, 'remaining entries', this.head.length, 0);
+      this.update({ firstId: 0n, generation: number, lastNumber: number });
+    }
   }
 
-  /** Returns the id of the nth entry of a range, counted from 1, or from the end if negative. */
+  /** Throws KvError for a head that counts entries, although it says that the stream was emptied. */
+  private requireFirstId(): void {
+    if (this.head.length > 0 && this.head.firstId === 0n)
+      throw damageError(this.stored, 'it counts entries, but has no first id');
+  }
+
+  /**
+   * Returns the id of the nth entry of a range, counted from 1, or from the end if negative. Throws
+   * KvError if it has read the whole stream, and that contradicts the length.
+   */
   async findNthId(nth: number, first = 0n, last = streamIdMax): Promise<StreamId | undefined> {
     let left = Math.abs(nth);
     for await (const { id } of this.scanEntries(first, last, { reverse: nth < 0, expected: left }))
       if (--left === 0) return decodeId(id);
+    if (first === 0n && last === streamIdMax)
+      requireCount(this.stored, 'entries', this.head.length, Math.abs(nth) - left);
     return undefined;
   }
 
@@ -338,6 +357,7 @@ export class StreamValue implements CollectionValue {
       const name = record.id.subarray(groupNamePrefix.length);
       groups.push(new ConsumerGroup(this, name, decodeGroup(record.content)));
     }
+    requireCount(this.stored, 'groups', this.head.groupCount, groups.length);
     return groups;
   }
 
@@ -448,12 +468,13 @@ export class StreamValue implements CollectionValue {
 
   /**
    * Builds a copy in memory, without garbage. Equal streams give equal copies, byte for byte. Rejects
-   * with KvError if the stream is too large.
+   * with KvError if the stream is too large or damaged.
    */
   async copy(): Promise<StreamValue> {
     const copy = new StreamValue();
     copy.work = this.work;
     for (const entry of await this.select({})) await copy.append(entry);
+    requireCount(this.stored, 'entries', this.head.length, copy.head.length);
     const { lastId, deletedIdMax, entriesAdded } = this.head;
     copy.update({ lastId, deletedIdMax, entriesAdded });
     for (const group of await this.listGroups()) {
@@ -463,6 +484,14 @@ export class StreamValue implements CollectionValue {
         await target.touchConsumer(consumer.name, consumer.seenMs, consumer.activeMs);
         for await (const pending of group.scanPending({ consumer })) await target.assign(pending);
       }
+      const [{ state }, copied] = [group, target.state];
+      requireCount(this.stored, 'consumers in a group', state.consumerCount, copied.consumerCount);
+      requireCount(
+        this.stored,
+        'pending entries in a group',
+        state.pendingCount,
+        copied.pendingCount,
+      );
     }
     return copy;
   }

@@ -7,6 +7,7 @@
  */
 import { noBytes } from '../../../bytes.js';
 import type { CollectionMetadata, CollectionValue, ElementChange } from '../collection-value.js';
+import { requireCount } from '../damage.js';
 import { type StoredElements, ElementBudget } from '../stored-elements.js';
 import { bytesPerUnit, nonYieldingMeter, type WorkMeter } from '../work-meter.js';
 import { chunkBytes, chunksPerRead, decodeChunkId, encodeChunkId } from './chunk-codec.js';
@@ -94,13 +95,19 @@ export class ExpandedString implements Omit<CollectionValue, 'type' | 'encode'> 
   async skim(from: number, to: number): Promise<Buffer> {
     const bytes = Buffer.alloc(this.measureRange(from, to));
     const end = bytes.length === 0 ? 0 : Math.ceil((from + bytes.length) / chunkBytes);
+    let chunkCount = 0;
     for (let first = Math.floor(from / chunkBytes); first < end; first += chunksPerRead) {
       const contents = await this.readChunks(first, Math.min(end, first + chunksPerRead));
-      for (const [n, content = noBytes] of contents.entries()) {
+      for (const [n, content] of contents.entries()) {
+        if (content === undefined) continue;
+        chunkCount++;
         const offset = (first + n) * chunkBytes - from;
         content.subarray(Math.max(0, -offset)).copy(bytes, Math.max(0, offset));
       }
     }
+    // A lost chunk reads as zeros, like one that was never written. Only the count tells them apart.
+    if (bytes.length === this.byteLength)
+      requireCount(this.stored, 'chunks', this.size, chunkCount);
     return bytes;
   }
 

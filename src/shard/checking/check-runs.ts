@@ -1,0 +1,176 @@
+/**
+ * Runs the collection checks that callers start and poll over RPC, because one check may take hours.
+ * A run lives only in the leader's memory, and ends when nobody polls it. Its caller starts another run
+ * for the slots that are left. Both calls may be repeated, so a lost reply loses no finding.
+ */
+import { KvError, messageOf } from '../../errors.js';
+import type { Cancel, Clock } from '../../observe/clock.js';
+import { timeSliceMs } from '../../observe/time-slice.js';
+import type { Slot } from '../../slots/slot.js';
+import { slotsToSpans, type SlotSpan } from '../../slots/slot-spans.js';
+import { abandonedError } from '../base/shard-errors.js';
+import {
+  checkCollections,
+  type CheckTask,
+  type CollectionCheckerOptions,
+  type Finding,
+} from './collection-checker.js';
+
+/** The runs of one shard that may be unfinished at the same time. */
+const activeRunsMax = 2;
+/** The runs of one shard that are remembered, including those that have ended. */
+const knownRunsMax = 16;
+/** A run is forgotten if it is not polled for this long. */
+export const idleMsMax = 20_000;
+/** A poll waits this long for the run to end. */
+const pollWaitMs = 500;
+/** A poll returns at most this many findings, and a run waits while more are unread. */
+const findingsPerPollMax = 50;
+/** A run rests for as long as it has worked, but no longer than this. */
+const restMsMax = 50;
+
+export interface CheckProgress {
+  readonly findings: readonly Finding[];
+  /** All slots checked so far. It is empty while further findings are waiting, which may belong to them. */
+  readonly checkedSlots: readonly SlotSpan[];
+  /** The collections of `checkedSlots`. */
+  readonly collections: number;
+  readonly records: number;
+  readonly isDone: boolean;
+  /** The reason why the run has ended early, or ''. */
+  readonly error: string;
+}
+
+type RunRequest = Pick<CheckTask, 'shouldRepair' | 'skippedSlots'>;
+
+export class CheckRuns {
+  private readonly options: CollectionCheckerOptions;
+  private readonly runs = new Map<string, CheckRun>();
+
+  constructor(options: CollectionCheckerOptions) {
+    this.options = options;
+  }
+
+  /** Starts a run, unless one with this id exists. Throws KvError if too many are running. */
+  start(id: string, request: RunRequest): void {
+    const { runs, options } = this;
+    if (runs.has(id)) return;
+    const ended = [...runs.values()].filter(({ isDone }) => isDone);
+    if (runs.size - ended.length >= activeRunsMax)
+      throw new KvError(
+        `${activeRunsMax} checks of this shard's collections are running, which is the limit: try again later`,
+        { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 1000, limit: activeRunsMax },
+      );
+    if (runs.size >= knownRunsMax) ended[0]?.close();
+    runs.set(id, new CheckRun(options, request, () => runs.delete(id)));
+  }
+
+  /** Reports on a run, whose first `readCount` findings the caller has already received. */
+  async poll(id: string, readCount: number): Promise<CheckProgress> {
+    const progress = await this.runs.get(id)?.poll(readCount);
+    const error = 'the leader of the shard has changed, or has given up the check';
+    return (
+      progress ?? {
+        findings: [],
+        checkedSlots: [],
+        collections: 0,
+        records: 0,
+        isDone: true,
+        error,
+      }
+    );
+  }
+
+  close(): void {
+    for (const run of this.runs.values()) run.close();
+  }
+}
+
+class CheckRun {
+  isDone = false;
+  private readonly clock: Clock;
+  private readonly onClosed: () => void;
+  private readonly unreadFindings: Finding[] = [];
+  private readCount = 0;
+  private readonly checkedSlots: Slot[] = [];
+  private collections = 0;
+  private records = 0;
+  private error = '';
+  private isClosed = false;
+  private restedAtMs: number;
+  private cancelIdleTimer: Cancel;
+  private readonly waitingPolls = new Set<() => void>();
+
+  constructor(options: CollectionCheckerOptions, request: RunRequest, onClosed: () => void) {
+    this.clock = options.clock;
+    this.onClosed = onClosed;
+    this.restedAtMs = this.clock.monotonicMs();
+    this.cancelIdleTimer = this.clock.after(idleMsMax, () => this.close());
+    void checkCollections(options, {
+      ...request,
+      pause: () => this.pause(),
+      onFinding: (finding) => this.unreadFindings.push(finding),
+      onRead: (records) => (this.records += records),
+      onSlotChecked: (slot, collections) => {
+        this.checkedSlots.push(slot);
+        this.collections += collections;
+      },
+    })
+      .catch((cause: unknown) => (this.error = messageOf(cause)))
+      .finally(() => {
+        this.isDone = true;
+        for (const wake of this.waitingPolls) wake();
+      });
+  }
+
+  async poll(readCount: number): Promise<CheckProgress> {
+    const { unreadFindings } = this;
+    this.cancelIdleTimer();
+    this.cancelIdleTimer = this.clock.after(idleMsMax, () => this.close());
+    this.readCount += unreadFindings.splice(0, Math.max(0, readCount - this.readCount)).length;
+    if (!this.isDone && unreadFindings.length < findingsPerPollMax) await this.waitForEnd();
+    const hasMore = unreadFindings.length > findingsPerPollMax;
+    return {
+      findings: unreadFindings.slice(0, findingsPerPollMax),
+      checkedSlots: hasMore ? [] : slotsToSpans(this.checkedSlots.toSorted((a, b) => a - b)),
+      collections: hasMore ? 0 : this.collections,
+      records: this.records,
+      isDone: this.isDone && !hasMore,
+      error: this.error,
+    };
+  }
+
+  close(): void {
+    this.isClosed = true;
+    this.cancelIdleTimer();
+    this.onClosed();
+  }
+
+  private waitForEnd(): Promise<void> {
+    return new Promise((resolve) => {
+      const wake = (): void => {
+        cancel();
+        this.waitingPolls.delete(wake);
+        resolve();
+      };
+      const cancel = this.clock.after(pollWaitMs, wake);
+      this.waitingPolls.add(wake);
+    });
+  }
+
+  /** Leaves at least half of the event loop's time to clients. */
+  private async pause(): Promise<void> {
+    const { clock } = this;
+    const workedMs = clock.monotonicMs() - this.restedAtMs;
+    if (workedMs < timeSliceMs) await new Promise<void>((resolve) => clock.atEndOfTick(resolve));
+    else await this.rest(Math.min(workedMs, restMsMax));
+    while (this.unreadFindings.length > findingsPerPollMax && !this.isClosed)
+      await this.rest(restMsMax);
+    if (this.isClosed) throw abandonedError();
+  }
+
+  private async rest(ms: number): Promise<void> {
+    await new Promise<void>((resolve) => this.clock.after(ms, resolve));
+    this.restedAtMs = this.clock.monotonicMs();
+  }
+}
