@@ -156,7 +156,7 @@ describe('an incremental backup at cluster level 5', () => {
   });
 
   it('stores and fetches at most a tenth after 1 % of the small values have changed, in every slot', async () => {
-    const slots = Array.from({ length: 100 }, (_, slot) => createFilledSlot(slot, 300));
+    const slots = Array.from({ length: cases(100) }, (_, slot) => createFilledSlot(slot, 300));
     await create(slots);
     const fullBytes = countStoredBytes();
     for (const model of slots) {

@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import type { QuorateClient } from '../../src/client/index.js';
 import type { KvError } from '../../src/errors.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
+import { itAtFullSize } from '../support/cases.js';
 
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
 const program = join(import.meta.dirname, `closing-program.${extension}`);
@@ -151,9 +152,11 @@ describe('a Node.js process that uses the client library', () => {
       expect(lingeredMs).to.be.below(10_000);
     })).timeout(90_000);
 
-  it('exits by itself even with an open client, if no request is in flight', () =>
+  // The program exits when the client closes its idle stream, after 5 s.
+  itAtFullSize('exits by itself even with an open client, if no request is in flight', () =>
     withNodes({}, async ({ node }) => {
       const { code, out } = await run('idle', node.endpoint);
       expect([code, out.trim()]).to.deep.equal([0, 'idle']);
-    })).timeout(90_000);
+    }),
+  );
 });

@@ -10,6 +10,7 @@ import {
   type Cluster,
   type ClusterNode,
 } from './cluster.js';
+import { cases, isFullSize } from '../support/cases.js';
 
 const compacting = { limits: { durableMarkBytes: 2048, logKeptBytes: 2048 } };
 
@@ -150,7 +151,7 @@ describe('Raft snapshot installation', () => {
 
   it("R42: receives data that matches the snapshot's log index, even if the leader is in the middle of a write", async () => {
     // Start the snapshot at different points of the leader's write.
-    for (let moment = 0; moment < 8; moment++) {
+    for (let moment = 0; moment < cases(8); moment++) {
       await withCluster(compacting, async (cluster) => {
         const { node, texts } = await laggard(cluster);
         const leader = await cluster.leader();
@@ -219,7 +220,7 @@ describe('Raft snapshot installation', () => {
   it('D15: survives a power cut at any step', async function () {
     this.timeout(60_000);
     const reached = new Set<string>();
-    for (let step = 1; step <= 40; step++) {
+    for (let step = 1; step <= cases(40); step++) {
       await withCluster({ ...compacting, seed: step }, async (cluster) => {
         const { node, texts } = await laggard(cluster);
         const where = await cutPowerAtStep(cluster, node, step);
@@ -231,7 +232,8 @@ describe('Raft snapshot installation', () => {
     }
     // The power failures hit every phase: before the install marker, after it, before the log
     // reset, and after completion.
-    expect([...reached].sort()).to.deep.equal(['after', 'before', 'installed', 'marked']);
+    if (isFullSize)
+      expect([...reached].sort()).to.deep.equal(['after', 'before', 'installed', 'marked']);
   });
 });
 

@@ -182,7 +182,7 @@ describe('key expiry driven by the shard leader', () => {
     for (let n = 0; n < 4; n++) await served.pass(100);
     expect(expires(served).map(({ due }) => due.length)).to.deep.equal([500, 700]);
     expect(served.replica.machine.keys).to.equal(0);
-  }).timeout(5000);
+  });
 
   it('skips slots without expiring keys', async () => {
     const engine = new HookedEngine();

@@ -179,7 +179,7 @@ describe('state machine of a shard: transactions', () => {
     const result = await replica.one(write(transaction([], operations)));
     expect(result).to.include({ kind: 'transaction', succeeded: true });
     expect(replica.machine.keys).to.equal(10_000);
-  }).timeout(2000);
+  });
 });
 
 describe('state machine of a shard: counters', () => {
@@ -296,7 +296,7 @@ describe('state machine of a shard: format versions, crashes and slot ownership'
       expect(await after.hash()).to.deep.equal(await whole.hash());
       expect(after.machine.keys).to.equal(whole.machine.keys);
     }
-  }).timeout(5000);
+  });
 
   it('R42: continues with log entry N + 1 after installing a snapshot that ends at entry N', async () => {
     const log = [1, 2, 3, 4].map(() => encodeWrites([write(increment('k', 1))], 1000));
@@ -383,7 +383,7 @@ describe('state machine of a shard: format versions, crashes and slot ownership'
       expect(stored, 'no expiry either').to.not.equal(undefined);
       expect((await replica.hash()).pairs).to.equal(before.pairs + 1);
     }
-  }).timeout(5000);
+  });
 });
 
 describe('state machine of a shard: the state visible to readers', () => {

@@ -204,7 +204,7 @@ describe('client sessions (which deduplicate retried writes by sequence number)'
       sizes.push(Math.round(((await recordBytes()) - full) / one));
     }
     expect(sizes).to.deep.equal([-255, -509, -596, -595]);
-  }).timeout(5000);
+  });
 
   it('D21: with over 1024 unacknowledged writes, a retry of the oldest is rejected instead of applied twice', async () => {
     const replica = Replica.fresh();

@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { commands } from '../../../src/resp/command-table.js';
 import { WorkMeter } from '../../../src/shard/values/work-meter.js';
 import { buildKeyspace, execute, expandInput, largeInputs } from './large-inputs.js';
+import { cases } from '../../support/cases.js';
 
 const size = 600;
 
@@ -60,11 +61,12 @@ describe('a command with a large input (D280)', () => {
     expect(untested.map(({ name }) => name)).to.have.members(exempt);
   });
 
-  for (const input of largeInputs)
+  for (const [index, input] of largeInputs.entries())
     it(`yields, and stops once its caller has gone: ${input}`, async () => {
       const turns = await countWorkPerTurn(input);
       expect(turns.length, 'turns').to.be.above(1);
       expect(Math.max(...turns), 'work in the longest turn').to.be.below(size / 4);
+      if (index >= cases(largeInputs.length)) return;
 
       const cancellation = new Error('the caller has gone');
       let yieldsLeft = Math.floor(turns.length / 2);

@@ -109,11 +109,15 @@ describe('a crash while a slot migrates', () => {
     ['completes', handover],
     ['is cancelled', abort],
   ] as const) {
+    let wanted: Awaited<ReturnType<typeof outcome>>;
+    before(async () => {
+      const undisturbed = await filled();
+      for (const stage of stages) await stage.run(undisturbed);
+      wanted = await outcome(undisturbed);
+    });
+
     for (const [n, { name }] of stages.entries()) {
       it(`R73 R77 D26: after ${name}, at source or target, does not change the result of a migration that ${path}`, async () => {
-        const undisturbed = await filled();
-        for (const stage of stages) await stage.run(undisturbed);
-        const wanted = await outcome(undisturbed);
         for (const side of ['source', 'target'] as const) {
           // Lose more and more unsynced writes: the last range deletion, its batch, then earlier
           // batches.

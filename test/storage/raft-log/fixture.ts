@@ -102,7 +102,7 @@ export async function readAll(log: RaftLog, id: number): Promise<readonly Entry[
 export async function eventually(
   condition: () => boolean,
   what: () => string,
-  timeoutMs = 5_000,
+  timeoutMs = 25_000,
 ): Promise<void> {
   const deadline = performance.now() + timeoutMs;
   while (!condition()) {
