@@ -218,8 +218,9 @@ export class MemoryEngine implements Engine {
     });
   }
 
-  async runTask<I, O>(task: EngineTask<I, O>, input: I, { range }: TaskOptions): Promise<O> {
+  async runTask<I, O>(task: EngineTask<I, O>, input: I, options: TaskOptions): Promise<O> {
     this.assertUsable();
+    const { range, writtenRanges = [range] } = options;
     const batch = new OperationList();
     const store: TaskStore = {
       read: ({ start, end }) =>
@@ -235,7 +236,16 @@ export class MemoryEngine implements Engine {
       },
     };
     const result = this.pass(task.run(store, this.pass(input)));
-    if (batch.length > 0) await this.write(batch, { sync: false });
+    if (batch.length === 0) return result;
+    // A snapshot outside `writtenRanges` may see the writes, so a variation lets it skip its copy.
+    const exposed = [...this.snapshots].filter(
+      (view) =>
+        !writtenRanges.some((each) => view.overlaps(each)) && this.variation?.flipCoin() === true,
+    );
+    for (const view of exposed) this.snapshots.delete(view);
+    const written = this.write(batch, { sync: false });
+    for (const view of exposed) this.snapshots.add(view);
+    await written;
     return result;
   }
 
@@ -349,6 +359,10 @@ class MemorySnapshot implements EngineSnapshot {
     this.range = range;
     this.options = options;
     this.engine = engine;
+  }
+
+  overlaps({ start, end }: KeyRange): boolean {
+    return Buffer.compare(start, this.range.end) < 0 && Buffer.compare(end, this.range.start) > 0;
   }
 
   copyRangeBeforeWrite(): void {

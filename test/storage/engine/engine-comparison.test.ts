@@ -18,6 +18,7 @@ import {
   toKeyText,
   type Engine,
   type EngineSnapshot,
+  type EngineTask,
   type KeyRange,
   type Pair,
   type SnapshotPageOptions,
@@ -158,6 +159,24 @@ describe('D541: the memory engine of tests', () => {
         (await engine.getManyWithinBytes(keys.map(bytes), 1))[0] === null,
     ])
       expect(await collect(read)).to.have.members([true, false]);
+  });
+
+  it("may show a task's writes to a snapshot outside the ranges that the task names", async () => {
+    const key = bytes('b');
+    const task: EngineTask<undefined, void> = {
+      module: import.meta.url,
+      name: 'deleteKey',
+      run: (store) => store.delete(key),
+    };
+    const observe = (writtenRanges: readonly KeyRange[]): Promise<readonly boolean[]> =>
+      collect(async (_, engine) => {
+        await put(engine, { b: '1' });
+        const view = engine.openSnapshot(range);
+        await engine.runTask(task, undefined, { range, writtenRanges, bytes: 0 });
+        return view.get(key) === undefined;
+      });
+    expect(await observe([])).to.have.members([true, false]);
+    expect(await observe([range])).to.deep.equal([false]);
   });
 
   it('refuses the reads that the contract forbids', () => {

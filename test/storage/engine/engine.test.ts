@@ -6,6 +6,10 @@ import { bytes, engineContract, get, list, put } from './engine-contract.js';
 describe('the in-memory storage engine', () => {
   engineContract(() => Promise.resolve(new MemoryEngine()));
 
+  describe('of a node, which is steady', () => {
+    engineContract(() => Promise.resolve(new MemoryEngine('steady')));
+  });
+
   it('keeps the synced writes and a prefix of the unsynced ones after a power failure', async () => {
     await fc.assert(
       fc.asyncProperty(
