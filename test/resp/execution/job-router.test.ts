@@ -10,6 +10,7 @@ import { crossSlotError } from '../../../src/shard/base/shard-errors.js';
 import { noLink } from '../../../src/shard/transactions/shard-transactions.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ManualClock } from '../../support/manual-clock.js';
+import { createSeededRandom } from '../../support/seeded-random.js';
 
 /** Lists the ways in which a command is tried, if the attempt in one slot fails with `error`. */
 function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): readonly string[] {
@@ -26,7 +27,7 @@ function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): re
   const plainPort = { allowsAnyKeys, defaultDatabase: 0 };
   const request = buildJobRequest({ commands, version: 2, plainPort }, defaultLimits);
   const options = {
-    random: Math.random,
+    random: createSeededRandom(),
     atEndOfTick: setImmediate,
     clock: new ManualClock(),
     link: noLink,

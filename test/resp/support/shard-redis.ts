@@ -14,6 +14,7 @@ import { findScanStart } from '../../../src/shard/reads/scan-cursor.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { RedisClient } from '../../support/redis-client.js';
+import { createSeededRandom } from '../../support/seeded-random.js';
 
 const limits = {
   argumentBytesMax: 10_000,
@@ -74,7 +75,13 @@ export class ShardRedis {
       ...routing,
     });
     const atEndOfTick = clock.atEndOfTick.bind(clock);
-    const jobs = new JobRouter(dispatch, { random: Math.random, atEndOfTick, clock, link, log });
+    const jobs = new JobRouter(dispatch, {
+      random: createSeededRandom(),
+      atEndOfTick,
+      clock,
+      link,
+      log,
+    });
     const deadlines = new Deadlines(clock);
     const listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },

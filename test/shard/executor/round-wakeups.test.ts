@@ -9,6 +9,7 @@ import { noKey, slotOf } from '../../../src/slots/slot.js';
 import { toKvError } from '../../../src/wire/status.js';
 import { parse } from '../../support/redis-client.js';
 import { keyOn, World } from '../transactions/world.js';
+import { createSeededRandom } from '../../support/seeded-random.js';
 
 type Replies = readonly Reply[];
 
@@ -38,7 +39,7 @@ describe('blocked Redis clients on three shards', () => {
       clock,
       link,
       log: () => undefined,
-      random: Math.random,
+      random: createSeededRandom(),
       atEndOfTick: clock.atEndOfTick.bind(clock),
     };
     router = new JobRouter(dispatch as unknown as Dispatch, options);
