@@ -409,14 +409,12 @@ const brpoplpush: SlotHandler = (args, keyspace) => {
 const blockingPopOptions: CommandOptions<SlotCommand> = {
   keys: allKeysButLast,
   needsDiskSpace: false,
-  forbiddenInScripts: true,
   blocking: { type: 'list', keysMax: Infinity, timeoutIndex: -1 },
 };
 
 const blockingMoveOptions: CommandOptions<SlotCommand> = {
   keys: firstTwoKeys,
   permission: 'move',
-  forbiddenInScripts: true,
   // A blocking move waits only for its source, which is the first key.
   blocking: { type: 'list', keysMax: 1, timeoutIndex: -1 },
 };

@@ -117,6 +117,23 @@ describe('what scripts and transactions can reach', () => {
     expect([pages, await redis.eval('return redis.call("dbsize")', 0)]).to.deep.equal([6, 89]);
   });
 
+  it('runs a blocking pop without waiting, as Redis does since 7.2', async () => {
+    const redis = connect();
+    const call = (command: string): Promise<unknown> =>
+      redis.eval('return redis.call(unpack(ARGV))', 0, ...command.split(' '));
+    for (const [fill, pop, reply] of [
+      ['rpush from x', 'blpop from 0', ['from', 'x']],
+      ['rpush from x', 'brpop from 0', ['from', 'x']],
+      ['rpush from x', 'brpoplpush from to 0', 'x'],
+      ['rpush from x', 'blmove from to left left 0', 'x'],
+      ['zadd from 1 x', 'bzpopmin from 0', ['from', 'x', '1']],
+      ['zadd from 1 x', 'bzpopmax from 0', ['from', 'x', '1']],
+    ] as const) {
+      await call(fill);
+      expect([await call(pop), await call(pop)], pop).to.deep.equal([reply, null]);
+    }
+  });
+
   it('names a command that is not available', async () => {
     server.served.level = 4;
     const redis = connect();
@@ -153,7 +170,7 @@ const comparedCommands = [
   'lua return {redis.call("echo", "x"), redis.call("exists", "a", "b")}',
   'lua return {redis.call("publish", "c", "m"), redis.call("spublish", "c", "m")}',
   'lua #!lua flags=no-writes\nreturn redis.pcall("publish", "c", "m")',
-  'lua return redis.pcall("blpop", "a", 0)',
+  'lua return redis.pcall("watch", "a")',
   'lua return redis.pcall("blpop")',
   'lua return {redis.call("blmpop", 0, 1, "a", "left"), redis.call("bzmpop", 0, 1, "a", "min")}',
   'rpush ids 3 1 4 2',

@@ -268,7 +268,6 @@ const bzmpop: SlotHandler = ([timeout, ...args], keyspace) => {
 const blockingPopOptions: CommandOptions<SlotCommand> = {
   keys: allKeysButLast,
   needsDiskSpace: false,
-  forbiddenInScripts: true,
   blocking: { type: 'zset', keysMax: Infinity, timeoutIndex: -1 },
 };
 
