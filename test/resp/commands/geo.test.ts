@@ -35,6 +35,14 @@ describe('geospatial commands', () => {
       ['GEORADIUSBYMEMBER g Palermo 10 km', ['Palermo']],
     ]));
 
+  it('report an absent center member before a mistake in a later option', () =>
+    expectReplies([
+      sicily,
+      ['GEORADIUSBYMEMBER g none 1 km COUNT 0', '-ERR could not decode requested zset member'],
+      ['GEOSEARCH g COUNT 0 FROMMEMBER none BYRADIUS 1 km', '-ERR COUNT must be > 0'],
+      ['GEOSEARCH absent FROMMEMBER none BYRADIUS 1 km', []],
+    ]));
+
   it('store search results with their positions or distances', () =>
     expectReplies([
       sicily,

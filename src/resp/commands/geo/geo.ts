@@ -108,13 +108,14 @@ const geodist: SlotHandler = async (
     : distanceReply(haversineDistanceM(from, to) / unitM);
 };
 
-async function resolveCenter(
-  from: GeoPoint | Buffer,
+/** Any center serves for an absent key, because its search has no matches. */
+async function locateCenter(
   key: Buffer,
+  member: Buffer,
   keyspace: TransactionKeyspace,
 ): Promise<GeoPoint> {
-  if (!Buffer.isBuffer(from)) return from;
-  const [point] = await findMemberPoints([key, from], keyspace);
+  if (keyspace.find(key, 'zset') === undefined) return { longitude: 0, latitude: 0 };
+  const [point] = await findMemberPoints([key, member], keyspace);
   if (point === undefined) throw new CommandError('ERR could not decode requested zset member');
   return point;
 }
@@ -146,10 +147,9 @@ async function findMatches(
   search: GeoSearch,
   keyspace: TransactionKeyspace,
 ): Promise<GeoMatch[]> {
-  const { from, shape, unitM, isAny, count = Infinity } = search;
+  const { from: center, shape, unitM, isAny, count = Infinity } = search;
   const set = keyspace.find(key, 'zset');
-  if (set === undefined || from === undefined || shape === undefined) return [];
-  const center = await resolveCenter(from, key, keyspace);
+  if (set === undefined || center === undefined || shape === undefined) return [];
   const found: GeoMatch[] = [];
   for await (const page of scanCandidates(set, shape, center)) {
     for (const { member, score } of page) {
@@ -198,7 +198,9 @@ async function executeSearch(
 ): Promise<Reply> {
   // As in Redis, a wrong type is reported before an invalid option.
   keyspace.find(key, 'zset');
-  const search = parseGeoSearch(args, storeMode);
+  const search = await parseGeoSearch(args, storeMode, (member) =>
+    locateCenter(key, member, keyspace),
+  );
   const { replyOptions, target = ownTarget, storesDistance } = search;
   const exactlyOneError = (options: string): CommandError =>
     new CommandError(`ERR exactly one of ${options} can be specified for ${name}`);

@@ -13,8 +13,8 @@ export type SearchShape =
   | { readonly kind: 'box'; readonly widthM: number; readonly heightM: number };
 
 export interface GeoSearch {
-  /** The center of the search: either coordinates, or the name of a member. */
-  from: GeoPoint | Buffer | undefined;
+  /** The center of the search. */
+  from: GeoPoint | undefined;
   shape: SearchShape | undefined;
   /** The unit of the distances in the reply, in meters. */
   unitM: number;
@@ -73,7 +73,15 @@ export function measureDistanceIfInside(
   return isInside ? distance : undefined;
 }
 
-export function parseGeoSearch(args: readonly Buffer[], storeMode: StoreMode): GeoSearch {
+/**
+ * `locateMember` is called as soon as FROMMEMBER is read, because Redis reports an absent member
+ * before a mistake in a later option.
+ */
+export async function parseGeoSearch(
+  args: readonly Buffer[],
+  storeMode: StoreMode,
+  locateMember: (member: Buffer) => Promise<GeoPoint>,
+): Promise<GeoSearch> {
   const search: GeoSearch = {
     from: undefined,
     shape: undefined,
@@ -91,7 +99,12 @@ export function parseGeoSearch(args: readonly Buffer[], storeMode: StoreMode): G
     if (done === true) throw new CommandError(syntaxError);
     return value;
   };
-  for (const arg of remainingArgs) readOption(search, toUpperCase(arg), next, storeMode);
+  for (const arg of remainingArgs) {
+    const name = toUpperCase(arg);
+    if (name === 'FROMMEMBER' && search.from === undefined)
+      search.from = await locateMember(next());
+    else readOption(search, name, next, storeMode);
+  }
   return search;
 }
 
@@ -109,8 +122,7 @@ function readOption(
   else if (name === 'COUNT') {
     search.count = parseIntegerArg(next());
     if (search.count < 1) throw new CommandError('ERR COUNT must be > 0');
-  } else if (name === 'FROMMEMBER' && search.from === undefined) search.from = next();
-  else if (name === 'FROMLONLAT' && search.from === undefined)
+  } else if (name === 'FROMLONLAT' && search.from === undefined)
     search.from = parsePoint(next(), next());
   else if ((name === 'BYRADIUS' || name === 'BYBOX') && search.shape === undefined) {
     const sizes = name === 'BYBOX' ? [next(), next()] : [next()];
