@@ -48,7 +48,7 @@ const unsynced = { sync: false };
 /** An unsynced write stays in the write buffer for at most this long. */
 const bufferedMsMax = 250;
 /** The approximate size limit of one page read from an engine snapshot. */
-const snapshotPageBytes = 1024 * 1024;
+export const snapshotPageBytes = 1024 * 1024;
 /** The default number of levels in RocksDB. */
 const lsmLevelCount = 7;
 /**

@@ -1,23 +1,9 @@
 import { expectSameReplies } from '../support/random-commands.js';
 import { findServer, RealRedis } from '../support/real-redis.js';
+import { maskStreamReply } from '../support/stream-mask.js';
 
 const partMax = '18446744073709551615';
 const times = (count: number, text: string): string[] => Array.from({ length: count }, () => text);
-
-/** Hides times, the size of Redis' radix tree, and what Redis 8 has added to the replies of 7.4. */
-function mask(reply: string, name: string): string {
-  // Redis gives this wrong reason when a millisecond has no sequence number left.
-  if (reply.startsWith('-ERR Elements are too large'))
-    return '-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n';
-  if (reply.startsWith('-')) return reply.replace(", '+',", '');
-  if (name === 'XPENDING') return reply.replace(/:\d+(\r\n:\d+)/g, ':idle$1');
-  if (name !== 'XINFO') return reply;
-  return reply
-    .replace(/\$\d+\r\n(idmp|pids|iids|nacked)-\w+\r\n:\d+\r\n/g, '')
-    .replace(/([*%])\d+(\r\n\$\d\r\n(length|name)\r)/g, '$1$2')
-    .replace(/((?:radix-tree-\w+|idle|inactive)\r\n):\d+/g, '$1')
-    .replace(/:\d{13}\r\n/g, '');
-}
 
 const commands = [
   ...times(10, 'XADD key ms-any field value'),
@@ -160,7 +146,7 @@ describe('commands on streams, compared with redis-server of conda-forge', () =>
           version,
           commands,
           words,
-          mask,
+          mask: maskStreamReply,
         });
     });
 });

@@ -68,6 +68,35 @@ async function sendOneByOne(target: CommandTarget, argvs: Argvs): Promise<readon
   return replies;
 }
 
+/** The choices for each placeholder, or a function that makes one up. */
+export type Words = Readonly<Record<string, readonly string[] | (() => string)>>;
+
+/**
+ * Replaces the placeholders in a template. A trailing star expands to between zero and three
+ * choices, and a trailing question mark to zero or one.
+ */
+export function expandTemplate(template: string, words: Words, random: Random): readonly string[] {
+  return template.split(' ').flatMap((word) => {
+    const choices = words[word.replace(/[*?]$/, '')];
+    if (choices === undefined) return [word];
+    const times = word.endsWith('*')
+      ? random.nextInt(4)
+      : word.endsWith('?')
+        ? random.nextInt(2)
+        : 1;
+    return Array.from({ length: times }, () => {
+      const choice = typeof choices === 'function' ? choices() : pick(choices, random);
+      return expandTemplate(choice, words, random);
+    }).flat();
+  });
+}
+
+export function pick<T>(choices: readonly T[], random: Random): T {
+  const choice = choices[random.nextInt(choices.length)];
+  if (choice === undefined) throw new RangeError('there is nothing to choose from');
+  return choice;
+}
+
 /** Expands randomly chosen templates to commands. */
 export function drawCommands({
   seed,
@@ -76,15 +105,7 @@ export function drawCommands({
   words,
 }: RandomCommands): readonly (readonly string[])[] {
   const random = new Random(seed);
-  const one = (choices: readonly string[]): string => choices[random.nextInt(choices.length)] ?? '';
-  const expand = (text: string): readonly string[] =>
-    text.split(' ').flatMap((word) => {
-      const choices = words[word.replace(/\*$/, '')];
-      if (choices === undefined) return [word];
-      const times = word.endsWith('*') ? random.nextInt(4) : 1;
-      return Array.from({ length: times }, () => expand(one(choices))).flat();
-    });
-  return Array.from({ length: count }, () => expand(one(commands)));
+  return Array.from({ length: count }, () => expandTemplate(pick(commands, random), words, random));
 }
 
 async function compare(

@@ -14,7 +14,7 @@ import { decodeElement, decodeSortableScore, metadataBytes } from '../element-co
 
 const expiryBytes = 8;
 /** A longer index id is stored truncated, which keeps it a valid lower bound. */
-const idBytesMax = 256;
+export const summaryIdBytesMax = 256;
 
 export interface ExpirySummary {
   /** The number of visible fields that have an expiry. */
@@ -46,8 +46,8 @@ export function encodeExpirySummary(summary: ExpirySummary): Uint8Array {
   writer.u64(summary.expiringCount);
   writer.u64(summary.expiredCount);
   writer.u64(summary.watermarkMs);
-  writer.lengthPrefixed(summary.firstExpiringId.subarray(0, idBytesMax));
-  writer.lengthPrefixed(summary.firstExpiredId.subarray(0, idBytesMax));
+  writer.lengthPrefixed(summary.firstExpiringId.subarray(0, summaryIdBytesMax));
+  writer.lengthPrefixed(summary.firstExpiredId.subarray(0, summaryIdBytesMax));
   return writer.finish();
 }
 

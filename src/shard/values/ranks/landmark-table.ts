@@ -15,7 +15,7 @@ import { rankPageLength, type Landmark, type RankTarget } from './rank-search.js
  * The maximum length of a landmark's id. Other ids are truncated to this length, which does not
  * change whether they sort below a landmark.
  */
-const idBytesMax = 1024;
+export const landmarkIdBytesMax = 1024;
 /**
  * The approximate limit on a table's landmarks, which is needed because a lookup adds up their
  * counts. A very large set gets longer intervals instead.
@@ -82,7 +82,7 @@ export class LandmarkTable {
 
   /** Adds a landmark with the rank that it had before the `later` changes, unless another is close. */
   add(landmark: Landmark, later: LaterChanges): void {
-    if (landmark.id.length > idBytesMax || !later.catchUp()) return;
+    if (landmark.id.length > landmarkIdBytesMax || !later.catchUp()) return;
     const id = truncateId(landmark.id);
     const at = this.findInterval(id);
     const count = landmark.rank + later.measureShift(id) - this.sumCounts(at);
@@ -123,4 +123,4 @@ export class LandmarkTable {
   }
 }
 
-const truncateId = (id: Buffer): string => id.toString('latin1', 0, idBytesMax);
+const truncateId = (id: Buffer): string => id.toString('latin1', 0, landmarkIdBytesMax);

@@ -16,7 +16,7 @@ import { rankPageLength, type KnownLandmarks } from './rank-search.js';
 /**
  * Sets with fewer members are not cached, because a search reads at most two pages from each end.
  */
-const setSizeMin = 4 * rankPageLength;
+export const cachedSetSizeMin = 4 * rankPageLength;
 
 /** Limits the rank caches of all replicas on a node, by evicting the least recently searched tables. */
 export class RankMemory {
@@ -100,7 +100,7 @@ export class RankCache {
   openView(slot: Slot, publishedChange: number): LandmarkOpener {
     const state = this.getSlot(slot);
     return (set) => {
-      if (set.size < setSizeMin) return undefined;
+      if (set.size < cachedSetSizeMin) return undefined;
       // A batch reaches the engine before its change numbers are published. If the snapshot has such
       // a write to this set, the key's revision is the number of that change.
       const change = Math.max(publishedChange, set.revision);

@@ -1,0 +1,74 @@
+/**
+ * `npm run differential` sends the same random commands to Quorate and to Redis 8, and compares the
+ * replies and the final contents. Without `--minutes`, it runs the cases of one seed. With it, it goes
+ * on to the following seeds until the time is up.
+ */
+import { randomInt } from 'node:crypto';
+import { parseArgs } from 'node:util';
+import { generateCases, type Case } from '../test/resp/differential/cases.js';
+import { findFailures } from '../test/resp/differential/reproduction.js';
+import { startServers } from '../test/resp/differential/servers.js';
+import { findServer } from '../test/resp/support/real-redis.js';
+import { buildCommit } from './build-commit.js';
+
+const usage =
+  'usage: npm run differential -- [--minutes NUMBER] [--seed INTEGER [--case NUMBER]] [--nodes NUMBER] [--commit REVISION]';
+
+function exitWith(message: string): never {
+  console.error(message);
+  process.exit(2);
+}
+
+const { values } = parseArgs({
+  options: {
+    minutes: { type: 'string', default: '0' },
+    seed: { type: 'string', default: String(randomInt(2 ** 31)) },
+    case: { type: 'string', default: '0' },
+    nodes: { type: 'string', default: '1' },
+    commit: { type: 'string' },
+  },
+});
+const [minutes, firstSeed] = [Number(values.minutes), Number(values.seed)];
+const [onlyCase, nodes] = [Number(values.case), Number(values.nodes)];
+if (!(minutes >= 0) || ![firstSeed, onlyCase, nodes].every(Number.isInteger) || nodes < 1)
+  exitWith(usage);
+
+const redisProgram =
+  findServer('redis-8') ?? exitWith('Redis 8 is missing: run .ci/install, and set CI_PROGRAMS');
+const build = values.commit === undefined ? undefined : buildCommit(values.commit);
+if (typeof build === 'string') exitWith(build);
+
+function* selectCases(): Generator<{ readonly name: string; readonly testCase: Case }> {
+  const endMs = performance.now() + minutes * 60_000;
+  for (let seed = firstSeed; seed === firstSeed || (minutes > 0 && onlyCase === 0); seed++) {
+    console.log(`seed ${seed}`);
+    let number = 0;
+    for (const testCase of generateCases(seed)) {
+      if (minutes > 0 && performance.now() > endMs) return;
+      if (++number === onlyCase || onlyCase === 0)
+        yield { name: `--seed ${seed} --case ${number}`, testCase };
+    }
+  }
+}
+
+const servers = await startServers({
+  redisProgram,
+  nodes,
+  ...(build && { program: build.server }),
+});
+let [passed, failed] = [0, 0];
+try {
+  for (const { name, testCase } of selectCases()) {
+    const failures = await findFailures(servers.comparison, testCase).catch((cause: unknown) => {
+      throw new Error(`${name} did not finish`, { cause });
+    });
+    if (failures.length === 0) passed++;
+    else failed++;
+    for (const failure of failures) console.log(`\n${name}: ${failure}`);
+  }
+} finally {
+  await servers.stop();
+}
+console.log(`${servers.comparison.commandCount} commands compared`);
+console.log(`${passed} passed, ${failed} failed`);
+process.exitCode = failed === 0 && passed > 0 ? 0 : 1;

@@ -1,0 +1,31 @@
+import { expect } from 'chai';
+import { commands } from '../../../src/resp/command-table.js';
+import { generateCases, paths } from './cases.js';
+import { findExclusion, pathCommands } from './templates.js';
+
+describe('the cases of the differential test', () => {
+  it('send every command of the command table along every path, unless it is excluded for a reason', () => {
+    const required = [...commands.values()]
+      .filter((command) => findExclusion(command) === undefined)
+      .map(({ name }) => name.toUpperCase())
+      .filter((name) => !pathCommands.includes(name));
+    const steps = [...generateCases(1)].flatMap((each) => each.steps);
+    for (const path of paths) {
+      const taken = steps.filter((step) => step.path === path);
+      const sent = new Set(
+        taken.flatMap(({ operations }) => operations.flat().map(([name]) => name)),
+      );
+      const missing = required.filter((name) => !sent.has(name));
+      expect(missing, `commands without a template in templates.ts (${path})`).to.deep.equal([]);
+    }
+  });
+
+  it('depend only on the seed', () => {
+    const generateFirst = (seed: number): string => {
+      const [first, second, third] = generateCases(seed);
+      return JSON.stringify([first, second, third]);
+    };
+    expect(generateFirst(1)).to.equal(generateFirst(1));
+    expect(generateFirst(1)).not.to.equal(generateFirst(2));
+  });
+});

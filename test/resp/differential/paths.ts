@@ -1,0 +1,61 @@
+/** Sends commands along one of the paths, and returns the reply to each of them. */
+import { extractKeys } from '../../../src/resp/command.js';
+import { commands as commandTable } from '../../../src/resp/command-table.js';
+import { isWrite, type Argv, type Step } from './cases.js';
+import type { Connection, Reply } from './connection.js';
+import { missingReply } from './oracle.js';
+import { mainKey } from './words.js';
+
+/** In the arguments of this script, each command follows its length. */
+const script = `
+  local replies, at = {}, 1
+  while at <= #ARGV do
+    local last = at + ARGV[at]
+    replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, last))
+    at = last + 1
+  end
+  return replies`;
+
+function listKeys(commands: readonly Argv[]): string[] {
+  const keys = commands.flatMap((argv) => {
+    const command = commandTable.get(argv[0]?.toLowerCase() ?? '');
+    const words = argv.map((word) => Buffer.from(word, 'latin1'));
+    return command === undefined ? [] : extractKeys(command, words).map(String);
+  });
+  return [...new Set([mainKey, ...keys])];
+}
+
+export async function sendAlongPath(
+  connection: Connection,
+  { path, declaresKeys }: Omit<Step, 'operations'>,
+  commands: readonly Argv[],
+): Promise<readonly Reply[]> {
+  /** If the transaction or script has failed as a whole, its reply stands for each command. */
+  const unpack = (reply = missingReply): readonly Reply[] =>
+    reply.items.length === commands.length ? reply.items : commands.map(() => reply);
+  switch (path) {
+    case 'alone': {
+      const replies: Reply[] = [];
+      for (const argv of commands) replies.push(...(await connection.send([argv])));
+      return replies;
+    }
+    case 'pipeline':
+      return connection.send(commands);
+    case 'MULTI in one slot':
+    case 'MULTI across slots': {
+      if (declaresKeys) await connection.send([['WATCH', ...listKeys(commands)]]);
+      return unpack((await connection.send([['MULTI'], ...commands, ['EXEC']])).at(-1));
+    }
+    case 'script in one slot':
+    case 'script across slots': {
+      const keys = declaresKeys ? listKeys(commands) : [mainKey];
+      // In Redis, PFCOUNT stores its result, so a read-only script cannot call it.
+      const suffix = commands.some((argv) => isWrite(argv) || argv[0] === 'PFCOUNT') ? '' : '_RO';
+      const [hash] = declaresKeys ? await connection.send([['SCRIPT', 'LOAD', script]]) : [];
+      const call = hash ? [`EVALSHA${suffix}`, hash.text ?? ''] : [`EVAL${suffix}`, script];
+      const args = commands.flatMap((argv) => [String(argv.length), ...argv]);
+      const [reply] = await connection.send([[...call, String(keys.length), ...keys, ...args]]);
+      return unpack(reply);
+    }
+  }
+}
