@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { assignClock } from '../../src/client/clock.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { Line, type LineOptions } from '../support/line.js';
-import { ClientClock } from './support/client-clock.js';
+import type { ClientClock } from './support/client-clock.js';
 import { bytes, withNodes } from './support/fake-cluster.js';
 import type { FakeNode } from './support/fake-node.js';
 
