@@ -209,7 +209,7 @@ async function joinChunks(chunks: AsyncIterable<Uint8Array>): Promise<Buffer> {
 }
 
 /** Reads all slots once, and returns a cut that serves whole slots from memory. */
-async function fetchSlots(cut: Cut): Promise<Cut> {
+export async function fetchSlots(cut: Cut): Promise<Cut> {
   const sources: SlotSource[] = [];
   for (const source of cut.sources) {
     const records = await joinChunks(source.readChunks());

@@ -1,4 +1,5 @@
 /** The events that the node simulator counts for its coverage report. */
+import { formsCovered } from '../forms/form-coverage.js';
 import { nodeFaults, nodeOperations } from './plan.js';
 
 const occurrences = [
@@ -64,6 +65,7 @@ export const nodeRare = ['history undecided'] as const;
 
 export const nodeCovered = [
   ...occurrences,
+  ...formsCovered,
   ...nodeRare,
   ...nodeFaults.map((fault) => `fault: ${fault}` as const),
   ...nodeOperations.map((operation) => `operation: ${operation}` as const),

@@ -5,6 +5,8 @@
  */
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { Coverage, type CoverageCounts } from '../coverage.js';
+import { addForms } from '../forms/form-plan.js';
+import { FormWorkload } from '../forms/form-workload.js';
 import { SimRandom } from '../random.js';
 import { Timeline } from '../timeline.js';
 import { Trace } from '../trace.js';
@@ -72,7 +74,7 @@ const turn = (): Promise<void> =>
 
 /** Runs the simulation for one seed. Failures are returned, so this never rejects. */
 export function runNodeSim(options: NodeRunOptions): Promise<NodeRunResult> {
-  return runPlan(drawNodePlan(options.seed), options);
+  return runPlan(addForms(drawNodePlan(options.seed)), options);
 }
 
 /** Runs a script while clients work, then heals and checks the cluster. This never rejects. */
@@ -114,6 +116,7 @@ class NodeSim implements NodeWorld {
   readonly peers: Peers;
   readonly nodes: SimNode[] = [];
   readonly plan: NodePlan;
+  readonly forms: FormWorkload | undefined;
   isStormy = false;
   private readonly random: SimRandom;
   private readonly record: ClientRecord;
@@ -153,6 +156,7 @@ class NodeSim implements NodeWorld {
     this.record = new ClientRecord(timeline);
     this.operator = new NodeOperator(this, this.random.split());
     this.convergence = new NodeConvergence(this, this.operator);
+    this.forms = plan.forms && new FormWorkload(this, this.operator, plan.forms);
     this.script = newScript?.(this, this.operator);
     this.clients = Array.from(
       { length: plan.clients },
@@ -178,6 +182,7 @@ class NodeSim implements NodeWorld {
     trace.line('storm');
     this.isStormy = true;
     const work = Promise.all(this.clients.map((client) => client.work()));
+    const formWork = this.forms?.work().catch((error: unknown) => this.fail(error));
     this.operator.begin();
     this.nemesis.begin();
     if (plan.isUpgraded) this.scheduleUpgrade(stormMs / 2);
@@ -187,17 +192,20 @@ class NodeSim implements NodeWorld {
     await this.while(leadersMaxMs, 'leaders after everything healed', () =>
       this.convergence.leaderless(),
     );
-    await this.until('the clients end', healMaxMs, work);
+    await this.until('the clients end', healMaxMs, Promise.all([work, formWork]));
     await this.until('the operator settles', healMaxMs, this.operator.settle());
     await this.while(healMaxMs, 'whole again', () => this.convergence.missing());
     await this.until('new writes in every slot', concludeMaxMs, this.conclude());
     if (this.script?.conclude !== undefined)
       await this.until("the script's last checks", healMaxMs, this.script.conclude());
+    if (this.forms !== undefined)
+      await this.until('the last read of all forms', concludeMaxMs, this.forms.conclude());
     await this.while(healMaxMs, 'still whole', () => this.convergence.missing());
     await this.until('equal states', healMaxMs, this.convergence.requireEqual());
     this.countEnded();
     this.record.checkRevisions();
     for (const decision of linearized(this.record)) this.coverage.count(`history ${decision}`);
+    await this.forms?.check();
   }
 
   private scheduleUpgrade(afterMs: number): void {

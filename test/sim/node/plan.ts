@@ -4,6 +4,7 @@
  */
 import type { RoundLimits } from '../../../src/shard/transactions/round-limits.js';
 import { drawFrequencies, skewMaxOf } from '../draws.js';
+import type { FormPlan } from '../forms/form-plan.js';
 import { SimRandom } from '../random.js';
 
 export interface LinkPlan {
@@ -106,6 +107,8 @@ export interface NodePlan {
   readonly restartElectionsMax: number;
   /** Replaces the server's limits, so that small jobs are heavy and take several pieces. */
   readonly roundLimits?: RoundLimits | undefined;
+  /** Adds the workload of stored forms. */
+  readonly forms?: FormPlan | undefined;
 }
 
 export const electionTicks = 10;

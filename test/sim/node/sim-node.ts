@@ -18,6 +18,7 @@ import { drawShortReadBytes, LivedEngine } from './engine.js';
 import { Life } from './process-lifetime.js';
 import { clockRate, electionTicks, leasePercent, type NodePlan } from './plan.js';
 import type { Coverage } from '../coverage.js';
+import type { FormWorkload } from '../forms/form-workload.js';
 import type { Timeline } from '../timeline.js';
 import type { Trace } from '../trace.js';
 import type { Calls } from './calls.js';
@@ -36,6 +37,8 @@ export interface NodeWorld {
   readonly trace: Trace;
   /** All nodes that ever existed, in order of machine number. */
   readonly nodes: readonly SimNode[];
+  /** The workload of stored forms, if the plan has it. */
+  readonly forms: FormWorkload | undefined;
   /** True during the fault phase, and false once the run heals. */
   readonly isStormy: boolean;
   /** Fails the run with this error. */
@@ -301,6 +304,7 @@ export class SimNode {
       roundLimits: world.plan.roundLimits,
       valueThresholds: {
         ...defaultValueThresholds,
+        ...world.plan.forms?.thresholds,
         fullPageBytesMin: drawShortReadBytes(world.plan.seed),
       },
       random: () => random.unit(),

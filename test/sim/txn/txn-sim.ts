@@ -10,6 +10,7 @@ import { lightJob } from '../../../src/shard/executor/job-size.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { checkStrictSerializable } from '../../../src/testing/history/strict-serializability.js';
 import { Coverage } from '../coverage.js';
+import { addForms } from '../forms/form-plan.js';
 import type { NodeOperator } from '../node/node-operator.js';
 import { runPlan, type NodeRunOptions, type Script } from '../node/node-sim.js';
 import type { SimNode } from '../node/sim-node.js';
@@ -40,7 +41,7 @@ export const txnKind = {
   rare: [],
   run: async (options: NodeRunOptions) => {
     const coverage = new Coverage(txnCovered);
-    const plan = drawTxnPlan(options.seed);
+    const plan = addForms(drawTxnPlan(options.seed));
     // This limit sends the backlog of a single slot from that slot's executor to a staged round (D285).
     const { records } = lightJob;
     if (plan.roundLimits !== undefined) Object.assign(lightJob, { records: 7 });

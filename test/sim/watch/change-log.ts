@@ -4,6 +4,8 @@
  * log entry, or if a key's events are out of order.
  */
 import { KeyEventKind, type KeyValueMessage } from '../../../proto/messages.js';
+import { collectionIdBytes } from '../../../src/shard/values/element-codec.js';
+import { readStringLength } from '../../../src/shard/values/string/chunk-codec.js';
 import type { EventBatch } from '../../../src/shard/watch/event-batch.js';
 import type { EventHistory } from '../../../src/shard/watch/event-history.js';
 import {
@@ -48,6 +50,7 @@ export class ChangeLog {
   private readonly entries = new Map<string, LoggedEntry>();
   private readonly latestPieces = new Map<string, LoggedEntry>();
   private readonly changesByKey = new Map<string, Change[]>();
+  private readonly seenStrings = new Map<Change, string>();
 
   constructor(world: NodeWorld) {
     this.world = world;
@@ -64,6 +67,14 @@ export class ChangeLog {
 
   listChanges(key: string): readonly Change[] {
     return this.changesByKey.get(key) ?? [];
+  }
+
+  /** Returns whether a key has held a string in chunks that was then replaced or removed. */
+  hasDroppedChunks(key: string): boolean {
+    const ids = this.listChanges(key).map(({ type, value }) =>
+      type === 'string' ? value.subarray(0, collectionIdBytes).join() : '',
+    );
+    return ids.some((id) => id !== '' && id !== ids.at(-1));
   }
 
   /** Lists how many of its changes a key had at each moment from `from` to `to`. */
@@ -84,7 +95,35 @@ export class ChangeLog {
   ): boolean {
     const change = this.listChanges(key)[version - 1];
     if (kv === undefined) return change?.kind !== 'put' || change.expiresAtMs > 0;
-    return isSameEvent(change, KeyEventKind.PUT, kv, keysOnly);
+    return this.isSameEvent(change, KeyEventKind.PUT, kv, keysOnly);
+  }
+
+  /** Returns whether an event that a client received describes `change`. */
+  isSameEvent(
+    change: Change | undefined,
+    kind: number,
+    kv: KeyValueMessage,
+    keysOnly: boolean,
+  ): boolean {
+    if (change === undefined || eventKinds[change.kind] !== kind) return false;
+    if (change.revision !== kv.revision || change.expiresAtMs !== (kv.expiresAtMs ?? 0))
+      return false;
+    // Clients see a string in chunks as an ordinary one.
+    const isChunked = change.type === 'string';
+    if ((isChunked ? '' : (change.type ?? '')) !== (kv.type ?? '')) return false;
+    if (keysOnly) return kv.value.length === 0;
+    if (isChunked && change.kind === 'put') return this.isSameString(change, kv.value);
+    return Buffer.compare(change.value, kv.value) === 0;
+  }
+
+  /** The event has only the string's length. All clients must see one value, which the model then checks. */
+  private isSameString(change: Change, value: Uint8Array): boolean {
+    const text = toText(value);
+    if (!this.seenStrings.has(change)) {
+      this.seenStrings.set(change, text);
+      this.world.forms?.observeString(change.name, text);
+    }
+    return value.length === readStringLength(change.value) && text === this.seenStrings.get(change);
   }
 
   /** Describes a key's latest changes for a failure report. */
@@ -157,23 +196,6 @@ export class ChangeLog {
 
 function describeChange({ kind, key, revision, expiresAtMs, value }: KeyChange): string {
   return `${kind} ${toText(key)} @${revision} until ${expiresAtMs} (${value.length} bytes)`;
-}
-
-/** Returns whether an event that a client received describes `change`. */
-export function isSameEvent(
-  change: Change | undefined,
-  kind: number,
-  kv: KeyValueMessage,
-  keysOnly: boolean,
-): boolean {
-  return (
-    change !== undefined &&
-    eventKinds[change.kind] === kind &&
-    change.revision === kv.revision &&
-    change.expiresAtMs === (kv.expiresAtMs ?? 0) &&
-    (change.type ?? '') === (kv.type ?? '') &&
-    Buffer.compare(keysOnly ? new Uint8Array() : change.value, kv.value) === 0
-  );
 }
 
 /**

@@ -7,7 +7,7 @@
  */
 import { KeyEventKind, type KeyEvent, type KeyValueMessage } from '../../../proto/messages.js';
 import type { WatchReply } from '../../../src/watch/watch-types.js';
-import { isSameEvent, toText, type ChangeLog, type LoggedEntry } from './change-log.js';
+import { toText, type ChangeLog, type LoggedEntry } from './change-log.js';
 
 export interface WatchedNames {
   readonly key: string;
@@ -119,7 +119,7 @@ export class Replay {
       const before = this.narrow(
         key,
         `an event of kind ${kind} at revision ${kv.revision}`,
-        (version) => isSameEvent(changes[version], kind, kv, this.keys.keysOnly),
+        (version) => this.log.isSameEvent(changes[version], kind, kv, this.keys.keysOnly),
       );
       this.versions.set(
         key,

@@ -9,6 +9,8 @@ import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { replicaWaitMsMax } from '../../../src/watch/replica-reader.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { Coverage } from '../coverage.js';
+import { formsCovered } from '../forms/form-coverage.js';
+import { addForms } from '../forms/form-plan.js';
 import { ClientCalls } from '../node/clients/client-calls.js';
 import type { NodeCovered } from '../node/node-coverage.js';
 import { runPlan, type NodeRunOptions, type Script } from '../node/node-sim.js';
@@ -36,6 +38,7 @@ export const clusterCovered: readonly NodeCovered[] = [
   'pin emptied',
   'shard split to the end',
   'shard merged to the end',
+  ...formsCovered,
 ];
 
 export const watchKind = {
@@ -47,7 +50,7 @@ export const watchKind = {
   run: async (options: NodeRunOptions) => {
     const coverage = new Coverage(watchCovered);
     const result = await runPlan(
-      drawWatchPlan(options.seed),
+      addForms(drawWatchPlan(options.seed)),
       options,
       (sim) => new WatchScript(new WatchWorld(sim, coverage), options.seconds * 1000),
     );

@@ -43,6 +43,9 @@ const getFlavour = (seed: number): (typeof flavours)[number] =>
   flavours[seed % flavours.length] ?? 'moves';
 const keepsAllEvents = (seed: number): boolean => ['moves', 'stored'].includes(getFlavour(seed));
 
+/** A ring buffer of this size holds all events of a run. */
+const wholeHistoryKib = 4096;
+
 /** The values of `--watch-retain` from which each flavour picks one. */
 const retentionChoices = {
   moves: ['off', '=1s,0.01'],
@@ -91,7 +94,7 @@ export function drawWatchPlan(seed: number): NodePlan {
     ...(keepsAllEvents(seed) ? calm : {}),
     shards: Math.max(2, plan.shards),
     isUpgraded: false,
-    historyKib: flavour === 'tiny' || flavour === 'stored' ? (random.pick([1, 4, 16]) ?? 1) : 4096,
+    historyKib: flavour === 'tiny' || flavour === 'stored' ? (random.pick([1, 4, 16]) ?? 1) : wholeHistoryKib,
     watchRetain: random.pick(retentionChoices[flavour]),
     faults,
     operations,
@@ -119,10 +122,18 @@ export class WatchWorld {
     this.coverage = coverage;
   }
 
-  /** With the whole history, only a pin that divides a tagged prefix may reset a watch. */
+  /** With the whole history, only a pin that divides a tagged prefix, or a lost string, may reset a watch. */
   mayReset({ key, prefix }: WatchedNames): boolean {
     const { seed, operations } = this.sim.plan;
-    return !keepsAllEvents(seed) || (prefix && key.includes('}') && operations.has('keys pinned'));
+    if (!keepsAllEvents(seed) || (prefix && this.mayHaveLostString(key))) return true;
+    return prefix && key.includes('}') && operations.has('keys pinned');
+  }
+
+  /** A small ring buffer has no room for the final value of a string in chunks that is replaced or removed (D437). */
+  private mayHaveLostString(prefix: string): boolean {
+    const { log, sim } = this;
+    if (sim.plan.historyKib === wholeHistoryKib) return false;
+    return log.keys.some((key) => key.startsWith(prefix) && log.hasDroppedChunks(key));
   }
 
   /** Picks a node that runs and knows the cluster. */
