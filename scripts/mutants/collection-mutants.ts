@@ -4,6 +4,7 @@
 import { tests, type Mutant } from './mutant.js';
 
 const largeCollectionTests = tests('shard/values/expanded');
+const formSimulation = tests('sim/node/stored-forms');
 
 export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -14,6 +15,22 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'kindRange(prefix, slotInstance, KeyKind.garbage).end',
     replace: 'kindRange(prefix, slotInstance, KeyKind.score).end',
     checks: [largeCollectionTests],
+  },
+  {
+    name: 'short-reverse-page-ends-stream',
+    breaks: 'A reverse scan of a stream ends at a page that the engine has cut short, so XTRIM removes too much',
+    file: 'src/shard/values/stream/stream-records.ts',
+    find: '? { from: edge ?? from, to }',
+    replace: '? { from: page.length < lengthMax ? from : (edge ?? from), to }',
+    checks: [formSimulation],
+  },
+  {
+    name: 'string-chunk-not-migrated',
+    breaks: 'A migration leaves out the chunks of strings, which then read as zeros',
+    file: 'src/shard/export/packed-export.ts',
+    find: 'const record = toMigrationRecord(pair);',
+    replace: 'const record = toMigrationRecord(pair); if (record.kind === 4 && pair.value[1] === 8) continue;',
+    checks: [formSimulation],
   },
   {
     name: 'rank-of-newer-state',
