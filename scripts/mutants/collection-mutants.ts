@@ -18,7 +18,8 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'short-reverse-page-ends-stream',
-    breaks: 'A reverse scan of a stream ends at a page that the engine has cut short, so XTRIM removes too much',
+    breaks:
+      'A reverse scan of a stream ends at a page that the engine has cut short, so XTRIM removes too much',
     file: 'src/shard/values/stream/stream-records.ts',
     find: '? { from: edge ?? from, to }',
     replace: '? { from: page.length < lengthMax ? from : (edge ?? from), to }',
@@ -26,10 +27,12 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'string-chunk-not-migrated',
-    breaks: 'A migration leaves out the chunks of strings, which then read as zeros',
+    breaks:
+      'A migration leaves out the chunks of strings, so that no slot with such a string can move',
     file: 'src/shard/export/packed-export.ts',
     find: 'const record = toMigrationRecord(pair);',
-    replace: 'const record = toMigrationRecord(pair); if (record.kind === 4 && pair.value[1] === 8) continue;',
+    replace:
+      'const record = toMigrationRecord(pair); if (record.kind === 4 && pair.value[1] === 8) continue;',
     checks: [formSimulation],
   },
   {

@@ -58,6 +58,7 @@ const occurrences = [
   'shard split to the end',
   'shard merged to the end',
   'history linearizable',
+  'collection inspected',
 ] as const;
 
 /** Events that are counted but not required to occur. */

@@ -11,6 +11,7 @@ import { SimRandom } from '../random.js';
 import { Timeline } from '../timeline.js';
 import { Trace } from '../trace.js';
 import { Calls } from './calls.js';
+import { requireIntactCollections } from './intact-collections.js';
 import { linearized } from './linearizable.js';
 import { Links } from './links.js';
 import { NodeChecks } from './node-checks.js';
@@ -202,6 +203,7 @@ class NodeSim implements NodeWorld {
       await this.until('the last read of all forms', concludeMaxMs, this.forms.conclude());
     await this.while(healMaxMs, 'still whole', () => this.convergence.missing());
     await this.until('equal states', healMaxMs, this.convergence.requireEqual());
+    await requireIntactCollections(this);
     this.countEnded();
     this.record.checkRevisions();
     for (const decision of linearized(this.record)) this.coverage.count(`history ${decision}`);
@@ -250,6 +252,9 @@ class NodeSim implements NodeWorld {
   ): void {
     const { coverage, trace } = this;
     if (trace.isRead) trace.line(`node ${node.id} ${level} ${message} ${JSON.stringify(fields)}`);
+    // A node survives these faults of its own, for example by giving up a migration whose copy differs.
+    if (/a bug, please report it|a collection is damaged/.test(message))
+      this.fail(new Error(`node ${node.id}: ${message} ${JSON.stringify(fields)}`));
     if (message === 'hashed its state') {
       const { group, index, hash } = fields;
       this.guard(() => this.checks.hashed(group as never, Number(index), String(hash)));

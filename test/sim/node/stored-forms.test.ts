@@ -26,7 +26,7 @@ function planOfForms(seed: number): NodePlan {
     applyMaxMs: 0,
     isUpgraded: false,
     faults: new Map([['power cut', 5000]]),
-    operations: new Map([['migration begun', 700]]),
+    operations: new Map([['migration begun', 300]]),
     forms: { thresholds: { ...drawThresholds(new SimRandom(seed)), ...lowest }, typesPerFamily: 7 },
   };
 }
@@ -35,7 +35,12 @@ describe('the simulation of stored forms', () => {
   it('stores values in every form, and all replies and backups agree with the model', async function () {
     this.timeout(300_000);
     const wanted = formsCovered.filter((what) => what !== 'forms: job with an unknown outcome');
-    const coverage = new Coverage([...wanted, 'slot handed over', 'restart'] as const);
+    const coverage = new Coverage([
+      ...wanted,
+      'slot handed over',
+      'restart',
+      'collection inspected',
+    ] as const);
     for (const seed of seeds) {
       const result = await runPlan(planOfForms(seed), { seed, seconds, traceLines: 0 });
       expect(result.failure, `seed ${seed}`).to.equal(undefined);

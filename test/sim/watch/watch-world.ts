@@ -94,7 +94,8 @@ export function drawWatchPlan(seed: number): NodePlan {
     ...(keepsAllEvents(seed) ? calm : {}),
     shards: Math.max(2, plan.shards),
     isUpgraded: false,
-    historyKib: flavour === 'tiny' || flavour === 'stored' ? (random.pick([1, 4, 16]) ?? 1) : wholeHistoryKib,
+    historyKib:
+      flavour === 'tiny' || flavour === 'stored' ? (random.pick([1, 4, 16]) ?? 1) : wholeHistoryKib,
     watchRetain: random.pick(retentionChoices[flavour]),
     faults,
     operations,
