@@ -1,7 +1,6 @@
 /** Chooses the seeds that run the workload of stored forms, and the low thresholds of their nodes. */
 import { chunkBytes } from '../../../src/shard/values/string/chunk-codec.js';
 import type { ValueThresholds } from '../../../src/shard/values/thresholds.js';
-import type { NodePlan } from '../node/plan.js';
 import { SimRandom } from '../random.js';
 
 /** The other seeds keep the server's thresholds. A separate random stream leaves their runs as they are. */
@@ -17,7 +16,9 @@ export interface FormPlan {
   readonly typesPerFamily: number;
 }
 
-export function addForms(plan: NodePlan): NodePlan {
+export function addForms<
+  P extends { readonly seed: number; readonly forms?: FormPlan | undefined },
+>(plan: P): P {
   const random = new SimRandom(plan.seed ^ 0xf001e);
   if (!random.chance(share)) return plan;
   return { ...plan, forms: { thresholds: drawThresholds(random), typesPerFamily: 2 } };

@@ -14,7 +14,7 @@ import { KvError } from '../../../src/errors.js';
 import { slotCount } from '../../../src/slots/slot.js';
 import { MemoryStore } from '../../backup/support/memory-store.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
-import { createClusterAccess, fetchSlots } from '../node/backups.js';
+import { createClusterAccess, fetchSlots } from '../node/backup-access.js';
 import { ClientCalls } from '../node/clients/client-calls.js';
 import type { NodeOperator } from '../node/node-operator.js';
 import type { NodeWorld } from '../node/sim-node.js';

@@ -18,7 +18,6 @@ import { drawShortReadBytes, LivedEngine } from './engine.js';
 import { Life } from './process-lifetime.js';
 import { clockRate, electionTicks, leasePercent, type NodePlan } from './plan.js';
 import type { Coverage } from '../coverage.js';
-import type { FormWorkload } from '../forms/form-workload.js';
 import type { Timeline } from '../timeline.js';
 import type { Trace } from '../trace.js';
 import type { Calls } from './calls.js';
@@ -37,8 +36,8 @@ export interface NodeWorld {
   readonly trace: Trace;
   /** All nodes that ever existed, in order of machine number. */
   readonly nodes: readonly SimNode[];
-  /** The workload of stored forms, if the plan has it. */
-  readonly forms: FormWorkload | undefined;
+  /** The workload of stored forms, if the plan has it. It checks the strings in chunks that others see. */
+  readonly forms: { observeString(key: string, value: string): void } | undefined;
   /** True during the fault phase, and false once the run heals. */
   readonly isStormy: boolean;
   /** Fails the run with this error. */
