@@ -45,4 +45,12 @@ export const damageMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'isSortedSetRepair(writeSet);',
     checks: [tests(checkerTests, 'D524')],
   },
+  {
+    name: 'commit-from-half-moved-collection',
+    breaks: 'A job commits what it has derived from a collection that a pin had half moved',
+    file: 'src/shard/executor/optimistic-executor.ts',
+    find: 'checkOwnershipAfterRead(machine, admitted) !== undefined ||',
+    replace: 'checkOwnershipAfterRead(machine, admitted) === null ||',
+    checks: [tests('shard/executor/pinned-during-read', 'D525')],
+  },
 ];

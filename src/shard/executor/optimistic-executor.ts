@@ -30,6 +30,8 @@ import type { ShardTime } from '../base/time-scale.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
 import { DamagedCollectionError } from '../values/damage.js';
 import { OutsideSlotError } from '../values/key-source.js';
+import type { ValueThresholds } from '../values/thresholds.js';
+import { checkOwnershipAfterRead } from '../reads/shard-reads.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
 import type { CommitPosition, Job, JobCall } from './job.js';
 import { createSessionReader, JobReceipts } from './job-receipts.js';
@@ -41,7 +43,6 @@ import { readTooMuchError } from './snapshot-loader.js';
 import { sizeChecks, type SizeCheck } from './write-set.js';
 
 export type { Job, JobCall } from './job.js';
-import type { ValueThresholds } from '../values/thresholds.js';
 
 interface QueuedJob extends Job<unknown> {
   readonly startedAtMs: number;
@@ -96,7 +97,8 @@ interface ExecutedBatch extends BatchState {
   readonly commit: OptimisticCommit | Error;
   /**
    * Returns true if the leader or the keys' slot has changed, so that the slot lock may not have
-   * kept other writes out, or if the batch may have read a partly installed snapshot.
+   * kept other writes out, or if the batch may have read a partly installed snapshot or a partly
+   * moved collection.
    */
   readonly isOutdated: () => boolean;
 }
@@ -439,6 +441,9 @@ export class OptimisticExecutor {
     const lane = machine.runQueue.writes;
     const isExclusive = turns.isExclusive(slot) || jobs.some((job) => job.isExclusive === true);
     const loadsKeys = jobs.some((job) => job.loadsKeys === true);
+    // A pin moves a collection in several steps, and keeps its revision. So `apply` cannot tell that a
+    // commit was derived from only some of its records (D525).
+    const admitted = { key: jobs[0]?.keys[0] ?? noKey, slot, state: machine.live.slotState(slot) };
     if (isExclusive) {
       turns.beginExclusive(slot);
       await this.options.drainWrites();
@@ -490,6 +495,7 @@ export class OptimisticExecutor {
         needsLock ||
         isLocked ||
         machine.loadCount !== loadCount ||
+        checkOwnershipAfterRead(machine, admitted) !== undefined ||
         (isExclusive &&
           (this.routingVersion !== routingVersion ||
             !jobs.every((job) => this.isInSlot(slot, job)))),
