@@ -42,7 +42,8 @@ describe('the simulation of whole nodes', () => {
 
   it('is deterministic: 4 seeds produce the same trace in another process', async function () {
     this.timeout(120_000);
-    const flags = ['--kind', 'node', '--seeds', '4', '--twice', '--hashes'];
+    // Seed 40 once depended on the real clock, through the time budget of a transaction with COPY.
+    const flags = ['--kind', 'node', '--seed-from', '40', '--seeds', '4', '--twice', '--hashes'];
     const { stdout } = await run(process.execPath, [...process.execArgv, command, ...flags]);
     expect(stdout).to.match(/: 4 passed, 0 failed/);
     const hashes = stdout.split('\n').flatMap((line) => /^seed \d+ (\w+)$/.exec(line)?.[1] ?? []);

@@ -4,6 +4,7 @@
  * virtual, and all pending promises settle between two events, so a run is a function of its seed.
  */
 import { supportedClusterLevel } from '../../../src/config/level.js';
+import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
 import { Coverage, type CoverageCounts } from '../coverage.js';
 import { addForms } from '../forms/form-plan.js';
 import { FormWorkload } from '../forms/form-workload.js';
@@ -94,6 +95,9 @@ export async function runPlan(
     sim.fail(error);
   };
   process.on('unhandledRejection', onRejection);
+  // Scripts yield, and long jobs fail, after some real time, which would make a run depend on the machine's speed.
+  const { monotonicMs } = stopwatch;
+  Object.assign(stopwatch, { monotonicMs: () => 0 });
   let failure: string | undefined;
   try {
     await sim.run(options.seconds * 1000);
@@ -102,6 +106,7 @@ export async function runPlan(
   } finally {
     await turn();
     process.removeListener('unhandledRejection', onRejection);
+    Object.assign(stopwatch, { monotonicMs });
   }
   const { trace, coverage } = sim;
   const { seed } = options;

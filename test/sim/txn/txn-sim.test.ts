@@ -9,7 +9,7 @@ import { runNodeScript } from '../node/node-sim.js';
 import { planOfKills } from '../node/step-kills.js';
 import { roundSteps } from './round-faults.js';
 import { RoundStepKills, stagedSteps, type Role } from './step-kills.js';
-import { txnKind, withoutScriptClock } from './txn-sim.js';
+import { txnKind, withLuaStarted } from './txn-sim.js';
 import { createTxnWorld, txnCovered } from './txn-world.js';
 
 /** `npm run verify` runs more. */
@@ -58,7 +58,7 @@ async function killAfterEachStep(
 ): Promise<readonly string[] | undefined> {
   let script: RoundStepKills | undefined;
   const plan = { ...planOfKills(seed), tags: ['a', 'b'], clients: 1, thinkMaxMs: 500, roundLimits };
-  const { failure, lines } = await withoutScriptClock(() =>
+  const { failure, lines } = await withLuaStarted(() =>
     runNodeScript(plan, (sim, operator) => {
       script = new RoundStepKills(createTxnWorld(sim, new Coverage(txnCovered)), operator, role);
       return script;

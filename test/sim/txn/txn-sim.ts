@@ -4,7 +4,6 @@
  * transactions commit again, and no lock, piece or decision record remains.
  */
 import type { GroupId } from '../../../raft/index.js';
-import { stopwatch } from '../../../src/resp/scripts/lua-interpreter.js';
 import { compileLua } from '../../../src/resp/scripts/lua.js';
 import { lightJob } from '../../../src/shard/executor/job-size.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
@@ -46,7 +45,7 @@ export const txnKind = {
     const { records } = lightJob;
     if (plan.roundLimits !== undefined) Object.assign(lightJob, { records: 7 });
     let stopObserving: (() => void) | undefined;
-    const result = await withoutScriptClock(() =>
+    const result = await withLuaStarted(() =>
       runPlan(plan, options, (sim, operator) => {
         const world = createTxnWorld(sim, coverage);
         stopObserving = boundAttempts(world);
@@ -58,13 +57,10 @@ export const txnKind = {
   },
 };
 
-/** Scripts yield after some real time, which would make a run depend on the machine's speed. */
-export async function withoutScriptClock<T>(run: () => Promise<T>): Promise<T> {
-  const { monotonicMs } = stopwatch;
-  Object.assign(stopwatch, { monotonicMs: () => 0 });
-  // The first script of a process also starts the interpreter, which changes the order of microtasks.
+/** The first script of a process also starts the interpreter, which would change the order of microtasks in a run. */
+export async function withLuaStarted<T>(run: () => Promise<T>): Promise<T> {
   await compileLua('');
-  return run().finally(() => Object.assign(stopwatch, { monotonicMs }));
+  return run();
 }
 
 class TxnScript implements Script {
