@@ -67,6 +67,17 @@ describe('a migration of hash slots between shards', () => {
         expect(kindsOf(migration)).to.deep.equal(['moveSlots']);
       }));
 
+  it('copies a value of the largest size to a target that needs 5 s to store it', () =>
+    driven({ keys: 1, size: 4 * 2 ** 20 }, async (migration) => {
+      migration.afterTarget = () => {
+        migration.targetMs = migration.requests.at(-1)?.includes('packedChunk') === true ? 5000 : 0;
+        return Promise.resolve();
+      };
+      migration.begin();
+      await migration.until(() => migration.ended);
+      expect(kindsOf(migration)).to.deep.equal(['moveSlots']);
+    }));
+
   it("continues at the target's cursor, and not with the chunks that it has read ahead, after another leader's request", () =>
     driven({ keys: 80, size: 10_000 }, async (migration) => {
       const { two, slot } = migration;

@@ -9,6 +9,7 @@
  * source's copy.
  */
 import type { GroupId } from '../../../raft/index.js';
+import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import type { MetaCommand } from '../../meta/commands/schema.js';
 import { iterateSlots, slotsToSpans } from '../../slots/slot-spans.js';
@@ -46,6 +47,11 @@ export interface MigrationDriverOptions {
 
 const retryDelayMs = 200;
 const targetTimeoutMs = 2000;
+/**
+ * The extra time for each MiB of a request. A record cannot be divided, so with a fixed timeout the
+ * largest ones would never reach a slow target.
+ */
+const targetMsPerMib = 2000;
 
 export class MigrationDriver {
   private readonly options: MigrationDriverOptions;
@@ -323,7 +329,7 @@ export class MigrationDriver {
       after = [],
     }: Readonly<Partial<Record<'before' | 'after', readonly MigrationStep[]>>>,
   ): Promise<void> {
-    const request = this.proposeAtTarget(spec, [...before, ...steps, ...after], slots);
+    const request = this.proposeAtTarget(spec, [...before, ...steps, ...after], slots, bytes);
     await (whileSending?.(request) ?? request);
     this.bytesSent += bytes;
     this.recordsSent += records;
@@ -556,13 +562,15 @@ export class MigrationDriver {
     { target, freezeMsMax }: MigrationSpec,
     steps: readonly MigrationStep[],
     slots: readonly Slot[],
+    bytes = 0,
   ): Promise<void> {
+    const waitMsMax = targetTimeoutMs + Math.floor(bytes / MiB) * targetMsPerMib;
     // While slots are frozen, wait no longer than the rest of the freeze limit. After the handover
     // they cannot be unfrozen, so that limit no longer applies.
     const isFrozen =
       this.freezeTimer.isRunning && this.listSlotsInState(SlotOwnership.frozen).length > 0;
-    const leftMs = isFrozen ? freezeMsMax - this.freezeTimer.elapsedMs : targetTimeoutMs;
-    const timeoutMs = Math.min(targetTimeoutMs, Math.max(1, leftMs));
+    const leftMs = isFrozen ? freezeMsMax - this.freezeTimer.elapsedMs : waitMsMax;
+    const timeoutMs = Math.min(waitMsMax, Math.max(1, leftMs));
     await this.target.proposeSteps(target, steps, slots, timeoutMs);
   }
 
