@@ -200,9 +200,15 @@ export class KvService {
     const [key = noKey] = listWriteKeys(operation);
     const bytesMax = getReplyBytesMax(request.header, this.limits);
     call.replyBudget = { bytesMax, bytes: 0 };
+    const session = parseSession(request.session);
+    const valueCount = [...(request.then ?? []), ...(request.else ?? [])].filter(
+      returnsValue,
+    ).length;
+    const isRead = valueCount > 0 && !hasWrites(operation);
     const writeCall: WriteCall = {
       header: request.header,
-      write: { operation, session: parseSession(request.session) },
+      // A repeated read is executed again, because a session cannot store large values.
+      write: { operation, session: isRead ? undefined : session },
       key,
       reply: (result, header, send) => {
         const { succeeded, results, revision } = expectKind(result, 'transaction');
@@ -214,11 +220,8 @@ export class KvService {
         sendResults(rpc.txn.reply, reply, { bytesMax, clock: this.clock, call, done: send });
       },
     };
-    const valueCount = [...(request.then ?? []), ...(request.else ?? [])].filter(
-      returnsValue,
-    ).length;
     const valueBytes = Math.min(valueCount * assumedValueBytes, bytesMax);
-    if (this.replyMemory === undefined || valueCount === 0 || hasWrites(operation))
+    if (this.replyMemory === undefined || !isRead)
       this.dispatchTxn(call, writeCall, valueBytes, done);
     else {
       const reservation = new ReplyReservation(this.replyMemory, this.limits.largeReplyBytesMax);
@@ -254,12 +257,9 @@ export class KvService {
     this.dispatchTxn(call, { ...writeCall, reply, reservation }, valueBytes, (error, encoded) => {
       reservation.release();
       if (!(error instanceof ReplyMemoryError)) return done(error, encoded);
-      // The next run has no session. With one, it would be deduplicated as a retry, and its reply
-      // would have no values.
-      const again = { ...writeCall, write: { ...writeCall.write, session: undefined } };
       reservation.suspendCall(call, () => {
         try {
-          this.dispatchReadOnlyTxn(call, again, memory, done);
+          this.dispatchReadOnlyTxn(call, writeCall, memory, done);
         } catch (cause) {
           done(toKvError(cause), undefined);
         }
