@@ -33,6 +33,7 @@ export interface ClusterSource {
     method: RpcMethod<Q, R>,
     request: Q,
     access: UserPermissions | undefined,
+    timeoutMs: number,
   ): Promise<R>;
   /** Opens a watch, which checks the permissions of its sink. Throws KvError. */
   watch(request: KeyWatchRequest, sink: WatchSink): Watch;

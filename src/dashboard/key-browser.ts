@@ -34,6 +34,10 @@ const keysPerPage = 100;
 /** A scan ends at each shard boundary, so one page continues it up to these limits. */
 const scansPerPageMax = 64;
 const pageMsMax = 250;
+/** A listing of keys fails after this time, for example if their shard has no quorum. */
+const listTimeoutMs = 3000;
+/** The read of a value gets more time, because it may have many megabytes. */
+const valueTimeoutMs = 15_000;
 const valueBytesMax = 16 * KiB;
 const fieldBytesMax = KiB;
 const elementsMax = 100;
@@ -115,7 +119,7 @@ export class KeyBrowser {
       const request = { prefix, cursor, limit, pageBytes: MiB, keysOnly: true, collections: true };
       let page: ScanReply;
       try {
-        page = await this.source.read(rpc.scanPage, request, this.access);
+        page = await this.source.read(rpc.scanPage, request, this.access, listTimeoutMs);
       } catch (error) {
         if (toApiError(error).kind !== 'unavailable') throw error;
         return { keys, ...this.skipShard(prefix, cursor) };
@@ -133,7 +137,12 @@ export class KeyBrowser {
   async show(key: Uint8Array): Promise<KeyDetail> {
     // Get rejects a collection. A scan describes a key of any type, and finds the key itself first.
     const request = { prefix: key, slot: slotOf(key), limit: 1, collections: true };
-    const { kvs = [], header } = await this.source.read(rpc.scanPage, request, this.access);
+    const { kvs = [], header } = await this.source.read(
+      rpc.scanPage,
+      request,
+      this.access,
+      valueTimeoutMs,
+    );
     const kv = kvs.find((found) => found.key.length === key.length);
     if (kv === undefined)
       throw new ApiError('notFound', 'the key does not exist: it may have expired or been deleted');
@@ -147,7 +156,7 @@ export class KeyBrowser {
     if (summary.type !== 'string' || summary.ttlMs !== null) return summary;
     const key = fromBase64(summary.key);
     const request = { prefix: key, slot: slotOf(key), limit: 1, keysOnly: true, collections: true };
-    const { kvs = [] } = await this.source.read(rpc.scanPage, request, this.access);
+    const { kvs = [] } = await this.source.read(rpc.scanPage, request, this.access, listTimeoutMs);
     const isLeased = kvs.some((found) => found.key.length === key.length && Boolean(found.lease));
     return isLeased ? { ...summary, isLeased } : summary;
   }
@@ -207,6 +216,7 @@ export class KeyBrowser {
       rpc.command,
       { commands, protocol: 2 },
       this.access,
+      valueTimeoutMs,
     );
     const [length, list] = replies.map((bytes) => decodeReply({ kind: 'encoded', bytes }));
     if (length?.kind !== 'integer' || list?.kind !== 'array')

@@ -16,9 +16,6 @@ import type { ClientServices } from './client-services.js';
 import type { NodeComponents } from './components.js';
 import type { InfrastructureOptions } from './infrastructure.js';
 
-/** A key read fails after this time, for example if its shard has no quorum. */
-const readTimeoutMs = 3000;
-
 /** Returns undefined with `--dashboard off`. */
 export function mountDashboard(
   http: HttpEndpoint,
@@ -84,8 +81,8 @@ export function createClusterSource(
     },
     locateScan: ({ slot, from }) => view.findOwningShard(view.findScanSlot(slot, from))?.id ?? 0,
     callNode,
-    read: (method, request, access) =>
-      readLocally(components, services, { method, request, access }),
+    read: (method, request, access, timeoutMs) =>
+      readLocally(components, services, { method, request, access, timeoutMs }),
     watch: (request, sink) => services.watches.open(request, sink),
     previewChange: (command) => previewJsonCommand(components, JSON.stringify(command)),
     changeCluster: (command, ifVersion): Promise<ChangeClusterReply> =>
@@ -97,18 +94,19 @@ interface LocalRead<Q extends object, R extends object> {
   readonly method: RpcMethod<Q, R>;
   readonly request: Q;
   readonly access: UserPermissions | undefined;
+  readonly timeoutMs: number;
 }
 
 /** Calls the handler that serves the client port, which checks permissions and forwards. */
 async function readLocally<Q extends object, R extends object>(
   { clock }: NodeComponents,
   { unaryMethods }: ClientServices,
-  { method, request, access }: LocalRead<Q, R>,
+  { method, request, access, timeoutMs }: LocalRead<Q, R>,
 ): Promise<R> {
-  const deadlineMs = clock.monotonicMs() + readTimeoutMs;
+  const deadlineMs = clock.monotonicMs() + timeoutMs;
   const call = { deadlineMs, access, forwarded: false, ended: false, mayHaveApplied: false };
   const bytes = await new Promise<Uint8Array>((resolve, reject) => {
-    const cancel = clock.after(readTimeoutMs, () => {
+    const cancel = clock.after(timeoutMs, () => {
       call.ended = true;
       reject(deadlineError(false));
     });
