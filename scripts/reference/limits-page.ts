@@ -113,7 +113,7 @@ const rejected = 'The command is rejected';
 const requests: readonly Row[] = [
   ['key', size(config.keyBytesMax), `${tooLargeOrErr}. A key cannot be empty`, '--key-bytes-max'],
   [
-    'value in gRPC, or element of a Redis collection',
+    'value in gRPC, or element of a Redis collection, such as a hash field with its value, or a stream entry',
     `${size(defaultLimits.valueBytesMax)}, or ${size(oldValueBytesMax)} below cluster level 6`,
     tooLargeOrErr,
     '--value-bytes-max',
@@ -145,7 +145,7 @@ const requests: readonly Row[] = [
   ['positions in a session token', count(tokenPositionsMax), tooLarge],
   [
     'gRPC reply to a batch or transaction',
-    `${size(defaultLimits.replyBytesMax)}; on a Pipeline and in the client library ${size(defaultLimits.largeReplyBytesMax)}`,
+    `${size(defaultLimits.replyBytesMax)}; up to ${size(defaultLimits.largeReplyBytesMax)} if the request sets \`reply_bytes_max\`, as the client library does`,
     `Values that do not fit, and all later reads of a batch, return ${tooLarge}. Writes are still applied`,
   ],
   ['gRPC counter', `±${count(Number.MAX_SAFE_INTEGER)}`, '`KV_OUT_OF_RANGE`'],

@@ -14,7 +14,7 @@ export async function readRestored<T>(
   try {
     cluster.startNode(1);
     await cluster.waitFor('the node answers', 30_000, async () => !!(await cluster.status(1)));
-    const restore = argv`backup restore ${folder} --shards 2 --replicas 1`;
+    const restore = argv`backup restore ${folder} --shards 2 --replicas 1 --timeout 45s`;
     await new QuorateCommand(cluster.endpoints).expect(restore, 0, /has backup/);
     return await read(client);
   } finally {
