@@ -9,7 +9,6 @@ import type { Connections } from './connections.js';
 import type { Routes } from './routing/routes.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
-import { receivedMessageBytesMax } from '../wire/grpc-call.js';
 import { withFields } from '../wire/own-fields.js';
 
 export interface RetriedCallOptions {
@@ -89,12 +88,7 @@ export class RetryingRpcCaller {
         : routes.pickLeaderEndpoint(slot);
       const redirect = attempts.wantsRedirect && slot !== undefined && !anyReplica;
       // The encoder drops the header from request types that have no such field.
-      const header = {
-        mapVersion: routes.mapVersion,
-        redirect,
-        replyBytesMax: receivedMessageBytesMax,
-        ...extraHeader,
-      };
+      const header = { ...routes.buildHeader(redirect), ...extraHeader };
       try {
         const reply = await callUnary(this.connections, method, withFields(request, { header }), {
           deadline,

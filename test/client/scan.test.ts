@@ -94,7 +94,7 @@ async function withShards(
 /** Waits until the client has the topology. */
 async function informed({ client, nodes }: FakeCluster): Promise<void> {
   const used = (): boolean =>
-    nodes.some(({ batches }) => batches.some((b) => b.header?.mapVersion));
+    nodes.some(({ batches }) => batches.some((b) => b.header?.mapVersion === 3));
   while (!used()) await client.get({ key: bytes('a') });
 }
 

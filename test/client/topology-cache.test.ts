@@ -189,6 +189,14 @@ describe("the client's topology cache", () => {
     }));
 });
 
+describe('a client that has no slot map yet', () => {
+  it('asks for large replies, in a way that nodes before 0.5.0 understand too', () =>
+    withNodes({}, async ({ client, node }) => {
+      await client.get({ key: Buffer.from('a') });
+      expect(node.batches[0]?.header).to.include({ replyBytesMax: 64 * 2 ** 20, mapVersion: 1 });
+    }));
+});
+
 describe("a client that reads the topology after it has changed the cluster's configuration", () => {
   it("returns a topology that includes the client's own changes, even if one node is stale", () =>
     withNodes({ nodes: 2 }, async ({ client, nodes }) => {

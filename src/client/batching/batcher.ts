@@ -18,7 +18,6 @@ import type { Routes } from '../routing/routes.js';
 import type { BatchSender } from './senders.js';
 import { PerSlotWriteLimiter } from './slot-windows.js';
 import { WriteLinger } from './write-linger.js';
-import { receivedMessageBytesMax } from '../../wire/grpc-call.js';
 import { detailToError } from '../../wire/status.js';
 import { unwrapResult } from '../../wire/operations.js';
 
@@ -219,11 +218,7 @@ export class Batcher {
       deadline = Math.max(deadline, operation.deadline);
     }
     const request = {
-      header: {
-        redirect: queue.redirect,
-        mapVersion: routes.mapVersion,
-        replyBytesMax: receivedMessageBytesMax,
-      },
+      header: routes.buildHeader(queue.redirect),
       operations: batch.map(({ message }) => message),
       // Even a batch of one must not wait long, because its stream has few batches in flight.
       merged: queue.lengthMax > 1,

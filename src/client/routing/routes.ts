@@ -10,7 +10,9 @@ import type {
   ShardLeader,
   TopologyChange,
   TopologyReply,
+  RequestHeader,
 } from '../../../proto/messages.js';
+import { receivedMessageBytesMax } from '../../wire/grpc-call.js';
 import { isRedirect, type ErrorCode, type KvError } from '../../errors.js';
 import { isPin, Pins } from '../../slots/pins.js';
 import { toSlotOrPin, pinSlotOr, slotOf, type Slot } from '../../slots/slot.js';
@@ -96,6 +98,14 @@ export class Routes {
   /** The version of the client's slot map, or 0 if it has none. */
   get mapVersion(): number {
     return this.topology?.version ?? 0;
+  }
+
+  /** Builds the header fields that every request has. */
+  buildHeader(redirect: boolean): RequestHeader {
+    // A node before 0.5.0 ignores `replyBytesMax`, and sends large replies only for a version above 0.
+    // No slot map is older than version 1, so claiming that one does not affect routing.
+    const mapVersion = Math.max(1, this.mapVersion);
+    return { mapVersion, redirect, replyBytesMax: receivedMessageBytesMax };
   }
 
   /**
