@@ -6,11 +6,13 @@ import type { KeyValueMessage } from '../../../proto/messages.js';
 import { noBytes } from '../../bytes.js';
 import type { QuorateClient } from '../../client/index.js';
 import { hasFeature } from '../../config/level.js';
+import { messageOf } from '../../errors.js';
 import { toBytes } from '../../rdb/format.js';
 import {
   buildAppendCommands,
   temporaryKeyExpiredMessage,
   buildRenameCommands,
+  buildRestoreCommands,
   groupIntoBatches,
   hasActiveTime,
   removeActiveTimes,
@@ -151,7 +153,30 @@ export class CollectionPartWriter {
     this.previousPart = { key: name, copy, number, offset };
     if (!isLast) return false;
     const commands = buildRenameCommands(name, copy, type, expiresAtMs);
-    return (await this.executeTransaction(key, commands, true)).includes('+OK');
+    try {
+      return (await this.executeTransaction(key, commands, true)).includes('+OK');
+    } catch (error) {
+      if (!messageOf(error).startsWith('the keys lie in more than one slot')) throw error;
+      return this.moveToPin(name, copy, type, expiresAtMs);
+    }
+  }
+
+  /**
+   * Moves the temporary copy to a key whose pin does not include it. KV.Command reaches only one
+   * slot, so RENAME cannot do that. Resolves to false if the collection has expired.
+   */
+  private async moveToPin(
+    key: Buffer,
+    copy: Buffer,
+    type: CollectionType,
+    expiresAtMs: number,
+  ): Promise<boolean> {
+    const reply = requireSuccessReply(key, await this.client.command(copy, ['DUMP', copy]));
+    const [payload = noBytes] = parseBulkStrings(reply);
+    const commands = buildRestoreCommands(key, payload, type, expiresAtMs);
+    const replies = await this.executeTransaction(key, [...commands, ['EXISTS', key]]);
+    await this.client.delete({ key: copy });
+    return replies.at(-1) === ':1';
   }
 
   /** Removes the active times of stream consumers below cluster level 6, where a node may reject them. */

@@ -197,3 +197,16 @@ export function buildRenameCommands(
     ...(type === 'hash' ? [['HDEL', key, placeholderField] as const] : []),
   ];
 }
+
+/** Works like `buildRenameCommands`, with the DUMP payload of a temporary key in another slot. */
+export function buildRestoreCommands(
+  key: Buffer,
+  payload: Buffer,
+  type: CollectionType,
+  expiresAtMs: number,
+): readonly Argv[] {
+  return [
+    ['RESTORE', key, String(expiresAtMs), payload, 'REPLACE', 'ABSTTL'],
+    ...(type === 'hash' ? [['HDEL', key, placeholderField] as const] : []),
+  ];
+}

@@ -12,6 +12,7 @@ import {
 import type { QuorateClient } from '../../../src/client/index.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { withCluster } from '../support/fixture.js';
+import { QuorateCommand } from '../support/quorate-command.js';
 
 const length = 12_000;
 const perCommand = 3000;
@@ -55,6 +56,12 @@ describe('dump and load of large Redis collections', function () {
       const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));
       await fill(target);
       await target.askAll(['SET text 1', 'HSET small f v', 'PEXPIRE hash 10000000']);
+      // The temporary copy of this key is outside its pin.
+      await new QuorateCommand(cluster.endpoints).expect(
+        'slot pin hash --shard 1 --wait',
+        0,
+        /pin/,
+      );
       const text = await dumped(client);
       const lines = text.trimEnd().split('\n');
       expect(Math.max(...lines.map((line) => line.length))).to.be.below(100_000);
