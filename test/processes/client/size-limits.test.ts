@@ -381,8 +381,14 @@ describe('data at the size limits', function () {
       ...Array.from({ length: 4 }, () => valueBytesMax),
       valueBytesMax / 2,
     ]);
-    const prefix = Buffer.from('{redis.db1}').toString('base64');
-    expect((await dashboard.call('POST api/keys', { prefix })).keys).to.have.length(1);
+    const listed: Buffer[] = [];
+    let page = await dashboard.call('POST api/keys', { prefix: '' });
+    for (;;) {
+      listed.push(...page.keys.map(({ key }) => Buffer.from(key, 'base64')));
+      if (page.cursor === null) break;
+      page = await dashboard.call('POST api/keys', { prefix: '', cursor: page.cursor });
+    }
+    expect(summarize(listed)).to.have.members(samples.map(({ key }) => summarize(key)));
   });
 
   it('passes through DUMP and RESTORE', async () => {
