@@ -1,13 +1,13 @@
 /** Sends commands along one of the paths, and returns the reply to each of them. */
 import { extractKeys } from '../../../src/resp/command.js';
 import { commands as commandTable } from '../../../src/resp/command-table.js';
-import { isWrite, type Argv, type Step } from './cases.js';
+import { isWrite, type Argv, type Path, type Step } from './cases.js';
 import type { Connection, Reply } from './connection.js';
 import { missingReply } from './oracle.js';
 import { mainKey } from './words.js';
 
 /** In the arguments of this script, each command follows its length. */
-const script = `
+const sharedScript = `
   local replies, at = {}, 1
   while at <= #ARGV do
     local last = at + ARGV[at]
@@ -15,6 +15,16 @@ const script = `
     at = last + 1
   end
   return replies`;
+
+let scriptCount = 0;
+
+/**
+ * Quorate remembers that a script has left its slot, and then always runs it across slots. A script
+ * that is to run in one slot therefore needs a source of its own.
+ */
+function createScript(path: Path): string {
+  return path === 'script in one slot' ? `${sharedScript} -- ${++scriptCount}` : sharedScript;
+}
 
 function listKeys(commands: readonly Argv[]): string[] {
   const keys = commands.flatMap((argv) => {
@@ -48,6 +58,7 @@ export async function sendAlongPath(
     }
     case 'script in one slot':
     case 'script across slots': {
+      const script = createScript(path);
       const keys = declaresKeys ? listKeys(commands) : [mainKey];
       // In Redis, PFCOUNT stores its result, so a read-only script cannot call it.
       const suffix = commands.some((argv) => isWrite(argv) || argv[0] === 'PFCOUNT') ? '' : '_RO';
