@@ -10,6 +10,7 @@ import { BackupRepository } from '../../../src/backup/repository.js';
 import type { Cut } from '../../../src/backup/slot-source.js';
 import { writeBackup } from '../../../src/backup/write-backup.js';
 import { Unhealthy } from '../../../src/cli/output.js';
+import { hasFeature } from '../../../src/config/level.js';
 import { KvError } from '../../../src/errors.js';
 import { slotCount } from '../../../src/slots/slot.js';
 import { MemoryStore } from '../../backup/support/memory-store.js';
@@ -67,7 +68,18 @@ export class FormWorkload {
 
   /** Reads all values a last time. The caller limits the time for that. */
   async conclude(): Promise<void> {
-    const send = this.createSender(this.calls);
+    const together = this.createSender(this.calls);
+    // A cluster whose upgrade has failed may refuse jobs across slots. Nothing changes any more.
+    const oneByOne: Send = async (steps) => {
+      const replies: RedisValue[] = [];
+      for (const step of steps) {
+        const outcome = await together([step]);
+        if (typeof outcome === 'string') return outcome;
+        replies.push(...outcome);
+      }
+      return replies;
+    };
+    const send = hasFeature(this.operator.topology.level, 'transactions') ? together : oneByOne;
     for (const family of this.families)
       while (!(await family.readFinalState(send))) await this.calls.pause(200);
   }
