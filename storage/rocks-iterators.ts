@@ -257,11 +257,15 @@ function isFullPage(pairs: readonly Pair[], { lengthMax }: SnapshotPageOptions):
 }
 
 /** Reads up to `length` pairs. The binding stops after the pair that takes them beyond its byte limit. */
-function readRows(
+export function readRows(
   iterator: RocksIterator,
   length: number,
 ): ReturnType<RocksIterator['_nextvSync']> {
-  return iterator._nextvSync(Math.min(length, bindingLengthMax), noOptions);
+  const page = iterator._nextvSync(Math.min(length, bindingLengthMax), noOptions);
+  // The caller would mistake an empty page for the end of the range.
+  if (page.rows.length === 0 && !page.finished)
+    throw new Error('the iterator returned an empty page before its end');
+  return page;
 }
 
 /** Widens the range of a held reverse iterator, because the binding cannot seek to an exclusive bound. */
@@ -309,11 +313,8 @@ export class RocksEngineIterator implements EngineIterator {
     return this.engine.runAsPromise('iterate', () => {
       if (this.finished) return [];
       const size = Math.min(this.options.pageLengthMax ?? pageLengthMax, pageLengthMax);
-      const { rows, finished } = this.nativeIterator._nextvSync(size, noOptions);
+      const { rows, finished } = readRows(this.nativeIterator, size);
       this.finished = finished;
-      // The caller would mistake an empty page for the end of the range.
-      if (rows.length === 0 && !finished)
-        throw new Error('the iterator returned an empty page before its end');
       return rowsToPairs(rows);
     });
   }

@@ -8,9 +8,8 @@ import { asBuffer } from './buffers.js';
 import { findFirstAtOrAfter } from './engine-task.js';
 import type { KeyRange, Pair, RangeReader } from './engine.js';
 import { getNextKey } from './keys.js';
-import { rowsToPairs } from './rocks-iterators.js';
+import { readRows, rowsToPairs } from './rocks-iterators.js';
 
-const noOptions = {};
 const pageBytesMax = 256 * 1024;
 /** Pages are short after a seek, because the range may be short, and then double in length. */
 const [pageLengthMin, pageLengthMax] = [2, 1024];
@@ -86,9 +85,7 @@ export class RocksRangeReader implements RangeReader {
     this.pageLength = needsSeek ? pageLengthMin : Math.min(2 * this.pageLength, pageLengthMax);
     this.page = callBinding(() => {
       if (needsSeek) iterator._seekSync(key);
-      const { rows, finished } = iterator._nextvSync(this.pageLength, noOptions);
-      if (rows.length === 0 && !finished)
-        throw new Error('the iterator returned an empty page before its end');
+      const { rows, finished } = readRows(iterator, this.pageLength);
       return { start: Buffer.from(key), pairs: rowsToPairs(rows), isLast: finished };
     });
     return this.page;
