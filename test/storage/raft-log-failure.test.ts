@@ -163,6 +163,52 @@ describe("a failure of the Raft log's disk", () => {
     await log.close();
   });
 
+  it('R45: acknowledges no write that was in progress when a read failed', async () => {
+    const disk = new SimulatedDisk();
+    const { log, failures } = await openLog(disk);
+    await createGroup(log, 1);
+    await appended(log, { group: group(1), entries: [command(1, 1)] });
+    const readFailure = new Promise((resolve) => {
+      disk.hook = async () => {
+        failOn(disk, 'read');
+        const read = log.read({ group: group(1), from: 1, last: 1, bytesMax: 1 });
+        resolve(await read.catch((error: unknown) => error));
+      };
+    });
+    const created = await createGroup(log, 2).catch((error: unknown) => error);
+    expect(await readFailure).to.include({ code: 'EIO' });
+    expect(created).to.be.instanceOf(RaftLogFailed);
+    expect(failures).to.deep.equal([created]);
+    await log.close();
+  });
+
+  it('fails the start at whichever operation it happens, closes all files, and loses nothing', async () => {
+    const intact = new SimulatedDisk();
+    const { log } = await openLog(intact, { segmentBytes: 300 });
+    await createGroup(log, 1);
+    for (const entry of commands(1, 9, 1))
+      await appended(log, { group: group(1), entries: [entry] });
+    intact.kill();
+    const counted = intact.copy();
+    await openLog(counted);
+    expect(counted.operations.at(-1)?.kind, 'the start ends with its entries').to.equal('read');
+    for (const [failing, { kind, path }] of counted.operations.entries()) {
+      const disk = intact.copy();
+      const openFiles = new Set<string>();
+      let count = 0;
+      disk.hook = (operation) => {
+        if (count++ === failing) throw new Error('EIO: simulated');
+        if (operation.kind === 'open') openFiles.add(operation.path);
+        if (operation.kind === 'close') openFiles.delete(operation.path);
+      };
+      const error = await openLog(disk).catch((reason: unknown) => reason);
+      expect(error, `${kind} ${path}`).to.have.property('message', 'EIO: simulated');
+      expect([...openFiles], `${kind} ${path}`).to.deep.equal([]);
+      const [recovered] = (await openLog(disk)).log.recovered;
+      expect(texts(recovered?.tail ?? [])).to.deep.equal(texts(commands(1, 9, 1)));
+    }
+  });
+
   it('makes the log close its files only after the write in progress has ended', async () => {
     const disk = new SimulatedDisk();
     const { log, failures } = await openLog(disk);

@@ -4,7 +4,7 @@ import { crc32 } from 'node:zlib';
 import { expect } from 'chai';
 import { RaftLogDamaged } from '../../storage/index.js';
 import { ByteSink } from '../../storage/raft-log/bytes.js';
-import { beginFrame, endFrame } from '../../storage/raft-log/frame.js';
+import { beginFrame, endFrame, frameHeaderBytes } from '../../storage/raft-log/frame.js';
 import { RecordKind, encodeRecord } from '../../storage/raft-log/record.js';
 import type { LogRecord } from '../../storage/raft-log/record.js';
 import { scanSegment } from '../../storage/raft-log/scan.js';
@@ -72,8 +72,11 @@ async function recoveredTexts(disk: SimulatedDisk): Promise<readonly string[]> {
 
 const nothing = { generation: undefined, reset: undefined, hardState: undefined };
 
-/** Appends a record as a separate write, as a faulty or newer binary might have. */
-function addWrite(disk: SimulatedDisk, record: LogRecord, version?: number): void {
+/**
+ * Appends a record as a separate write, as a faulty or newer binary might have. `edit` changes the
+ * frame before its checksum is computed.
+ */
+function addWrite(disk: SimulatedDisk, record: LogRecord, edit?: (frame: Buffer) => void): void {
   const bytes = disk.bytesOf(first);
   const frame = scanSegment(bytes, 1).frames.at(-1);
   const sink = new ByteSink(1_000);
@@ -84,10 +87,8 @@ function addWrite(disk: SimulatedDisk, record: LogRecord, version?: number): voi
   const write = { seed: segmentSeed(1), writeStart: offset, writeNumber };
   endFrame(sink, { start, offset, kind: RecordKind[record.kind] }, write);
   const added = Buffer.from(sink.written());
-  if (version !== undefined) {
-    added.writeUInt8(version, 8);
-    added.writeUInt32LE(crc32(added.subarray(4), segmentSeed(1)), 0);
-  }
+  edit?.(added);
+  added.writeUInt32LE(crc32(added.subarray(4), segmentSeed(1)), 0);
   disk.place(first, Buffer.concat([bytes, added]));
 }
 
@@ -289,8 +290,53 @@ describe('the recovery of the Raft log from its segment files', () => {
 
   it('D16: fails on an intact record of another format version instead of truncating the log there', async () => {
     const { disk } = await oneSegment(3);
-    addWrite(disk, { kind: 'closed' }, 1);
+    addWrite(disk, { kind: 'closed' }, (frame) => frame.writeUInt8(1, 8));
     expect((await damageOf(disk)).reason).to.equal('format version 1; this binary reads 3');
+  });
+
+  // These are offsets in the frame of an append with one entry.
+  const kindAt = 9;
+  const flagsAt = frameHeaderBytes + 8;
+  const countAt = flagsAt + 1;
+  const indexAt = countAt + 4;
+  const entryKindAt = indexAt + 16;
+  for (const [at, byte, reason] of [
+    [kindAt, 99, 'unknown record kind 99'],
+    [flagsAt, 8, 'unknown flags 8 of an append'],
+    [entryKindAt, 99, 'unknown entry kind 99'],
+    [countAt, 0, '16 bytes too many in a append'],
+    [entryKindAt + 1, 99, '99 bytes wanted, 3 left'],
+    [indexAt + 7, 1, 'not a safe integer'],
+  ] as const)
+    it(`D16: fails on an intact last frame with "${reason}" instead of truncating the log there`, async () => {
+      const { disk, starts } = await oneSegment(3);
+      const append = { group: group(1), replica: replica(1), ...nothing, entries: [command(4, 1)] };
+      addWrite(disk, { kind: 'append', ...append }, (frame) => frame.writeUInt8(byte, at));
+      const error = await damageOf(disk);
+      expect(error.reason).to.include(reason);
+      expect(error.offset).to.equal(starts.at(-1));
+    });
+
+  it('rejects a checkpoint in the middle of a segment', async () => {
+    const { disk } = await oneSegment(3);
+    addWrite(disk, { kind: 'checkpoint', groups: [], removed: [] });
+    expect((await damageOf(disk)).reason).to.equal('a checkpoint in the middle of a segment');
+  });
+
+  it('D16: fails on a segment of another format version instead of removing it as unfinished', async () => {
+    const { disk } = await oneSegment(3);
+    const header = encodeSegmentHeader(2);
+    header.writeUInt8(4, 8);
+    header.writeUInt32LE(crc32(header.subarray(0, 16)), 16);
+    disk.place(join(directory, segmentName(2)), header);
+    expect((await damageOf(disk)).reason).to.equal('format version 4; this binary reads 3');
+  });
+
+  it('does not begin an empty log if only an unfinished later segment is left', async () => {
+    const disk = new SimulatedDisk();
+    disk.place(join(directory, segmentName(5)), encodeSegmentHeader(5));
+    const file = join(directory, segmentName(4));
+    expect(await damageOf(disk)).to.include({ file, reason: 'it is missing' });
   });
 
   it('removes a last segment that was not completely created, and reuses its number', async () => {

@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { crc32 } from 'node:zlib';
 import { groupId, replicaId } from '../../../raft/index.js';
 import {
   exportSnapshot,
@@ -174,6 +175,25 @@ describe('a snapshot stream', function () {
       expect(error, `flaw ${n}`).to.be.instanceOf(SnapshotDamaged);
     }
   });
+
+  // A chunk begins with its version and kind. Byte 6 begins the length of its first key.
+  for (const [at, byte, reason] of [
+    [0, 2, 'snapshot chunk version 2, this binary supports 1'],
+    [1, 1, 'snapshot chunk 0 is malformed'],
+    [1, 2, 'snapshot chunk 0 is malformed'],
+    [6, 1, 'snapshot chunk 0 is malformed'],
+  ] as const)
+    it(`D16: writes nothing of a chunk with a valid checksum whose byte ${at} is ${byte}`, async () => {
+      const [source, target] = [new MemoryEngine(), new MemoryEngine()];
+      await fill(source, from, 10);
+      const [first = Buffer.alloc(0), ...rest] = await chunksOf(source, from);
+      const chunk = Buffer.from(first).fill(byte, at, at + 1);
+      chunk.writeUInt32BE(crc32(chunk.subarray(0, -4)), chunk.length - 4);
+      expect(await rejection(install(target, [chunk, ...rest])))
+        .to.be.instanceOf(SnapshotDamaged)
+        .with.property('message', reason);
+      expect((await hashReplica(target, stateMachineRange(to))).pairs).to.equal(0);
+    });
 
   it('closes its iterator if it is cancelled at any chunk', async () => {
     const directory = join(base, 'given-up');
