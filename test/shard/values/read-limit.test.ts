@@ -27,6 +27,9 @@ function describeCollection(size: number): CollectionMetadata & { readonly reade
   return { elements, size, byteLength: 8 * size, first: 0, reader };
 }
 
+/** A read that passes the limits finds that the elements are missing, and ends with this error. */
+const foundNoElements = 'but its records hold 0';
+
 describe('a read of a collection with a million elements', () => {
   const size = 1_000_000;
 
@@ -43,8 +46,9 @@ describe('a read of a collection with a million elements', () => {
   it('is not rejected if it may need few of them', async () => {
     const set = SortedSetValue.open(describeCollection(size));
     const from = { score: 5, member: Buffer.alloc(0), isAfter: false };
-    for (const selection of [{ count: 10 }, { offset: size - 10 }, { from }])
-      expect(await set.select(selection)).to.deep.equal([]);
+    for (const selection of [{ count: 10 }, { offset: size - 10 }])
+      expect(await set.select(selection).catch(String)).to.contain(foundNoElements);
+    expect(await set.select({ from })).to.deep.equal([]);
   });
 });
 
@@ -92,7 +96,7 @@ describe('a command on a large collection', () => {
 
   it('may read all that it may write (D281)', async () => {
     const { records, bytes } = jobBudget;
-    expect(await run('COPY set to', records, bytes)).to.equal('done');
+    expect(await run('COPY set to', records, bytes)).to.contain(foundNoElements);
     expect(await run('SMEMBERS set', records, bytes)).to.contain('more than 41943040 bytes');
   });
 });
