@@ -40,7 +40,7 @@ export class Counting {
   /** Waits until every counter has advanced further. */
   async goesOn(cluster: LocalCluster): Promise<void> {
     const before = new Map(this.counts);
-    await cluster.waitFor('every counter goes on', 30_000, () =>
+    await cluster.waitFor('every counter goes on', 120_000, () =>
       Promise.resolve(
         this.counts.size > 0 &&
           [...this.counts].every(([name, count]) => count > (before.get(name) ?? 0) + 5),

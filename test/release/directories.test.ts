@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { readFileSync } from 'node:fs';
+import { readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { connect } from '../../src/client/index.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
@@ -8,11 +8,12 @@ import { argv } from '../processes/support/quorate-command.js';
 import { ReusedQuorateCommand } from '../processes/support/reused-command.js';
 import {
   clockFrom,
+  openRecordedDirectory,
   readRecord,
   recordedTopology,
   releases,
+  unpackArchive,
   withRecordedDirectory,
-  withUnpackedArchive,
   type Opened,
 } from './recorded-directory.js';
 import { expectLeaseAndLock, expectResumedWatch, isLeasedKey } from './recorded-coordination.js';
@@ -34,6 +35,7 @@ import {
   readBackupSchedule,
   stateOf,
   type ClusterState,
+  type Recorded,
 } from './recorded-state.js';
 
 /** Compares the cluster state with the recorded one, ignoring settings added after the release. */
@@ -168,51 +170,80 @@ describe('a data directory written by a release and opened by the current code',
   this.timeout(300_000);
 
   for (const release of releases) {
-    it(`keeps its keys, expiry times, counters, pins (keys with their own slot), slots and sessions: ${release}`, () =>
-      withRecordedDirectory(
-        release,
-        { wallMs: ({ recordedMs }) => recordedMs },
-        async ({ recorded, client, endpoint }) => {
-          const { session, state } = recorded;
-          const { key, value, revision, ...sent } = session;
-          const again = await incrementInSession(endpoint, key, {
-            ...sent,
-            clientId: bytesOf(sent.clientId),
-            firstUnacknowledged: 1,
+    const { redis: redisEntries, coordination, level6 } = readRecord(release);
+
+    // These tests share a node, so those that only read come first.
+    describe(release, () => {
+      let opened: Opened;
+
+      before(async () => {
+        const wallMs = ({ recordedMs }: Recorded): number => recordedMs;
+        opened = await openRecordedDirectory(release, { wallMs, flags: historyFlags });
+      });
+
+      after(() => opened.close());
+
+      it('keeps its keys, expiry times, counters, pins (keys with their own slot), slots and sessions', async () => {
+        const { recorded, client, endpoint } = opened;
+        const { key, value, revision, ...sent } = recorded.session;
+        const again = await incrementInSession(endpoint, key, {
+          ...sent,
+          clientId: bytesOf(sent.clientId),
+          firstUnacknowledged: 1,
+        });
+        expect(again).to.deep.equal({ value, revision });
+        expectState(await stateOf(client), recorded.state);
+        const { document } = await client.topology();
+        expect(
+          fieldsOf(JSON.parse(document)),
+          'fields that nodes of the release read',
+        ).to.include.members(fieldsOf(recordedTopology(release)));
+      });
+
+      it('is exported completely by `kv dump`, except for leased keys', () => expectDump(opened));
+
+      if (redisEntries !== undefined) {
+        it('keeps its Redis values', async () => {
+          expect(await withRedis(opened.cluster, readRedisEntries)).to.deep.equal(redisEntries);
+        });
+
+        it('has a backup that restores completely', () => expectRestore(opened));
+      }
+
+      it('lists its keys as before, and in key order after `cluster upgrade`', () =>
+        expectListings(opened));
+
+      if (coordination !== undefined)
+        it('keeps its numbered databases, its lease and its held lock after `cluster upgrade`', async () => {
+          const { cluster } = opened;
+          await cluster.upgrade();
+          await expectDump(opened);
+          await withRedis(cluster, async (redis) => {
+            for (const database of recordedDatabases) {
+              await redis.select(database);
+              expect([await redis.get('first-database'), await redis.dbsize()]).to.deep.equal([
+                `${database}`,
+                12,
+              ]);
+            }
           });
-          expect(again).to.deep.equal({ value, revision });
-          expectState(await stateOf(client), state);
-          const { document } = await client.topology();
-          expect(
-            fieldsOf(JSON.parse(document)),
-            'fields that nodes of the release read',
-          ).to.include.members(fieldsOf(recordedTopology(release)));
-        },
-      ));
+          await expectLeaseAndLock(cluster, coordination);
+        });
 
-    it(`lists its keys as before, and in key order from cluster level 5: ${release}`, () =>
-      withRecordedDirectory(release, { wallMs: ({ recordedMs }) => recordedMs }, expectListings));
+      if (level6 !== undefined)
+        it('keeps its watch history, lock queue and backup schedule', async () => {
+          await expectHistory(opened.cluster, level6.historyToken);
+          await expectLockQueue(opened.cluster);
+          expect(await readBackupSchedule(opened.cluster)).to.deep.equal(level6.schedule);
+        });
 
-    it(`is exported completely by \`kv dump\`, except for leased keys: ${release}`, () =>
-      withRecordedDirectory(release, { wallMs: ({ recordedMs }) => recordedMs }, expectDump));
+      if (redisEntries !== undefined) it('keeps its users', () => expectUsers(opened));
+    });
 
-    if (readRecord(release).redis !== undefined)
-      it(`keeps its Redis values and users, and its backup restores completely: ${release}`, () =>
-        withRecordedDirectory(
-          release,
-          { wallMs: ({ recordedMs }) => recordedMs },
-          async (opened) => {
-            const { cluster, recorded } = opened;
-            expect(await withRedis(cluster, readRedisEntries)).to.deep.equal(recorded.redis);
-            await expectRestore(opened);
-            await expectUsers(opened);
-          },
-        ));
-
-    const { coordination, level6 } = readRecord(release);
-    if (level6 !== undefined) {
-      it(`holds every stored form of cluster level 6: ${release}`, () =>
-        withUnpackedArchive(release, async (directory) => {
+    if (level6 !== undefined)
+      it(`holds every stored form of cluster level 6: ${release}`, async () => {
+        const directory = unpackArchive(release);
+        try {
           expect(await countStoredForms(join(directory, 'node-1'))).to.include.keys(
             'string element',
             'expiringField element',
@@ -220,41 +251,10 @@ describe('a data directory written by a release and opened by the current code',
             'watch history record',
             'staged piece',
           );
-        }));
-
-      it(`keeps its watch history, lock queue and backup schedule: ${release}`, () =>
-        withRecordedDirectory(
-          release,
-          { wallMs: ({ recordedMs }) => recordedMs, flags: historyFlags },
-          async ({ cluster }) => {
-            await expectHistory(cluster, level6.historyToken);
-            await expectLockQueue(cluster);
-            expect(await readBackupSchedule(cluster)).to.deep.equal(level6.schedule);
-          },
-        ));
-    }
-
-    if (coordination !== undefined)
-      it(`keeps its numbered databases, its lease and its held lock after \`cluster upgrade\`: ${release}`, () =>
-        withRecordedDirectory(
-          release,
-          { wallMs: ({ recordedMs }) => recordedMs },
-          async (opened) => {
-            const { cluster } = opened;
-            await cluster.upgrade();
-            await expectDump(opened);
-            await withRedis(cluster, async (redis) => {
-              for (const database of recordedDatabases) {
-                await redis.select(database);
-                expect([await redis.get('first-database'), await redis.dbsize()]).to.deep.equal([
-                  `${database}`,
-                  12,
-                ]);
-              }
-            });
-            await expectLeaseAndLock(cluster, coordination);
-          },
-        ));
+        } finally {
+          rmSync(directory, { recursive: true });
+        }
+      });
 
     it(`R41 D16: reaches the same state hash when its whole log is replayed: ${release}`, () =>
       withRecordedDirectory(

@@ -1,10 +1,9 @@
 import { expect } from 'chai';
-import { buildCommit } from '../../scripts/build-commit.js';
 import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
 import { withCluster, type Fixture } from '../processes/support/fixture.js';
-import { QuorateCommand } from '../processes/support/quorate-command.js';
+import { ReusedQuorateCommand } from '../processes/support/reused-command.js';
 import { ForwardedCounters } from './forwarded-counters.js';
-import { releasedVersions, testedVersions } from './released-versions.js';
+import { loadRelease, previousVersion } from './released-versions.js';
 
 /**
  * The test needs a kill that loses the reply to an applied write, and stops at the first. About half
@@ -21,7 +20,7 @@ async function killLeader(
   leader: number,
   prefix: string,
 ): Promise<boolean> {
-  await new QuorateCommand(cluster.endpoints).expect(
+  await new ReusedQuorateCommand(cluster.endpoints).expect(
     `shard transfer-leader 1 --to ${leader}`,
     0,
     /./,
@@ -41,20 +40,12 @@ async function killLeader(
   return counters.hasLostReply;
 }
 
-describe('forwarding in a cluster with nodes of 0.2.0', function () {
-  if (!testedVersions.includes('0.2.0')) return;
+describe(`forwarding in a cluster with nodes of ${previousVersion}`, function () {
   this.timeout(600_000);
   let releasedServer: string;
 
-  before(function () {
-    // The first run installs the release's packages and compiles it.
-    this.timeout(900_000);
-    const found = buildCommit(releasedVersions['0.2.0'].commit);
-    if (typeof found === 'string') {
-      console.log(`      skipped: ${found}`);
-      this.skip();
-    }
-    releasedServer = found.server;
+  before(async function () {
+    releasedServer = (await loadRelease(this, previousVersion)).server;
   });
 
   it('D04, D79: applies no write twice, and none that it reports as not applied, when an old or a new leader is killed', () =>
@@ -66,7 +57,6 @@ describe('forwarding in a cluster with nodes of 0.2.0', function () {
         cluster.startNode(node);
         await cluster.waitUntilReady(30_000);
       }
-      // Requests for node 3 use HTTP/2, and those from node 2 to node 1 use the peer connection.
       for (const [leader, program] of [
         [3, releasedServer],
         [1, defaultServerEntryPoint],

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import ts from 'typescript';
 import { projectRoot } from '../../scripts/project-root.js';
-import { releasedVersions } from './released-versions.js';
+import { releaseCommits } from './released-versions.js';
 
 /** The files whose types the client library of 0.3.0 exports. */
 const releasedFiles = ['messages', 'status-messages', 'coordination-messages'];
@@ -21,7 +21,7 @@ describe('the generated message types', () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-types-'));
     try {
       const names = releasedFiles.flatMap((file) => {
-        const object = `${releasedVersions['0.3.0'].commit}:proto/${file}.ts`;
+        const object = `${releaseCommits['0.3.0']}:proto/${file}.ts`;
         const text = execFileSync('git', ['show', object], { cwd: projectRoot, encoding: 'utf8' });
         writeFileSync(join(directory, `${file}.ts`), text);
         return text.match(/(?<=^export interface )\w+/gm) ?? [];

@@ -30,6 +30,8 @@ export interface Opened {
   readonly endpoint: string;
   /** Holds the unpacked archive: `node-1`, and `backup` from 0.2.0 on. */
   readonly directory: string;
+  /** Stops the node, and removes the directory. */
+  readonly close: () => Promise<void>;
 }
 
 export function readRecord(release: string): Recorded {
@@ -37,32 +39,30 @@ export function readRecord(release: string): Recorded {
   return JSON.parse(readFileSync(file, 'utf8')) as Recorded;
 }
 
-/** Runs a callback on a temporary copy of a release's archive. */
-export async function withUnpackedArchive(
-  release: string,
-  run: (directory: string) => Promise<void>,
-): Promise<void> {
+/** Unpacks a release's archive into a temporary directory, which the caller must remove. */
+export function unpackArchive(release: string): string {
   const archive = join(projectRoot, recordsFolder, `${release}.tar.gz`);
   const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
-  try {
-    execFileSync('tar', ['--no-same-owner', '-xzf', archive, '-C', directory]);
-    await run(directory);
-  } finally {
-    rmSync(directory, { recursive: true, force: true });
-  }
+  execFileSync('tar', ['--no-same-owner', '-xzf', archive, '-C', directory]);
+  return directory;
 }
 
-/** Runs the current build on a release's data. The node's wall clock starts at `wallMs`. */
-export async function withRecordedDirectory(
+interface OpenOptions extends Partial<LocalClusterOptions> {
+  /** Returns the time at which the node's wall clock starts. */
+  readonly wallMs: (recorded: Recorded) => number;
+}
+
+/** Starts the current build on a copy of a release's data. */
+export async function openRecordedDirectory(
   release: string,
-  {
-    wallMs,
-    ...options
-  }: Partial<LocalClusterOptions> & { readonly wallMs: (recorded: Recorded) => number },
-  run: (opened: Opened) => Promise<void>,
-): Promise<void> {
+  { wallMs, ...options }: OpenOptions,
+): Promise<Opened> {
   const recorded = readRecord(release);
-  await withUnpackedArchive(release, async (directory) => {
+  const directory = unpackArchive(release);
+  const removeData = (): void => {
+    rmSync(directory, { recursive: true, force: true });
+  };
+  try {
     const cluster = await LocalCluster.start({
       nodes: 1,
       directory,
@@ -72,13 +72,29 @@ export async function withRecordedDirectory(
       ...options,
     });
     const client = new QuorateClient({ endpoints: cluster.endpoints });
-    try {
-      await run({ recorded, cluster, client, endpoint: cluster.endpoints[0] ?? '', directory });
-    } finally {
+    const close = async (): Promise<void> => {
       client.close();
       await cluster.stop();
-    }
-  });
+      removeData();
+    };
+    return { recorded, cluster, client, endpoint: cluster.endpoints[0] ?? '', directory, close };
+  } catch (error) {
+    removeData();
+    throw error;
+  }
+}
+
+export async function withRecordedDirectory(
+  release: string,
+  options: OpenOptions,
+  run: (opened: Opened) => Promise<void>,
+): Promise<void> {
+  const opened = await openRecordedDirectory(release, options);
+  try {
+    await run(opened);
+  } finally {
+    await opened.close();
+  }
 }
 
 /**

@@ -1,11 +1,38 @@
-/** Lists the releases whose nodes the mixed-version tests run. */
-import { rotate } from '../../scripts/rotation.js';
+/** Lists the releases, and builds them for the tests that run their servers and client libraries. */
+import { pathToFileURL } from 'node:url';
+import { buildCommit } from '../../scripts/build-commit.js';
+import type * as client from '../../src/client/index.js';
 
-export const releasedVersions = {
-  '0.1.0': { commit: '1475a8e', level: 3 },
-  '0.2.0': { commit: '0ab2a7a', level: 4 },
-  '0.3.0': { commit: 'c1248db1', level: 5 },
+export const releaseCommits = {
+  '0.1.0': '1475a8e',
+  '0.2.0': '0ab2a7a',
+  '0.3.0': 'c1248db1',
+  '0.4.0': '5fa14337',
 } as const;
 
-/** The latest release is always tested, and the older ones take turns in CI. */
-export const testedVersions = [...rotate('older releases', ['0.1.0', '0.2.0']), '0.3.0'] as const;
+export type Version = keyof typeof releaseCommits;
+
+/** The only release whose nodes may run beside today's (docs/operate/upgrade.md). */
+export const previousVersion: Version = '0.4.0';
+
+export type ClientLibrary = typeof client;
+
+export interface Release {
+  /** The server entry point for `LocalCluster`. */
+  readonly server: string;
+  /** An older library lacks some of the exports that this type promises. */
+  readonly library: ClientLibrary;
+}
+
+/** Builds a release in a `before` hook, and skips the hook's tests if that is impossible. */
+export async function loadRelease(hook: Mocha.Context, version: Version): Promise<Release> {
+  // The first run installs the release's packages and compiles it.
+  hook.timeout(900_000);
+  const build = buildCommit(releaseCommits[version]);
+  if (typeof build === 'string') {
+    console.log(`      skipped: ${build}`);
+    hook.skip();
+  }
+  const library = (await import(pathToFileURL(build.client).href)) as ClientLibrary;
+  return { server: build.server, library };
+}

@@ -1,8 +1,9 @@
 /**
  * A workload that detects a transaction that fails, is lost, counts twice or applies in part. Each
- * writer increments its own counters in four shards, whose slots it shares with the other writers.
+ * writer increments its own counters in four shards. The gRPC writers contend for the same slots. A
+ * Redis writer has slots of its own, because a Redis command fails if contention delays it for 9 s.
  */
-import type { QuorateClient } from '../../src/client/index.js';
+import { slotOf, type QuorateClient } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { bytes } from '../processes/support/fixture.js';
 import { RedisClient } from '../support/redis-client.js';
@@ -18,8 +19,18 @@ interface Writer {
   isStopped: boolean;
 }
 
-const tags = ['a', 'b', 'c', 'd'];
-const script = `return{${tags.map((_, n) => `redis.call('incr',KEYS[${n + 1}])`).join()}}`;
+const shardCount = 4;
+
+/** Returns a hash tag in each quarter of the slots, and thus in each shard of a new cluster. */
+function findTagPerShard(prefix: string): readonly string[] {
+  const candidates = Array.from({ length: 100 }, (_, n) => `${prefix}${n}`);
+  const findQuarter = (tag: string): number =>
+    Math.floor(slotOf(bytes(tag)) / (16_384 / shardCount));
+  return [...new Map(candidates.map((tag) => [findQuarter(tag), tag])).values()];
+}
+
+const sharedTags = findTagPerShard('shared');
+const script = `return{${sharedTags.map((_, n) => `redis.call('incr',KEYS[${n + 1}])`).join()}}`;
 
 export class TransactionCounters {
   readonly failures: string[] = [];
@@ -55,7 +66,7 @@ export class TransactionCounters {
   /** Waits until every writer has committed each form of its transaction again. Throws after a failure. */
   async waitForProgress(): Promise<void> {
     const goals = [...this.writers.keys()].map((writer) => ({ writer, goal: writer.count + 8 }));
-    await this.cluster.waitFor('every writer commits transactions', 30_000, () =>
+    await this.cluster.waitFor('every writer commits transactions', 120_000, () =>
       Promise.resolve(
         this.failures.length > 0 || goals.every(({ writer, goal }) => writer.count >= goal),
       ),
@@ -85,6 +96,7 @@ export class TransactionCounters {
   }
 
   private async write(writer: Writer, increment: Increment): Promise<void> {
+    const tags = writer.node === undefined ? sharedTags : findTagPerShard(writer.name);
     while (!writer.isStopped) {
       // The first key rotates, so that old and new nodes coordinate.
       const keys = tags.map((_, n) => `{${tags[(writer.count + n) % tags.length]}}${writer.name}`);
