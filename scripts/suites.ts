@@ -155,7 +155,7 @@ function defineReleaseSuite(seed: number): Suite {
   const useSeed = (part: Part): Part => ({ ...part, environment: { PROPERTY_SEED: String(seed) } });
   const randomFiles = filterBySource(
     listFilesForCi('full', 'quick', 'compat', 'integration'),
-    /fast-check|\/(property-seed|random-commands)\.js/,
+    /fast-check|\/(property-seed|seeded-random|random-commands)\.js/,
   );
   const first: readonly Part[] = [
     useSeed(defineMocha('release-files', listTestFiles().filter(isReleaseOnly))),

@@ -114,6 +114,9 @@ const releaseOnlyFiles: readonly string[] = [
   'processes/compat/stock-clients',
   'processes/compat/toolchains',
   'processes/deploy/',
+  // Upgrades from releases before the previous one.
+  'release/downtime-upgrade',
+  'processes/security/moving-to-tls',
 ];
 
 const tierPatterns = tierAssignments.flatMap(([tier, names]) =>

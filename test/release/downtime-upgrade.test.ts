@@ -1,0 +1,36 @@
+/** Follows "Upgrade with downtime" of docs/operate/upgrade.md, from each release that has no rolling upgrade. */
+import { expect } from 'chai';
+import { supportedClusterLevel } from '../../src/config/level.js';
+import { defaultServerEntryPoint } from '../../src/testing/local-cluster.js';
+import { withCluster } from '../processes/support/fixture.js';
+import { expectWhole, fill } from '../processes/support/migrating.js';
+import { ReusedQuorateCommand } from '../processes/support/reused-command.js';
+import { loadRelease, previousVersion, releaseCommits, type Version } from './released-versions.js';
+
+describe('an upgrade in which all nodes stop', function () {
+  this.timeout(240_000);
+
+  for (const version of Object.keys(releaseCommits) as Version[]) {
+    if (version === previousVersion) continue;
+    it(`keeps all keys of three nodes of ${version}, and reaches the highest level`, async function () {
+      const { server } = await loadRelease(this, version);
+      await withCluster({ shards: 2, program: server }, async (fixture) => {
+        const { cluster, client } = fixture;
+        const filled = await fill(client, { count: 500, size: 100 });
+        await Promise.all(cluster.ids.map((node) => cluster.terminate(node)));
+        cluster.program = defaultServerEntryPoint;
+        for (const node of cluster.ids) cluster.startNode(node);
+        await cluster.waitUntilReady(60_000);
+        const quorate = new ReusedQuorateCommand(cluster.endpoints);
+        await quorate.expect(
+          'cluster check --timeout 45s',
+          0,
+          /^ok: 2 shards, 6 replicas, 500 keys/,
+        );
+        await quorate.expect('cluster upgrade', 0, /ok/);
+        expect((await client.topology()).level).to.equal(supportedClusterLevel);
+        await expectWhole(fixture, filled);
+      });
+    });
+  }
+});
