@@ -53,6 +53,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'sim/watch/',
       'sim/txn/',
       'sim/node/step-kills',
+      'sim/node/stored-forms',
       'sim/node/backups',
       'sim/node/wiped-disks',
       'sim/core-sim',
