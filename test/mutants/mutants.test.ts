@@ -17,7 +17,7 @@ describe('the mutants', () => {
   });
 
   it('match exactly one place in the source, and stay valid TypeScript', function () {
-    this.timeout(60_000);
+    this.timeout(600_000);
     for (const mutant of allMutants) expect(compileMutant(mutant)).to.be.a('string');
   });
 

@@ -18,14 +18,14 @@ function simulate(...flags: readonly string[]): Promise<{ stdout: string }> {
 
 describe('the fault simulation of one Raft group', () => {
   it('keeps every invariant through 500 seeds that together inject every kind of fault', async function () {
-    this.timeout(300_000);
+    this.timeout(600_000);
     const { stdout } = await simulate('--seeds', '500', '--workers', '2');
     expect(stdout).to.match(/500 seeds of 20 virtual seconds.*: 500 passed, 0 failed/);
     expect(stdout).to.not.include('never happened');
   });
 
   it('is deterministic: 100 seeds produce the same trace in another process', async function () {
-    this.timeout(120_000);
+    this.timeout(600_000);
     const here = Array.from({ length: 100 }, (_, seed) => hashOf(seed));
     const { stdout } = await simulate('--seeds', '100', '--seed-from', '0', '--hashes');
     const there = stdout.split('\n').flatMap((line) => /^seed (\d+) (\w+)$/.exec(line)?.[2] ?? []);

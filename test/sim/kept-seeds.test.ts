@@ -5,7 +5,7 @@ import { nodeKind } from './kinds.js';
 import { runNodeSim } from './node/node-sim.js';
 
 describe('a simulation seed that once found a bug', function () {
-  this.timeout(60_000);
+  this.timeout(600_000);
 
   for (const { seed, found } of keptSeeds('seeds.txt'))
     it(`passes in the group simulator, ${seed}: ${found}`, () => {

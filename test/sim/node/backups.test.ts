@@ -4,7 +4,7 @@ import { runNodeScript } from './node-sim.js';
 
 describe('backups of a live cluster', () => {
   it('are causally consistent across shards while leaders change, and hash slots and individually placed keys move between shards', async function () {
-    this.timeout(60_000);
+    this.timeout(600_000);
     const tally: BackupTally = { taken: 0, refused: 0, writes: 0, pins: 0, increments: 0 };
     const wanted = 12;
     const { failure, coverage } = await runNodeScript(

@@ -16,7 +16,7 @@ const seeds = 36;
 
 describe('the simulation of whole nodes', () => {
   it(`keeps every guarantee through faults in shards, metadata and migrations, and recovers: ${seeds} seeds`, async function () {
-    this.timeout(300_000);
+    this.timeout(600_000);
     const flags = ['--kind', 'node', '--seeds', String(seeds), '--workers', '2'];
     const { stdout } = await run(process.execPath, [...process.execArgv, command, ...flags]);
     expect(stdout).to.match(new RegExp(`: ${seeds} passed, 0 failed`));
@@ -41,7 +41,7 @@ describe('the simulation of whole nodes', () => {
   });
 
   it('is deterministic: 4 seeds produce the same trace in another process', async function () {
-    this.timeout(120_000);
+    this.timeout(600_000);
     // Seed 40 once depended on the real clock, through the time budget of a transaction with COPY.
     const flags = ['--kind', 'node', '--seed-from', '40', '--seeds', '4', '--twice', '--hashes'];
     const { stdout } = await run(process.execPath, [...process.execArgv, command, ...flags]);

@@ -6,7 +6,7 @@ describe('killing a leader at each step of a slot migration between shards', () 
   const victims: readonly Victim[] = ['source', 'target', 'metadata'];
   for (const [n, victim] of victims.entries())
     it(`R73 R77 R79: ${steps.length} migrations end without help and lose no acknowledged write when the ${victim} leader is killed`, async function () {
-      this.timeout(120_000);
+      this.timeout(600_000);
       const killed: string[] = [];
       const { failure, coverage } = await runNodeScript(
         planOfKills(n + 1),

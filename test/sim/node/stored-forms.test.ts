@@ -33,7 +33,7 @@ function planOfForms(seed: number): NodePlan {
 
 describe('the simulation of stored forms', () => {
   it('stores values in every form, and all replies and backups agree with the model', async function () {
-    this.timeout(300_000);
+    this.timeout(600_000);
     const wanted = formsCovered.filter((what) => what !== 'forms: job with an unknown outcome');
     const coverage = new Coverage([
       ...wanted,

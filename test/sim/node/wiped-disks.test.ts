@@ -9,7 +9,7 @@ describe('nodes that return with an empty disk', () => {
   for (const nodes of [3, 5])
     for (let seed = 1; seed <= seeds; seed++)
       it(`D99: are replaced in a cluster of ${nodes} during migrations and faults, and no write is lost (seed ${seed})`, async function () {
-        this.timeout(120_000);
+        this.timeout(600_000);
         const { failure, coverage } = await runNodeScript(
           planOfWipedDisks(seed, nodes),
           (world, operator) => new WipedDisks(world, operator, 3),

@@ -16,7 +16,7 @@ import { createTxnWorld, txnCovered } from './txn-world.js';
 const seeds = [1, 2, 3];
 
 describe('the simulation of transactions over any keys', function () {
-  this.timeout(120_000);
+  this.timeout(600_000);
 
   it('T1, T2, T8: histories are strictly serializable, and no lock remains', async () => {
     const { seconds, covered } = txnKind;

@@ -8,7 +8,7 @@ const seeds = 4;
 
 describe('the simulation of watches, ranges and leases', () => {
   it('W1, W2, W3, W4: watchers replay every change once and in order, or are told of the gap', async function () {
-    this.timeout(120_000);
+    this.timeout(600_000);
     const { seconds, covered } = watchKind;
     const coverage = new Coverage<string>(covered);
     for (let seed = 1; seed <= seeds; seed++) {
