@@ -118,6 +118,25 @@ const releaseOnlyFiles: readonly string[] = [
   // Upgrades from releases before the previous one.
   'release/downtime-upgrade',
   'processes/security/moving-to-tls',
+  // Slow further cases of features whose main test runs in CI.
+  'processes/backup/streams',
+  'processes/cli/bench-command',
+  'processes/cli/dev-command',
+  'processes/cli/user-input',
+  'processes/cli/walkthrough',
+  'processes/client/client-batches',
+  'processes/client/every-value',
+  'processes/cluster/autopilot',
+  'processes/cluster/nodes',
+  'processes/migration/large-changes',
+  'processes/migration/large-slots',
+  'processes/migration/replicas',
+  'processes/migration/unary',
+  'processes/node/dashboard-api',
+  'processes/node/directory-parts',
+  'processes/node/instances',
+  'processes/redis/redis-flush-space',
+  'processes/redis/redis-import',
 ];
 
 const tierPatterns = tierAssignments.flatMap(([tier, names]) =>

@@ -2,11 +2,14 @@
  * A workload that detects lost, duplicated, stale or rejected operations. Each counter is
  * incremented by exactly one client.
  */
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { bytes, text } from '../processes/support/fixture.js';
 
 const countersPerClient = 4;
+/** The pause between increments leaves CPU time for the nodes that are restarting. */
+const pauseMs = 100;
 
 export class Counting {
   readonly failures: string[] = [];
@@ -34,6 +37,7 @@ export class Counting {
         this.failures.push(`${name}: ${String(error)}`);
       }
       this.counts.set(name, count);
+      await sleep(pauseMs);
     }
   }
 

@@ -3,6 +3,7 @@
  * writer increments its own counters in four shards. The gRPC writers contend for the same slots. A
  * Redis writer has slots of its own, because a Redis command fails if contention delays it for 9 s.
  */
+import { setTimeout as sleep } from 'node:timers/promises';
 import { slotOf, type QuorateClient } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { bytes } from '../processes/support/fixture.js';
@@ -20,6 +21,8 @@ interface Writer {
 }
 
 const shardCount = 4;
+/** The pause between transactions leaves CPU time for the nodes that are restarting. */
+const pauseMs = 200;
 
 /** Returns a hash tag in each quarter of the slots, and thus in each shard of a new cluster. */
 function findTagPerShard(prefix: string): readonly string[] {
@@ -102,9 +105,11 @@ export class TransactionCounters {
       const keys = tags.map((_, n) => `{${tags[(writer.count + n) % tags.length]}}${writer.name}`);
       const seen = await increment(keys).then(String, String);
       writer.count++;
-      if (seen === keys.map(() => writer.count).join()) continue;
-      this.failures.push(`${writer.name}: ${seen} at ${writer.count}`);
-      return;
+      if (seen !== keys.map(() => writer.count).join()) {
+        this.failures.push(`${writer.name}: ${seen} at ${writer.count}`);
+        return;
+      }
+      await sleep(pauseMs);
     }
   }
 }
