@@ -70,6 +70,15 @@ export const damageCases: readonly DamageCase[] = [
     repaired: [['ZCARD k', 200]],
   },
   {
+    name: 'a sorted set that counts too many members',
+    fill: [fillSortedSet(200)],
+    damage: (shard) => shard.addToCounter('k', 0, 100_000),
+    failing: [...copies, 'ZREMRANGEBYRANK k 50000 50001'],
+    contradiction: /elements is 100200, but its records hold 200/,
+    lostCount: 100_000,
+    repaired: [['ZCARD k', 200]],
+  },
+  {
     name: 'a stream whose trim has discarded the entries to keep',
     fill: fillStream(6),
     damage: (shard) => shard.discardEntries('k', 3),
@@ -99,6 +108,14 @@ export const damageCases: readonly DamageCase[] = [
       ['XTRIM k MAXLEN 1', 1],
       ['XRANGE k - +', [['2-0', ['f', 'v']]]],
     ],
+  },
+  {
+    name: 'a stream that counts too few entries',
+    fill: fillStream(3),
+    damage: (shard) => shard.editHead('k', () => ({ length: 1 })),
+    failing: [...copies, 'XDEL k 1', 'XDEL k 2', 'XTRIM k MINID 2', 'XTRIM k MINID 3'],
+    contradiction: /entries is 1, but its records hold 3/,
+    repaired: [['XLEN k', 3]],
   },
   {
     name: 'a stream whose last id lies below its last entries',

@@ -238,19 +238,38 @@ export class StreamValue implements CollectionValue {
     if (record === undefined) return false;
     this.requireFirstId();
     this.records.replace(record.id, record.content, undefined);
+    // The next entry is read before the length changes, because a stream of length 0 hides its records.
+    const nextId = id === firstId ? await this.findNextId(id) : firstId;
+    if (length === 1 && nextId !== undefined) throw this.uncountedEntriesError();
     this.update({ length: length - 1, deletedIdMax: id > deletedIdMax ? id : deletedIdMax });
-    if (id !== firstId && length > 1) return true;
-    if (id !== firstId) throw damageError(this.stored, 'its only entry does not have its first id');
+    if (id === firstId) this.setFirstId(nextId);
+    return true;
+  }
+
+  private async findNextId(id: StreamId): Promise<StreamId | undefined> {
     const following = this.scanEntries(id + 1n, streamIdMax, { expected: 1, readsAhead: true });
     const { value: next } = await following.next();
-    this.setFirstId(next === undefined ? undefined : decodeId(next.id));
-    return true;
+    return next === undefined ? undefined : decodeId(next.id);
+  }
+
+  private uncountedEntriesError(): Error {
+    return damageError(this.stored, 'it has more entries than it counts');
   }
 
   /** Counts the entries whose id is below `id`, up to `countMax`. */
   async countBelow(id: StreamId, countMax: number): Promise<number> {
     const { length, lastId } = this.head;
     if (id > lastId) return Math.min(length, countMax);
+    const count = await this.countShorterSide(id, countMax);
+    // A trim by the whole length discards every record, so no entry may remain at or above `id`.
+    const isTooMany =
+      count > length || (count === length && (await this.findNextId(id - 1n)) !== undefined);
+    if (isTooMany || count < 0) throw this.uncountedEntriesError();
+    return count;
+  }
+
+  private async countShorterSide(id: StreamId, countMax: number): Promise<number> {
+    const { length, lastId } = this.head;
     const below = this.scanEntries(0n, id - 1n, { expected: blockLengthMax });
     const others = this.scanEntries(id, lastId);
     const shortCountMax = this.work.thresholds.streamShortCountMax;
