@@ -21,6 +21,7 @@ import {
   readAll,
   replica,
   texts,
+  type OpenLog,
 } from './raft-log/fixture.js';
 import { SimulatedDisk, randomFrom } from './raft-log/simulated-disk.js';
 
@@ -317,6 +318,14 @@ describe('the recovery of the Raft log from its segment files', () => {
       expect(error.offset).to.equal(starts.at(-1));
     });
 
+  it('finds no trace of a refused attempt to create a group again', async () => {
+    const { disk } = await oneSegment(3);
+    const { log } = await openLog(disk);
+    expect(await createGroup(log, 1, 2).catch(String)).to.include('group 1 exists already');
+    await log.close();
+    expect(await recoveredTexts(disk)).to.deep.equal(texts(commands(1, 3, 1)));
+  });
+
   it('rejects a checkpoint in the middle of a segment', async () => {
     const { disk } = await oneSegment(3);
     addWrite(disk, { kind: 'checkpoint', groups: [], removed: [] });
@@ -412,6 +421,23 @@ describe('the recovery of the Raft log from its segment files', () => {
     });
     await log.close();
     expect(acknowledged).to.equal(false);
+  });
+
+  it('never returns the entries of another group from a file that was replaced while the log is open', async () => {
+    const [disk, other] = [new SimulatedDisk(), new SimulatedDisk()];
+    const fill = async (on: SimulatedDisk, id: number): Promise<OpenLog> => {
+      const opened = await openLog(on);
+      await createGroup(opened.log, id);
+      await appended(opened.log, { group: group(id), entries: [command(1, 1)] });
+      return opened;
+    };
+    const { log, failures } = await fill(disk, 1);
+    await fill(other, 2);
+    disk.bytesOf(first).set(other.bytesOf(first));
+    const range = { group: group(1), from: 1, last: 1, bytesMax: 1_000 };
+    const error: unknown = await log.read(range).catch((reason: unknown) => reason);
+    expect(error).to.include({ file: first, reason: 'no entries of group 1, replica 1' });
+    expect(failures).to.deep.equal([error]);
   });
 
   it('R44: detects random bit flips in any segment, unless they hit the last write', async () => {

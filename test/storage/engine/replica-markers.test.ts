@@ -47,6 +47,13 @@ describe('the markers of a replica (stored records of its applied index and snap
     expect(await readInstalledMarker(engine, prefix)).to.equal(undefined);
   });
 
+  it('reject an index above 2^53 instead of rounding it', async () => {
+    const engine = await written((batch) => {
+      batch.put(replicaMarkerKey(prefix, 'applied'), Buffer.alloc(17, 1));
+    });
+    expect(await readAppliedMarker(engine, prefix).catch(String)).to.include('not a safe integer');
+  });
+
   it('are read back as written, separately for each replica', async () => {
     const engine = await written((batch) => {
       putAppliedMarker(batch, prefix, { index: Number.MAX_SAFE_INTEGER, term: 5 });
