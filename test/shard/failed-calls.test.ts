@@ -2,6 +2,7 @@
 import { expect } from 'chai';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
 import type { Job } from '../../src/shard/executor/job.js';
+import { fencesMax } from '../../src/shard/transactions/participant/fences.js';
 import { prefixInterval } from '../../src/slots/key-interval.js';
 import { slotCount, slotOf } from '../../src/slots/slot.js';
 import { MemoryEngine } from '../../storage/index.js';
@@ -57,6 +58,15 @@ describe('a call that a shard cannot log', () => {
       expect(await outcome).to.include({ outcome: 'unknown' });
     });
   }
+
+  it('is refused if it needs a fence beyond the limit, or on a follower', async () => {
+    const drain = (name: string): Promise<unknown> =>
+      getOutcome(served.shard.drainForFlush(name, [{ first: 0, last: 0 }]));
+    for (let n = 0; n < fencesMax; n++) expect(await drain(String(n))).to.equal(true);
+    await expectRefusal(() => drain('last'), { code: 'KV_OVERLOADED' });
+    stepDown();
+    await expectRefusal(() => drain('last'), { code: 'KV_UNAVAILABLE' });
+  });
 
   it('is refused before the shard has its slots', async () => {
     served = new ServedShard(

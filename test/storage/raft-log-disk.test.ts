@@ -35,6 +35,26 @@ describe('the file access of the Raft log', () => {
     }
   });
 
+  it('R45: passes on the error of a failed sync, and of a directory that it cannot create', async () => {
+    const directory = fs.mkdtempSync(join(tmpdir(), 'quorate-disk-'));
+    const failure = new Error('input/output error');
+    const sync = mock.method(fs, 'fsync', (_: number, done: (error: Error) => void) =>
+      done(failure),
+    );
+    syncBuiltinESMExports();
+    try {
+      const file = await realDisk.create(join(directory, 'segment'));
+      expect(await file.truncateDurably(0).catch((error: unknown) => error)).to.equal(failure);
+      await file.close();
+      const belowFile = join(directory, 'segment', 'log');
+      expect(await realDisk.makeDirectory(belowFile).catch(String)).to.include('ENOTDIR');
+    } finally {
+      sync.mock.restore();
+      syncBuiltinESMExports();
+      fs.rmSync(directory, { recursive: true });
+    }
+  });
+
   it('limits segments to 2 GiB even if --segment-mib is larger', () => {
     const logKeptMib = 32;
     expect(segmentSizes({ segmentMib: 4096, logKeptMib }).segmentBytes).to.equal(2 ** 31);

@@ -5,6 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { mock } from 'node:test';
 import { EngineFailure, RocksEngine } from '../../../storage/index.js';
+import { writeBackWal } from '../../../storage/wal-write-back.js';
 import { waitUntil } from '../../api/client-port.js';
 import { bytes, get } from './engine-contract.js';
 
@@ -51,6 +52,11 @@ describe('a synced write of RocksDB', () => {
     held.shift()?.resolve();
     await Promise.all(writes);
     expect(await get(engine, 'a')).to.equal('later');
+  });
+
+  it('skips the write-back of files that are gone, but fails for other errors', async () => {
+    await writeBackWal(join(directory, 'gone'));
+    expect(await writeBackWal(join(directory, 'CURRENT')).catch(String)).to.include('ENOTDIR');
   });
 
   it('breaks the engine if the disk reports an error', async () => {
