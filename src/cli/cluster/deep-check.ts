@@ -54,7 +54,7 @@ export class DeepCheck {
   /** True once a node has refused the check for a reason that waiting does not remove. */
   private isRefused = false;
 
-  /** `withinMs` limits only the time in which no further slot can be checked. */
+  /** The check gives up after `withinMs` without progress, however long it takes in all. */
   constructor(client: CheckClient, shouldRepair: boolean, withinMs: number) {
     this.client = client;
     this.shouldRepair = shouldRepair;

@@ -31,7 +31,7 @@ const restMsMax = 50;
 
 export interface CheckProgress {
   readonly findings: readonly Finding[];
-  /** All slots checked so far. It is empty while further findings are waiting, which may belong to them. */
+  /** The slots checked so far. The list is withheld until the caller has received all findings. */
   readonly checkedSlots: readonly SlotSpan[];
   /** The collections of `checkedSlots`. */
   readonly collections: number;

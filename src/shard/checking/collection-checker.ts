@@ -38,7 +38,7 @@ import { createRepairJob, readValue, type DamagedVersion } from './repair-job.js
 
 /** A key that keeps changing is inspected this often before its repair is given up. */
 const repairAttemptsMax = 3;
-/** The cost of opening a snapshot, for the `WorkMeter`. */
+/** Opening an engine snapshot counts as this many units of the `WorkMeter`, which paces the check. */
 const snapshotUnits = 10;
 const snapshotOptions = { fillsCache: false, isForwardOnly: true, isLongLived: true };
 
@@ -106,7 +106,7 @@ class SlotCheck {
   private readonly task: CheckTask;
   private readonly slot: Slot;
   private readonly work: WorkMeter;
-  /** What identifies the slot's data when its check begins. */
+  /** These values identify the slot's data at the start. If one changes, the slot is checked again. */
   private readonly initial: Record<'instance' | 'lastPin' | 'pinCount' | 'loadCount', number>;
 
   constructor(options: CollectionCheckerOptions, task: CheckTask, slot: Slot, work: WorkMeter) {

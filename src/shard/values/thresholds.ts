@@ -22,7 +22,7 @@ export interface ValueThresholds {
   readonly sparseRemovalsMin: number;
   /** The rewrite also needs this many removals per remaining element, which amortizes its cost. */
   readonly sparseRemovalsPerElementMin: number;
-  /** More removals from a list exceed one log entry, so it may be cheaper to rewrite what remains. */
+  /** A list may be rewritten instead of losing more elements than this, which would exceed one log entry. */
   readonly listRemovalsMax: number;
   /** An offset into a sorted set up to this size is skipped by reading, which is as fast as a rank search. */
   readonly shortOffsetMax: number;
