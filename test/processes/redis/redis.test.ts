@@ -43,9 +43,9 @@ describe('Redis clients of a cluster', function () {
   const withSharedCluster = shareCluster({ nodes: 3, shards: 4, redis: true });
   const withEmptyCluster = (run: (fixture: Fixture) => Promise<void>): Promise<void> =>
     withSharedCluster(async (fixture) => {
-      const { client } = fixture;
-      for await (const { kvs = [] } of client.scan({}))
-        for (const { key } of kvs) await client.delete({ key });
+      const clients = clientsOf(fixture);
+      await clients[0]?.askAll((await scanned(clients, '*')).map((key) => `DEL ${key}`));
+      for (const each of clients) each.close();
       await run(fixture);
     });
 
