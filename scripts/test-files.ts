@@ -104,21 +104,24 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
 
 /**
  * The files that only `npm run test:release` runs, because CI has no time for them. CI runs every
- * other file. Add a whole file here only if CI still tests its feature on a real cluster.
+ * other file. Add only whole files, and keep a test of each feature in CI.
  */
 const releaseOnlyFiles: readonly string[] = [
-  // Other languages, libraries and deployment files.
+  // Other languages, libraries, ways to install, and deployment files.
   'processes/applications/backlogs',
   'processes/applications/job-queues',
+  'processes/applications/libraries',
   'processes/compat/grpc-guide',
+  'processes/compat/installed',
   'processes/compat/other-language',
   'processes/compat/stock-clients',
   'processes/compat/toolchains',
   'processes/deploy/',
+  'processes/redis/redis-libraries',
   // Upgrades from releases before the previous one.
   'release/downtime-upgrade',
   'processes/security/moving-to-tls',
-  // Slow further cases of features whose main test runs in CI.
+  // Slow files about features that other files test in CI.
   'processes/backup/streams',
   'processes/cli/bench-command',
   'processes/cli/dev-command',
@@ -127,16 +130,22 @@ const releaseOnlyFiles: readonly string[] = [
   'processes/client/client-batches',
   'processes/client/every-value',
   'processes/cluster/autopilot',
+  'processes/cluster/metadata-group',
   'processes/cluster/nodes',
+  'processes/cluster/seeds',
+  'processes/migration/control',
   'processes/migration/large-changes',
   'processes/migration/large-slots',
+  'processes/migration/quorum',
   'processes/migration/replicas',
   'processes/migration/unary',
   'processes/node/dashboard-api',
   'processes/node/directory-parts',
   'processes/node/instances',
+  'processes/redis/import/follow',
   'processes/redis/redis-flush-space',
   'processes/redis/redis-import',
+  'processes/security/security-page',
 ];
 
 const tierPatterns = tierAssignments.flatMap(([tier, names]) =>
