@@ -91,11 +91,11 @@ describe('the identity (node or user) that a TLS certificate proves', () => {
     assert.deepEqual(resumed.identity, identity);
   });
 
-  it('a resumed TLS session without a client certificate has no identity, although Node.js marks its socket as authorized', async () => {
+  it('a resumed TLS session without a client certificate has no identity, although Node.js 20 marks its socket as authorized', async () => {
     const { identity, session } = await meet({});
     assert.equal(identity, undefined);
     const resumed = await meet({}, session);
-    assert.equal(resumed.isResumed && resumed.authorized, true);
+    assert.equal(resumed.isResumed, true);
     assert.equal(resumed.identity, undefined);
   });
 

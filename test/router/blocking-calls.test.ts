@@ -38,7 +38,8 @@ describe('blocking Redis commands (such as BLPOP) that are forwarded to another 
       expect(answered).to.equal(0);
     } finally {
       forwarder.close();
-      await once(server.close(), 'close');
+      server.close();
+      await once(server, 'close');
     }
   });
 });

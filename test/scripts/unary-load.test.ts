@@ -17,7 +17,8 @@ describe("the benchmark's unary load generator", () => {
   let server: Http2Server;
 
   afterEach(async () => {
-    await once(server.close(), 'close');
+    server.close();
+    await once(server, 'close');
   });
 
   function serveCall(stream: ServerHttp2Stream, answer: AnswerRequest): void {

@@ -100,8 +100,9 @@ describe('the Raft log', () => {
     expect(texts(entries)).to.deep.equal(texts(commands(1, 20, 1)));
     const kept = new Set(entries.map(({ data }) => data.buffer));
     const keptBytes = [...kept].reduce((sum, buffer) => sum + buffer.byteLength, 0);
-    // Small copies share pool blocks of 8 KiB; the span that was read is 100 KiB.
-    expect(keptBytes).to.be.at.most(3 * 8_192);
+    // Small copies share the blocks of Node.js' buffer pool; the span that was read is 100 KiB.
+    expect(keptBytes).to.be.at.most(3 * Buffer.poolSize);
+    for (const { byteLength } of kept) expect(byteLength).to.be.at.most(Buffer.poolSize);
   });
 
   it('drops its in-memory copy of the state recovered at startup when the caller releases it', async () => {

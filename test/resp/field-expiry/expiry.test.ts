@@ -20,7 +20,13 @@ describe('the expiry of hash fields', () => {
   let client: RedisClient;
   let sweepEvents: string[];
   beforeEach(async () => {
-    port = await ShardRedis.open();
+    port = await ShardRedis.open(
+      {},
+      {},
+      {
+        argumentBytesMax: Math.max(10_000, Buffer.poolSize),
+      },
+    );
     served = port.served;
     client = port.client();
     sweepEvents = [];
@@ -186,7 +192,7 @@ describe('the expiry of hash fields', () => {
 
   it('lists copies of the visible fields, which keep no expired field in memory', async () => {
     // Node.js gives a copy of this size its own memory, outside the shared buffer pool.
-    const value = 'v'.repeat(Buffer.poolSize);
+    const value = 'v'.repeat(Buffer.poolSize / 2 + 1);
     await client.askAll([`HSET h kept ${value}`, `HSETEX h PX 10 ${formatPairs(listNames(50))}`]);
     await served.pass(10);
     await expectReplies({ 'HLEN h': 1 });
