@@ -54,7 +54,7 @@ export class EngineVariation {
     };
   }
 
-  /** Returns a task's input or result as it is, or as it would arrive from another thread. */
+  /** Sometimes copies a task's input or result, as passing it to a worker thread would. */
   passBetweenThreads<T>(value: T): T {
     return this.flipCoin() ? structuredClone(value) : value;
   }

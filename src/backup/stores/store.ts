@@ -119,7 +119,7 @@ export class DirectoryStore implements BackupStore {
   }
 }
 
-/** Creates a directory and its missing parents, and syncs the name of each. */
+/** Creates a directory and its missing parents, and syncs their entries so that they survive a crash. */
 async function makeDirectoryDurably(path: string): Promise<void> {
   const directory = resolve(path);
   const first = await mkdir(directory, { recursive: true, mode: directoryMode });

@@ -18,7 +18,7 @@ import {
 
 /** The runs of one shard that may be unfinished at the same time. */
 const activeRunsMax = 2;
-/** The runs of one shard that are remembered, including those that have ended. */
+/** A shard remembers at most this many deep checks, including those that have ended. */
 const knownRunsMax = 16;
 /** A run is forgotten if it is not polled for this long. */
 export const idleMsMax = 20_000;

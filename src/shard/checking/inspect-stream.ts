@@ -33,7 +33,7 @@ import { countPending } from '../values/stream/consumer-group.js';
 import { decodeId, formatId } from '../values/stream/stream-id.js';
 import { IdDigest, type Inspection } from './inspection.js';
 
-/** A finding shows at most this much of the name of a group. */
+/** A report of damage shortens the name of a consumer group to this length. */
 const shownNameBytesMax = 64;
 
 export async function inspectStream(

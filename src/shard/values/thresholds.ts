@@ -22,7 +22,7 @@ export interface ValueThresholds {
   readonly sparseRemovalsMin: number;
   /** The rewrite also needs this many removals per remaining element, which amortizes its cost. */
   readonly sparseRemovalsPerElementMin: number;
-  /** A list may be rewritten instead of losing more elements than this, which would exceed one log entry. */
+  /** Removing more list elements than this exceeds one log entry, so the rest may be rewritten instead. */
   readonly listRemovalsMax: number;
   /** An offset into a sorted set up to this size is skipped by reading, which is as fast as a rank search. */
   readonly shortOffsetMax: number;
