@@ -70,7 +70,7 @@ export class Attempts {
   private readonly clock: Pick<Clock, 'wallMs'>;
   private firstFailureMs: number | undefined;
 
-  /** A read always has the outcome `notApplied`. */
+  /** With `isRead`, every failure has the outcome `notApplied`, because a read changes nothing. */
   constructor(isRead: boolean, clock: Pick<Clock, 'wallMs'>) {
     this.isRead = isRead;
     this.clock = clock;

@@ -38,7 +38,10 @@ function countKeys<T>(keys: KeyCount<T>, result: T): number {
   return typeof keys === 'number' ? keys : keys(result);
 }
 
-/** The time and the scheduler's counters, by which a read is judged. Tests substitute their own. */
+/**
+ * Provides the time and the scheduler's counters, which tell whether a read has waited for the
+ * disk. Tests substitute their own.
+ */
 export interface ThreadProbe {
   nowMs(): number;
   readCounters(): ThreadCounters | undefined;

@@ -114,7 +114,8 @@ export class DirectoryStore implements BackupStore {
   async remove(path: string): Promise<void> {
     const target = join(this.name, path);
     await rm(target, { force: true });
-    // Otherwise a power failure could bring back a manifest whose packs were removed after it.
+    // Without this sync, a power failure could bring back a manifest whose packs were removed after
+    // it.
     await ignoreNotFound(syncDirectory(dirname(target)));
   }
 }

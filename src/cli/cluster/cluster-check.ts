@@ -117,7 +117,10 @@ export async function runClusterCheck(
   if (deep !== undefined) console.log(formatDeepSummary(deep));
 }
 
-/** Repairs nothing while replicas differ, because the leader's records may be the wrong ones. */
+/**
+ * Runs the deep check. It repairs nothing while replicas differ, because the leader's records may
+ * be the wrong ones.
+ */
 function runDeepCheck(
   client: QuorateClient,
   { repair = false }: CheckFlags,

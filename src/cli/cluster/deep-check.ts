@@ -18,7 +18,7 @@ import { encodeBytesField, formatCount, formatTextOrBase64 } from '../output.js'
 /** The number of shards that are checked concurrently. */
 const concurrentShardsMax = 2;
 const retryDelayMs = 200;
-/** The binaries that support this cluster level know the check. The cluster itself may be at any level. */
+/** A node can run the deep check if its binary supports this level, whichever level the cluster is at. */
 const binaryLevelMin = 7;
 
 type CheckClient = Pick<QuorateClient, 'topology' | 'startCollectionCheck' | 'pollCollectionCheck'>;
@@ -30,7 +30,7 @@ export interface DeepCheckResult {
   readonly error: string;
 }
 
-/** Throws KvError if a node runs a release that lacks the check, so that none is begun halfway. */
+/** Throws KvError if any node runs a release without the deep check, which would otherwise fail halfway. */
 export function requireDeepCheckSupport(nodes: readonly NodeStatus[]): void {
   const older = nodes.filter(
     ({ reply }) => reply !== undefined && (reply.level ?? 0) < binaryLevelMin,

@@ -16,7 +16,7 @@ import {
   type Finding,
 } from './collection-checker.js';
 
-/** The runs of one shard that may be unfinished at the same time. */
+/** A shard runs at most this many checks at the same time. */
 const activeRunsMax = 2;
 /** A shard remembers at most this many deep checks, including those that have ended. */
 const knownRunsMax = 16;
@@ -33,7 +33,7 @@ export interface CheckProgress {
   readonly findings: readonly Finding[];
   /** The slots checked so far. The list is withheld until the caller has received all findings. */
   readonly checkedSlots: readonly SlotSpan[];
-  /** The collections of `checkedSlots`. */
+  /** The number of collections in `checkedSlots`. */
   readonly collections: number;
   readonly records: number;
   readonly isDone: boolean;

@@ -36,7 +36,7 @@ import { bytesPerUnit, cheapStepUnits, WorkMeter } from '../values/work-meter.js
 import { inspectCollection, isExpandedValue, type Damage } from './inspect-collection.js';
 import { createRepairJob, readValue, type DamagedVersion } from './repair-job.js';
 
-/** A key that keeps changing is inspected this often before its repair is given up. */
+/** A check gives up on a key after this many repairs have failed because the key had changed. */
 const repairAttemptsMax = 3;
 /** Opening an engine snapshot counts as this many units of the `WorkMeter`, which paces the check. */
 const snapshotUnits = 10;
@@ -49,16 +49,16 @@ export interface Finding extends Pick<Damage, 'contradictions' | 'lostCount' | '
   readonly state: 'repairable' | 'unrepairable' | 'changing' | 'repaired';
 }
 
-/** What a check covers, and how it reports. */
+/** The options and callbacks of one check. */
 export interface CheckTask {
   readonly shouldRepair: boolean;
   readonly skippedSlots: readonly SlotSpan[];
-  /** Called after each few milliseconds of work. It sets the pace, and ends the check by rejecting. */
+  /** The check calls this every few milliseconds. It may delay the check, or end it by rejecting. */
   readonly pause: Pause;
   readonly onFinding: (finding: Finding) => void;
-  /** Called after each page of element records. */
+  /** The check calls this after each page of element records, with their number. */
   readonly onRead: (records: number) => void;
-  /** Called for each slot whose collections have all been inspected. */
+  /** The check calls this once it has inspected all collections of a slot. */
   readonly onSlotChecked: (slot: Slot, collections: number) => void;
 }
 
@@ -166,7 +166,8 @@ class SlotCheck {
         view.close();
       }
       await this.work.yieldIfDue(snapshotUnits);
-      // The records of a key that is being pinned may be split between two slots. Its pin checks it.
+      // The records of a key that is being pinned may be split between two slots. Such a key is
+      // skipped here, and checked with the pin's slot.
       yield* keys.filter((key) => machine.findSlot(key) === this.slot);
     }
   }
@@ -176,7 +177,8 @@ class SlotCheck {
     for (let attempts = 0; ; attempts++) {
       const found = await this.inspectKey(key);
       if (found === undefined) return;
-      // This line also records a loss whose repair takes effect although the leader changes.
+      // The damage is logged before the repair. If the leader changes, the repair may take effect
+      // without a report, and this log line is then the only record of the loss.
       if (attempts === 0) this.log('error', found, 'a check has found a damaged collection');
       if (found.damage.correctedMetadata === undefined) return this.report(found, 'unrepairable');
       if (!this.task.shouldRepair) return this.report(found, 'repairable');
@@ -205,9 +207,12 @@ class SlotCheck {
       const value = readValue(reader.source, key);
       if (value === undefined || isExpired(value, machine.logTimeMs)) return undefined;
       const damage = await inspectCollection(value, reader, this.task.onRead);
-      // The reader has a meter of its own, which a small collection leaves below its threshold.
+      // A small collection is too little work to make its own reader pause. That work is added to
+      // the check's total, so that many small collections do not block the event loop.
       await work.yieldIfDue(reader.pendingUnits);
-      // The engine may have been ahead of the slot's state, for example with the first step of a pin.
+      // The snapshot may contain writes that the slot's state in memory does not show yet, such as
+      // the first step of a pin. After this wait, `requireSameSlot` sees them, and rejects the
+      // false finding.
       if (damage !== undefined) await gate.waitForReadIndex();
       this.requireSameSlot();
       return damage && { key, value, damage };

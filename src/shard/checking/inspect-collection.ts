@@ -108,7 +108,10 @@ async function inspectSet(inspection: Inspection): Promise<Derived> {
   return { size, byteLength };
 }
 
-/** The result has no score bounds, because a commit derives missing ones from the score index. */
+/**
+ * Derives the counts of a sorted set. It omits the score bounds, because the commit of a repair
+ * recomputes them from the score index.
+ */
 async function inspectSortedSet(
   { scoreBounds }: Metadata,
   inspection: Inspection,
@@ -130,7 +133,10 @@ async function inspectSortedSet(
   return { size, byteLength };
 }
 
-/** The watermark stays as it is, so that no expired field comes back (D440). */
+/**
+ * Derives the counts and the expiry summary of a hash. It keeps the watermark, which is the time up
+ * to which fields have expired, so that no expired field comes back (D440).
+ */
 async function inspectHash(value: ExpandedValue, inspection: Inspection): Promise<Derived> {
   const stored = readExpirySummary(value) ?? emptySummary;
   let [size, byteLength] = [0, 0];
@@ -189,7 +195,10 @@ async function inspectList(stored: Metadata, inspection: Inspection): Promise<De
   return { size, byteLength, first };
 }
 
-/** The length cannot be derived, because the zeros at the end of a string have no records. */
+/**
+ * Counts the chunks of a string. It keeps the stored length, because zeros at the end of a string
+ * have no records from which to derive it.
+ */
 async function inspectString({ byteLength }: Metadata, inspection: Inspection): Promise<Derived> {
   let [size, end] = [0, 0];
   for await (const page of inspection.readRecords())

@@ -61,7 +61,8 @@ export async function inspectStream(
     }
   compareHeads(stored, head, inspection);
   if (head.entriesAdded < head.length) head.entriesAdded = BigInt(head.length);
-  // As after a trim of all entries, later ones must not lie within the garbage.
+  // A stream that turns out to be empty starts a new generation, as it does after a trim of all
+  // entries. Otherwise a new entry could fall into a range that is marked as garbage.
   if (head.length === 0 && stored.length > 0) head.generation = ++head.lastNumber;
   return { size, byteLength, rest: encodeHead(head) };
 }
@@ -86,7 +87,10 @@ interface ConsumerTally {
   readonly found: PendingSummary;
 }
 
-/** The consumers of one group are kept in memory. A stream limits their number and names. */
+/**
+ * Compares the counts of a consumer group and of its consumers with its pending entries. All
+ * consumers of the group fit in memory, because a stream limits their number and names.
+ */
 async function inspectGroup(
   record: StoredElement,
   head: StreamHead,

@@ -1,17 +1,18 @@
-/** What the inspections of all collection types share: reading every record, and noting what is wrong. */
+/** Reads all records of one collection, and collects the inconsistencies that the check of its type finds. */
 import { crc32 } from 'node:zlib';
 import { describeWrongCount } from '../values/damage.js';
 import { successorId } from '../values/element-codec.js';
 import { pageLength } from '../values/pages.js';
 import type { ElementRange, StoredElement, StoredElements } from '../values/stored-elements.js';
 
-/** The limits on what one inspection keeps in memory, and on the records that one repair writes. */
+/** An inspection reports at most this many contradictions of one collection. */
 const contradictionsMax = 10;
+/** A collection counts as unrepairable if its repair would have to overwrite more records than this. */
 const correctedRecordsMax = 1000;
 
 type IdRange = Pick<ElementRange, 'from' | 'to'>;
 
-/** Compares two sets of ids that are read in different orders, without keeping them. */
+/** An order-independent checksum of ids, with which two sets of any size are compared in constant memory. */
 export class IdDigest {
   private count = 0;
   private sum = 0;
@@ -28,9 +29,9 @@ export class IdDigest {
 
 export class Inspection {
   readonly contradictions: string[] = [];
-  /** The elements, entries or chunks that the metadata counts, and that no repair can bring back. */
+  /** The number of elements, entries or chunks that the metadata counts, but whose records are gone. */
   lostCount = 0;
-  /** The members of a sorted set that are stored, but lie outside its score bounds. */
+  /** The number of stored members of a sorted set that lie outside its score bounds. */
   hiddenCount = 0;
   /** False if no metadata would fit the records, because they also contradict each other. */
   isRepairable = true;
@@ -50,7 +51,7 @@ export class Inspection {
     return this.readPages(range, (page) => this.elements.skimPage(page));
   }
 
-  /** Requires the score index to have exactly the ids that the element records imply. */
+  /** Reports unrepairable damage unless the score index has exactly the ids in `expected`. */
   async compareScoreIndex(expected: IdDigest): Promise<void> {
     const found = new IdDigest();
     const readPage = async (page: ElementRange): Promise<readonly StoredElement[]> => {

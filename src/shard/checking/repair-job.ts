@@ -21,8 +21,12 @@ import {
   type ExpandedValue,
 } from './inspect-collection.js';
 
-/** A changed collection within these limits is inspected again by the job, while its slot waits. */
+/**
+ * If a collection has changed since its inspection, the repair inspects it again, up to this many
+ * records. The limit is low because other writes to the slot wait meanwhile.
+ */
 const reinspectedRecordsMax = 20_000;
+/** A repair does not inspect a changed collection again if it has more bytes than this. */
 const reinspectedBytesMax = 16 * MiB;
 
 /** The damage that an inspection has found in one version of a key. */

@@ -69,7 +69,7 @@ export class HashValue extends NamedElements implements CollectionValue {
   private isFirstExpiringStale = false;
   /** The time scale of the shard to which the hash is written. */
   private commitScale: ExpiryScale | undefined;
-  /** A contradiction that the expiry of fields has met; see `deferDamage`. */
+  /** The damage that was found while fields expired, if any. See `deferDamage`. */
   private damage: Error | undefined;
   /** The list from which `pickRandom` chooses. It is valid until the hash changes. */
   private cachedFields: { readonly changes: number; readonly fields: readonly Field[] } | undefined;

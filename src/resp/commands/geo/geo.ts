@@ -108,7 +108,10 @@ const geodist: SlotHandler = async (
     : distanceReply(haversineDistanceM(from, to) / unitM);
 };
 
-/** Any center serves for an absent key, because its search has no matches. */
+/**
+ * Returns the position of the member that FROMMEMBER names. If the key does not exist, the position
+ * is arbitrary, because the search has no matches anyway.
+ */
 async function locateCenter(
   key: Buffer,
   member: Buffer,

@@ -304,7 +304,10 @@ export class CommandApplier {
   }
 }
 
-/** Only a repair stores the metadata of a sorted set and changes nothing else (D524). */
+/**
+ * Returns whether a write set repairs a sorted set. No other write stores a sorted set's metadata
+ * and changes nothing else (D524).
+ */
 function isSortedSetRepair([first, second]: OptimisticCommit['writeSet']): boolean {
   const isSortedSet = first?.kind === 'store' && first.type === 'zset' && first.isExpanded === true;
   return isSortedSet && second === undefined;

@@ -68,7 +68,10 @@ export function findResult({ target, low, high }: RankSearch): Landmark | undefi
   return compareWithTarget(high, target) <= 0 ? high : undefined;
 }
 
-/** Returns whether the landmarks have met without reaching the target, which only damage can cause. */
+/**
+ * Returns whether a search has no members left to read, but has not reached its target. That
+ * happens only in a damaged sorted set.
+ */
 export function hasRunOut(search: RankSearch): boolean {
   return findResult(search) === undefined && search.low.id.compare(search.high.id) >= 0;
 }
