@@ -1,6 +1,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { expect } from 'chai';
 import { KvError } from '../../../src/errors.js';
+import type { Pause } from '../../../src/observe/time-slice.js';
 import { runLua, type HostCallHandler } from '../../../src/resp/scripts/lua.js';
 import type { LuaValue } from '../../../src/resp/scripts/lua-values.js';
 import {
@@ -8,8 +9,9 @@ import {
   LuaRun,
   stopwatch,
   suspended,
+  type LuaScript,
 } from '../../../src/resp/scripts/lua-interpreter.js';
-import { workerThreadsMax } from '../../../src/resp/scripts/lua-workers.js';
+import { runInWorker, workerThreadsMax } from '../../../src/resp/scripts/lua-workers.js';
 import { createUntimedLua } from '../support/untimed-lua.js';
 
 const noCalls: HostCallHandler = () => Promise.reject(new Error('the script should call nothing'));
@@ -34,6 +36,13 @@ function runAround(source: string, meanwhile: () => Promise<unknown>): Promise<L
 const inWorker = 'redis.sha1hex(("x"):rep(2^10):rep(2^9)) ';
 
 describe('a Lua script that shares the interpreter with other users', () => {
+  // Scripts on the main thread see only the time that a test lets pass. With the real time, a pause of
+  // this process would move a script to a worker thread, which changes what these tests observe.
+  const { monotonicMs } = stopwatch;
+  let nowMs = 1;
+  before(() => Object.assign(stopwatch, { monotonicMs: () => nowMs }));
+  after(() => Object.assign(stopwatch, { monotonicMs }));
+
   /** This script uses all the global state that another script could try to modify. */
   const observer = `
     local first = math.random(1e9) redis.call("a") redis.call("b")
@@ -99,7 +108,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
       finishedAtTurn = finished;
     };
     setImmediate(observeTurn);
-    for (; finished < 100; finished++) await run('for _ = 1, 1e5 do end');
+    for (; finished < 100; finished++) await run('redis.call("a")', () => nowMs++);
     expect(finishedAtTurn).to.be.within(1, 99);
   });
 
@@ -108,7 +117,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
     const slowCommand = async (): Promise<boolean> => {
       setImmediate(() => (hasTurned = true));
       await Promise.resolve();
-      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
+      nowMs += 10;
       return hasTurned;
     };
     // No turn that an earlier script has requested may be pending.
@@ -130,44 +139,45 @@ describe('a Lua script that shares the interpreter with other users', () => {
       expect(outcome).to.equal(failure);
     });
 
-  for (const [where, source] of [
-    [
-      'computes in a worker thread',
-      `${inWorker} redis.call("a") return ("a"):rep(1e5):find(".-.-.-b")`,
-    ],
-    ['calls commands', 'while true do redis.call("a") end'],
-  ] as const)
-    it(`D288: holds up no other script while it ${where}, and stops when its job ends`, async () => {
+  const endlessScripts = [
+    {
+      activity: 'computes in a worker thread',
+      source: 'redis.call("a") return ("a"):rep(1e5):find(".-.-.-b")',
+      otherSource: `${inWorker} return 7`,
+      // A worker thread measures real time, so a limit could end the script before the other one starts.
+      start: (script: LuaScript, host: HostCallHandler, pause: Pause) =>
+        runInWorker({ script, timeLeftMs: Infinity }, host, pause),
+    },
+    {
+      activity: 'calls commands',
+      source: 'while true do redis.call("a") end',
+      otherSource: 'return 7',
+      start: runLua,
+    },
+  ];
+  for (const { activity, source, otherSource, start } of endlessScripts)
+    it(`D288: holds up no other script while it ${activity}, and stops when its job ends`, async () => {
       const ended = new Error('the job has ended');
       let other: Promise<LuaValue> | undefined;
       let [hasEnded, checksAfterEnd] = [false, 0];
       const host = (): Promise<LuaValue> => {
-        other ??= run(`${source.startsWith(inWorker) ? inWorker : ''} return 7`).finally(
-          () => (hasEnded = true),
-        );
-        return Promise.resolve(0);
+        other ??= run(otherSource).finally(() => (hasEnded = true));
+        return Promise.resolve(nowMs++);
       };
       const pause = (): Promise<void> =>
         hasEnded && ++checksAfterEnd > 0 ? Promise.reject(ended) : Promise.resolve();
       const script = { source, keys: [], args: [], seed: 0 };
-      expect(await runLua(script, host, pause).catch((error: unknown) => error)).to.equal(ended);
+      expect(await start(script, host, pause).catch((error: unknown) => error)).to.equal(ended);
       expect([await other, checksAfterEnd]).to.deep.equal([7, 1]);
     });
 
   it("counts the time of its commands toward the job's budget, and not toward its own limit", async () => {
-    const { monotonicMs } = stopwatch;
-    let nowMs = 0;
-    Object.assign(stopwatch, { monotonicMs: () => nowMs });
     const callSlowly = (count: number): Promise<LuaValue> =>
       run(`for _ = 1, ${count} do redis.call("a") end return 1`, () =>
         Promise.resolve().then(() => (nowMs += 1000)),
       ).catch(String);
-    try {
-      expect(await callSlowly(20)).to.equal(1);
-      expect(await callSlowly(40)).to.include('may use 30000 milliseconds');
-    } finally {
-      Object.assign(stopwatch, { monotonicMs });
-    }
+    expect(await callSlowly(20)).to.equal(1);
+    expect(await callSlowly(40)).to.include('may use 30000 milliseconds');
   });
 
   it('continues correctly after it is preempted at any instruction', () => {
