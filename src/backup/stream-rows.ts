@@ -1,4 +1,5 @@
 /** Converts the records of a stream in a backup to the rows of a dump (dump-item.ts). */
+import { startsWith } from '../bytes.js';
 import { readStreamHead } from '../shard/values/collections.js';
 import {
   consumerPrefix,
@@ -19,8 +20,6 @@ import {
 import { decodeId, formatId } from '../shard/values/stream/stream-id.js';
 import { encodeConsumerRow, encodeRow } from './dump-item.js';
 
-const startsWith = (key: Buffer, prefix: Buffer): boolean =>
-  key.subarray(0, prefix.length).equals(prefix);
 const groupPrefixBytes = groupPrefix(0).length;
 
 /** Converts the stored records of one stream to rows. The records must arrive in key order. */

@@ -4,6 +4,7 @@
  * Invariant (D522): a record in a garbage range or of an earlier generation is no entry. Such records
  * include entries that were trimmed on purpose, so a repair must not bring any of them back.
  */
+import { startsWith } from '../../bytes.js';
 import { escapeName } from '../values/damage.js';
 import type { MetadataCounts } from '../values/collections.js';
 import type { StoredElement } from '../values/stored-elements.js';
@@ -164,6 +165,3 @@ function comparePending(
   );
   return false;
 }
-
-const startsWith = (key: Buffer, prefix: Buffer): boolean =>
-  prefix.equals(key.subarray(0, prefix.length));
