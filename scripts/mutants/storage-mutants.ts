@@ -150,7 +150,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/raft-log/recovery.ts',
     find: 'await active.file.writeDurably(this.lastWrite.bytes, this.lastWrite.start);',
     replace: '',
-    checks: [logRecoveryTests],
+    checks: [logFailureTests],
   },
   {
     name: 'interrupted-truncation-not-synced',
