@@ -46,8 +46,12 @@ export interface SuiteRunOptions {
 export const argsByMode = { cluster: ['--cluster-mode'], database: [], sharded: ['--singledb'] };
 export type SuiteMode = keyof typeof argsByMode;
 
-/** The unit is aborted if a test produces no output for this long. */
-const inactivityTimeoutSeconds = 300;
+/**
+ * A unit counts as hung if one of its tests takes this long. The limit must not judge speed: one
+ * test of SSCAN waits for about 60,000 synced writes in a row, which takes five minutes at 5 ms
+ * each.
+ */
+const inactivityTimeoutSeconds = 1800;
 /** Output lines shown per failed test: its name and the expectation, which can take two lines. */
 const outputLinesPerFailure = 3;
 
