@@ -15,7 +15,7 @@ import { KvError } from '../../../src/errors.js';
 import { slotCount } from '../../../src/slots/slot.js';
 import { MemoryStore } from '../../backup/support/memory-store.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
-import { createClusterAccess, fetchSlots } from '../node/backup-access.js';
+import { createClusterAccess, fetchSlots, isBackupRefusal } from '../node/backup-access.js';
 import { ClientCalls } from '../node/clients/client-calls.js';
 import type { NodeOperator } from '../node/node-operator.js';
 import type { NodeWorld } from '../node/sim-node.js';
@@ -135,7 +135,7 @@ export class FormWorkload {
       const cut = await takeClusterSnapshot(createClusterAccess(world, operator, calls, random));
       this.backups.push({ cut: await fetchSlots(cut).finally(() => cut.close()), positions });
     } catch (error) {
-      if (!(error instanceof Unhealthy)) throw error;
+      if (!isBackupRefusal(error)) throw error;
       world.trace.line(`no backup: ${error.message}`);
     }
   }

@@ -2,6 +2,7 @@
 import type { ClusterAccess } from '../../../src/backup/cut.js';
 import type { Cut, SlotSource } from '../../../src/backup/slot-source.js';
 import { Unhealthy } from '../../../src/cli/output.js';
+import { KvError } from '../../../src/errors.js';
 import type { SimRandom } from '../random.js';
 import type { ClientCalls } from './clients/client-calls.js';
 import type { NodeOperator } from './node-operator.js';
@@ -26,6 +27,11 @@ export function createClusterAccess(
     wallMs: () => Math.floor(calls.life.wallMs()),
     random: () => random.between(0, 1),
   };
+}
+
+/** Returns true for the errors with which a backup may fail while the cluster has faults. */
+export function isBackupRefusal(error: unknown): error is Error {
+  return error instanceof Unhealthy || (error instanceof KvError && error.code === 'KV_DISK_FULL');
 }
 
 function findLeaders(

@@ -15,7 +15,7 @@ import { KvError } from '../../../src/errors.js';
 import { KeyKind } from '../../../storage/index.js';
 import { MemoryStore } from '../../backup/support/memory-store.js';
 import { SimRandom } from '../random.js';
-import { createClusterAccess, fetchSlots, joinChunks } from './backup-access.js';
+import { createClusterAccess, fetchSlots, isBackupRefusal, joinChunks } from './backup-access.js';
 import { ClientCalls, put } from './clients/client-calls.js';
 import type { NodeOperator } from './node-operator.js';
 import type { Script } from './node-sim.js';
@@ -132,7 +132,7 @@ export class Backups implements Script {
         createClusterAccess(this.world, this.operator, this.calls, this.random),
       );
     } catch (error) {
-      if (!(error instanceof Unhealthy)) throw error;
+      if (!isBackupRefusal(error)) throw error;
       this.tally.refused++;
       this.world.trace.line(`backup refused: ${error.message}`);
       return;

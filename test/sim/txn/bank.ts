@@ -4,9 +4,8 @@
  */
 import type { TxnReply } from '../../../proto/messages.js';
 import { takeClusterSnapshot } from '../../../src/backup/cut.js';
-import { Unhealthy } from '../../../src/cli/output.js';
 import { decodeValue } from '../../../src/shard/apply/codecs/value-codec.js';
-import { createClusterAccess } from '../node/backup-access.js';
+import { createClusterAccess, isBackupRefusal } from '../node/backup-access.js';
 import { readValueRecords } from '../node/backups.js';
 import type { NodeOperator } from '../node/node-operator.js';
 import type { SimRandom } from '../random.js';
@@ -87,7 +86,7 @@ export class Teller {
       coverage.count('total backed up');
       return records;
     } catch (error) {
-      if (!(error instanceof Unhealthy)) throw error;
+      if (!isBackupRefusal(error)) throw error;
       sim.trace.line(`no backup: ${error.message}`);
       return undefined;
     }

@@ -12,8 +12,10 @@ import { RoundStepKills, stagedSteps, type Role } from './step-kills.js';
 import { txnKind, withLuaStarted } from './txn-sim.js';
 import { createTxnWorld, txnCovered } from './txn-world.js';
 
-/** `npm run verify` runs more. */
-const seeds = [1, 2, 3];
+/** With this seed, a backup meets a leader whose disk is nearly full. */
+const fullDiskSeed = 20_270_122;
+/** `npm run verify` runs more seeds. */
+const seeds = [1, 2, 3, fullDiskSeed];
 
 describe('the simulation of transactions over any keys', function () {
   this.timeout(600_000);
