@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { MemoryRedis } from '../support/memory-redis.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
+import { createUntimedLua } from '../support/untimed-lua.js';
 
 const randomCases = 100;
 
@@ -133,4 +134,27 @@ describe('the Lua libraries for binary data, compared with redis-server', () => 
   for (const [subject, expressions] of Object.entries(randomExpressions))
     it(`give the same results for ${subject}`, () =>
       fc.assert(fc.asyncProperty(expressions, compare), { numRuns: randomCases }));
+});
+
+describe('cmsgpack', () => {
+  const lengths = [
+    { length: 65_535, array: 'dcffff', map: 'deffff', text: 'daffff' },
+    { length: 65_536, array: 'dd00010000', map: 'df00010000', text: 'db00010000' },
+  ];
+  for (const { length, array, map, text } of lengths)
+    it(`packs and unpacks an array, a map and a string of length ${length}`, () => {
+      const source = `
+        local array, map, text = {}, {}, ("t"):rep(${length})
+        for n = 1, #text do array[n], map["k" .. n] = n, -n end
+        local packed = cmsgpack.pack(array, map, text)
+        local mapOffset, arrayCopy = cmsgpack.unpack_one(packed)
+        local textOffset, mapCopy = cmsgpack.unpack_limit(packed, 1, mapOffset)
+        local endOffset, textCopy = cmsgpack.unpack_one(packed, textOffset)
+        assert(endOffset == -1 and textCopy == text and #arrayCopy == #array)
+        for n = 1, #text do assert(arrayCopy[n] == n and mapCopy["k" .. n] == -n) end
+        local function header(offset) return packed:sub(offset + 1, offset + ${array.length / 2}) end
+        return header(0) .. header(mapOffset) .. header(textOffset)`;
+      const headers = Buffer.from(array + map + text, 'hex').toString('latin1');
+      expect(createUntimedLua()(source)).to.deep.equal({ kind: 'value', value: headers });
+    });
 });
