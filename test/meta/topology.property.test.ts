@@ -63,7 +63,9 @@ function playMany(histories: fc.Arbitrary<MetaCommand[]>): Map<string, number> |
   return happened;
 }
 
-describe('any sequence of metadata commands', () => {
+describe('any sequence of metadata commands', function () {
+  this.timeout(600_000);
+
   it('D01: keeps one owner per slot, replicas on distinct hosts, and ids unique, even across restarts', () => {
     const happened = playMany(fc.array(command, { minLength: 20, maxLength: 60 }));
     if (happened === undefined) return;

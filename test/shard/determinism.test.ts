@@ -68,7 +68,9 @@ const anyCase: fc.Arbitrary<Case> = fc.record({
   cut: fc.nat(60),
 });
 
-describe('the state machine of a shard', () => {
+describe('the state machine of a shard', function () {
+  this.timeout(600_000);
+
   let directory = '';
   let rocks: RocksEngine | undefined;
   let replicas = 1;

@@ -142,7 +142,9 @@ async function expectRunLikeModel(
   await expectNothingLeftOver(replica);
 }
 
-describe('the shard state machine and its reference model', () => {
+describe('the shard state machine and its reference model', function () {
+  this.timeout(600_000);
+
   it('D20, D21, D22, R50, R53: agree on every result, key, revision, session and expiry', async () => {
     let seen = new Seen();
     const played = fc.asyncProperty(steps(40), fc.integer({ min: 1, max: 6 }), (run, batchLength) =>

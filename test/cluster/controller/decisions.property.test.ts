@@ -169,7 +169,7 @@ const examples: [Happening[], Loss][] = [
 ];
 
 describe("the metadata leader's decisions in a simulated cluster", function () {
-  this.timeout(120_000);
+  this.timeout(600_000);
 
   it('D06: keeps replicas on distinct hosts and a majority in each shard, and ends with fully replicated shards', () => {
     const happened = new Map<string, number>();

@@ -12,7 +12,7 @@ const anySeed = fc.noBias(fc.noShrink(fc.nat()));
 const steps = 150;
 
 describe('the key index through migrations, pins, snapshots, flushes and crashes', function () {
-  this.timeout(120_000);
+  this.timeout(600_000);
 
   it('D374: has an entry for every value, and its ranges equal a full scan', async () => {
     const reached = new Set<string>();

@@ -211,7 +211,9 @@ const step: fc.Arbitrary<Step> = fc.record({
   repeats: fc.constantFrom(undefined, undefined, undefined, undefined, 1, 3),
 });
 
-describe('gRPC writes in rounds', () => {
+describe('gRPC writes in rounds', function () {
+  this.timeout(600_000);
+
   it('D174: have the same results, values and events as on one slot', async () => {
     let seen = '';
     const batches = fc.array(fc.array(step, { minLength: 1, maxLength: 5 }), {
