@@ -22,8 +22,8 @@ import {
 } from './inspect-collection.js';
 
 /**
- * If a collection has changed since its inspection, the repair inspects it again, up to this many
- * records. The limit is low because other writes to the slot wait meanwhile.
+ * If a collection has changed since its inspection, the repair inspects it again if it has at most
+ * this many records. The limit is low because other writes to the slot wait meanwhile.
  */
 const reinspectedRecordsMax = 20_000;
 /** A repair does not inspect a changed collection again if it has more bytes than this. */

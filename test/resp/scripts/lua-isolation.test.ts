@@ -144,9 +144,10 @@ describe('a Lua script that shares the interpreter with other users', () => {
       activity: 'computes in a worker thread',
       source: 'redis.call("a") return ("a"):rep(1e5):find(".-.-.-b")',
       otherSource: `${inWorker} return 7`,
-      // A worker thread measures real time, so a limit could end the script before the other one starts.
+      // A worker thread measures real time. The script's limit exceeds the timeout of the test, so
+      // that it cannot end the script before the other one has run.
       start: (script: LuaScript, host: HostCallHandler, pause: Pause) =>
-        runInWorker({ script, timeLeftMs: Infinity }, host, pause),
+        runInWorker({ script, timeLeftMs: 60_000 }, host, pause),
     },
     {
       activity: 'calls commands',

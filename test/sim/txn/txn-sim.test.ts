@@ -12,7 +12,10 @@ import { RoundStepKills, stagedSteps, type Role } from './step-kills.js';
 import { txnKind, withLuaStarted } from './txn-sim.js';
 import { createTxnWorld, txnCovered } from './txn-world.js';
 
-/** With this seed, a backup meets a leader whose disk is nearly full. */
+/**
+ * With this seed, a backup meets a leader whose disk is nearly full, for as long as the simulator
+ * draws the same numbers for it.
+ */
 const fullDiskSeed = 20_270_122;
 /** `npm run verify` runs more seeds. */
 const seeds = [1, 2, 3, fullDiskSeed];
