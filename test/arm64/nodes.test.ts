@@ -60,6 +60,7 @@ describe('a node on arm64', function () {
           ...arm64,
           flags: { 'tick-ms': flags['tick-ms'] },
           startMsMax: waitMsMax,
+          clientTimeoutMs: waitMsMax,
           wallMs: ({ recordedMs }) => recordedMs,
         },
         async ({ cluster, client, recorded }) => {

@@ -50,12 +50,14 @@ export function unpackArchive(release: string): string {
 interface OpenOptions extends Partial<LocalClusterOptions> {
   /** Returns the time at which the node's wall clock starts. */
   readonly wallMs: (recorded: Recorded) => number;
+  /** The timeout of the client's calls, if the default does not suit the node. */
+  readonly clientTimeoutMs?: number;
 }
 
 /** Starts the current build on a copy of a release's data. */
 export async function openRecordedDirectory(
   release: string,
-  { wallMs, ...options }: OpenOptions,
+  { wallMs, clientTimeoutMs, ...options }: OpenOptions,
 ): Promise<Opened> {
   const recorded = readRecord(release);
   const directory = unpackArchive(release);
@@ -71,7 +73,10 @@ export async function openRecordedDirectory(
       execArguments: [...process.execArgv, '--import', clockFrom(wallMs(recorded))],
       ...options,
     });
-    const client = new QuorateClient({ endpoints: cluster.endpoints });
+    const client = new QuorateClient({
+      endpoints: cluster.endpoints,
+      ...(clientTimeoutMs !== undefined && { timeoutMs: clientTimeoutMs }),
+    });
     const close = async (): Promise<void> => {
       client.close();
       await cluster.stop();
