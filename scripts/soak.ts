@@ -34,6 +34,12 @@ const serverFlags = {
   'engine-memory-mib': '32',
   'disk-reserve-mib': '64',
 };
+/**
+ * Native memory can fall by 50 MiB at a major garbage collection, and then climbs back until the next
+ * one. These are up to five minutes apart on a slow machine, so the last third of a run must be longer
+ * than that. Otherwise one such climb looks like a leak.
+ */
+const defaultMinutes = 25;
 const clientProcessName = 'clients';
 /**
  * Number of times per run that the load deletes its accumulated `grown/` keys. This is twice per
@@ -269,7 +275,7 @@ function parseMinutes(text: string): number {
 
 const { minutes, http2 } = new Command('soak')
   .description('Runs a cluster under full load, and fails if its use of any resource keeps rising.')
-  .option('--minutes <n>', 'duration of the run', parseMinutes, 10)
+  .option('--minutes <n>', 'duration of the run', parseMinutes, defaultMinutes)
   .addOption(new Option('--http2 <kind>', 'of the nodes').choices(['node', 'lean']).default('lean'))
   .parse()
   .opts<{ minutes: number; http2: string }>();
