@@ -17,6 +17,8 @@ export interface ClientOptions extends AuthOptions {
    * discovers the other nodes through them.
    */
   readonly endpoints: readonly string[];
+  /** Maps a node's `host:port` to the one to dial instead, for nodes behind NAT, a tunnel or a proxy. */
+  readonly addressMap?: Readonly<Record<string, string>>;
   /** The timeout of an operation including its retries. Defaults to 10 s, and is capped at 45 s. */
   readonly timeoutMs?: number;
   /**

@@ -8,6 +8,7 @@ import { systemClock, type Clock } from './clock.js';
 import { createDial, type ClientTlsOptions } from './tls.js';
 import type { NodeConnection } from '../wire/node-connection.js';
 import { NodeConnections } from '../wire/node-connections.js';
+import { formatAddress, parseAddress, type Address } from '../config/address.js';
 
 export interface AuthOptions extends ClientTlsOptions {
   /**
@@ -37,13 +38,15 @@ export class Connections {
    */
   constructor(
     getClusterIdentity = (): string => '',
-    access: AuthOptions = {},
+    access: AuthOptions & { readonly addressMap?: Readonly<Record<string, string>> } = {},
     clock = systemClock,
   ) {
     this.clock = clock;
     const { token } = access;
     const dial = createDial(access);
-    this.dial = (address) => {
+    const addressMap = parseAddressMap(access.addressMap ?? {});
+    this.dial = (given) => {
+      const address = addressMap.get(formatAddress(given)) ?? given;
       // Check every address, not only the configured ones, because nodes can redirect the client to
       // other hosts.
       checkAuthToken(access, [`${address.host}:${address.port}`]);
@@ -121,6 +124,20 @@ export class Connections {
  */
 export function closedError(outcome: Outcome): KvError {
   return new KvError('the client was closed', { code: 'KV_CANCELLED', outcome });
+}
+
+/** Throws RangeError unless all keys and values are of the form host:port. */
+function parseAddressMap(map: Readonly<Record<string, string>>): ReadonlyMap<string, Address> {
+  const parse = (text: string): Address => {
+    const address = parseAddress(text);
+    if (address === undefined)
+      throw new RangeError(`addressMap must map host:port to host:port, got '${text}'`);
+    return address;
+  };
+  // A URL, from which a dialed address comes, has its host in lower case.
+  return new Map(
+    Object.entries(map).map(([from, to]) => [formatAddress(parse(from)).toLowerCase(), parse(to)]),
+  );
 }
 
 const loopbackEndpointPattern = /^(?:localhost|127\.[\d.]+|\[?::1\]?):\d+$/;

@@ -1,5 +1,10 @@
 /** Validates the arguments of `quorate/testing`, whose callers may have no type checker. */
-import type { z } from 'zod';
+import { z } from 'zod';
+
+export const keySchema = z.union(
+  [z.string(), z.custom<Uint8Array>((key) => ArrayBuffer.isView(key))],
+  'the key must be a string or a Uint8Array',
+);
 
 /** Returns the parsed value, or throws a TypeError that names the function and each problem. */
 export function parseArgument<T>(functionName: string, schema: z.ZodType<T>, value: unknown): T {

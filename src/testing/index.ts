@@ -1,6 +1,7 @@
 /** The export `quorate/testing`: local clusters, fault injection and a linearizability checker. */
 export { startCluster, type StartClusterOptions } from './start-cluster.js';
 export type { SlowOptions, TestCluster, TestNode, WaitOptions } from './test-cluster.js';
+export type { ClientProxy, DropReplyOptions } from './network/client-proxy.js';
 export { FaultUnavailableError } from './network/network.js';
 export { checkLinearizable, LinearizabilityError } from './history/check-linearizable.js';
 export { checkStrictSerializable, type TxnStep } from './history/strict-serializability.js';

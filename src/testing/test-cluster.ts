@@ -4,10 +4,11 @@ import type { TopologyReply } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
 import { pinCoversKey } from '../slots/pins.js';
 import { slotOf, type Slot } from '../slots/slot.js';
-import { parseArgument } from './arguments.js';
+import { keySchema, parseArgument } from './arguments.js';
 import { findConfirmedLeaders, HealthCheck, listReplicas, type Reachability } from './health.js';
 import type { LocalCluster } from './local-cluster.js';
 import { allLinks, FaultUnavailableError, type Network } from './network/network.js';
+import { TcpClientProxy, type ClientProxy } from './network/client-proxy.js';
 
 export interface TestNode {
   /** The number by which faults name this node, from 1. */
@@ -37,10 +38,6 @@ export interface SlowOptions {
 const waitOptionsSchema = z.strictObject({ timeoutMs: z.number().positive().default(30_000) });
 const slowOptionsSchema = z.strictObject({ kilobitsPerSecond: z.number().min(1).default(64) });
 const nodeListSchema = z.array(z.int()).min(1);
-const keySchema = z.union(
-  [z.string(), z.custom<Uint8Array>((key) => ArrayBuffer.isView(key))],
-  'the key must be a string or a Uint8Array',
-);
 
 export class TestCluster {
   /** The gRPC addresses of all nodes, for `connect({ endpoints })`. They stay valid across restarts. */
@@ -50,6 +47,7 @@ export class TestCluster {
   private readonly network: Network;
   /** The sides of the current partition. Nodes that no side lists form one more side. */
   private sides: readonly (readonly number[])[] = [];
+  private readonly clientProxies: TcpClientProxy[] = [];
   private closing: Promise<void> | undefined;
 
   /** Called by `startCluster()` and by `quorate dev --faults`. */
@@ -151,6 +149,32 @@ export class TestCluster {
     await this.network.throttle(senders, kilobitsPerSecond);
   }
 
+  /**
+   * Opens a proxy for one client, with which a test can cut that client off or drop its replies.
+   *
+   * @example
+   * const proxy = await cluster.proxy();
+   * const kv = connect({ endpoints: cluster.endpoints, addressMap: proxy.addressMap });
+   */
+  async proxy(): Promise<ClientProxy> {
+    const proxy = new TcpClientProxy((key) => this.readVersion(key));
+    const targets = this.launcher.nodes.flatMap((node) => [
+      node.clientAddress,
+      node.advertisedClientAddress,
+      node.redisAddress,
+      node.redisPlainAddress,
+    ]);
+    try {
+      for (const target of new Set(targets)) if (target !== undefined) await proxy.listen(target);
+      this.requireOpen('proxy');
+    } catch (error) {
+      proxy.close();
+      throw error;
+    }
+    this.clientProxies.push(proxy);
+    return proxy;
+  }
+
   /** Removes the effects of `partition` and `slow`. It neither restarts nor resumes nodes. */
   async heal(): Promise<void> {
     this.requireOpen('heal');
@@ -177,6 +201,7 @@ export class TestCluster {
 
   /** Stops all nodes and removes temporary data. Calling it again has no effect. */
   close(): Promise<void> {
+    for (const proxy of this.clientProxies.splice(0)) proxy.close();
     return (this.closing ??= this.launcher.stop());
   }
 
@@ -185,6 +210,21 @@ export class TestCluster {
   }
 
   private readonly canReach: Reachability = (a, b) => areOnSameSide(this.sides, a, b);
+
+  /** Returns a key's revision, or the content of a Redis collection, whose revision Get does not report. */
+  private async readVersion(key: Uint8Array): Promise<string> {
+    const { admin } = this.launcher;
+    try {
+      return String((await admin.get({ key })).kv?.revision);
+    } catch (error) {
+      if (!(error instanceof KvError) || error.code !== 'KV_WRONG_TYPE') throw error;
+      const replies = await admin.commands(key, [
+        ['DUMP', key],
+        ['PEXPIRETIME', key],
+      ]);
+      return Buffer.concat(replies).toString('latin1');
+    }
+  }
 
   /** Returns the shard that owns `key` according to `node`, or undefined if that node does not answer. */
   private async findShard(node: number, key: Uint8Array): Promise<number | undefined> {

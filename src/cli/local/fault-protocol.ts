@@ -9,6 +9,7 @@ import { z } from 'zod';
 import { messageOf } from '../../errors.js';
 import { parseArgument } from '../../testing/arguments.js';
 import type { TestCluster } from '../../testing/test-cluster.js';
+import type { ClientProxy } from '../../testing/network/client-proxy.js';
 
 const lineLengthMax = 65_536;
 
@@ -50,7 +51,16 @@ const requestSchema = z.discriminatedUnion('verb', [
     verb: z.literal('waitUntilHealthy'),
     timeoutMs: timeoutMsSchema,
   }),
-  z.strictObject({ id: requestIdSchema, verb: z.enum(['heal', 'close']) }),
+  z.strictObject({ id: requestIdSchema, verb: z.literal('isolate'), proxy: z.int() }),
+  z.strictObject({
+    id: requestIdSchema,
+    verb: z.literal('dropReply'),
+    proxy: z.int(),
+    key: z.string(),
+    reconnect: z.boolean().optional(),
+  }),
+  z.strictObject({ id: requestIdSchema, verb: z.literal('heal'), proxy: z.int().optional() }),
+  z.strictObject({ id: requestIdSchema, verb: z.enum(['proxy', 'close']) }),
 ]);
 
 type FaultRequest = z.infer<typeof requestSchema>;
@@ -66,6 +76,7 @@ export async function serveFaultRequests(
 ): Promise<void> {
   const { endpoints, nodes } = cluster;
   writeLine(JSON.stringify({ event: 'ready', endpoints, nodes }));
+  const proxies: ClientProxy[] = [];
   for await (const line of readLines(input)) {
     if (line.trim() === '') continue;
     let requestId: unknown;
@@ -73,7 +84,7 @@ export async function serveFaultRequests(
       const json = parseLine(line);
       requestId = z.object({ id: requestIdSchema }).safeParse(json).data?.id;
       const request = parseArgument('invalid request', requestSchema, json);
-      const result = await executeRequest(cluster, request);
+      const result = await executeRequest(cluster, proxies, request);
       writeLine(JSON.stringify({ id: requestId, ok: true, ...result }));
       if (request.verb === 'close') return;
     } catch (error) {
@@ -93,7 +104,11 @@ function parseLine(line: string): unknown {
 }
 
 /** Executes a request on the test cluster, and returns the fields to add to the reply. */
-async function executeRequest(cluster: TestCluster, request: FaultRequest): Promise<object> {
+async function executeRequest(
+  cluster: TestCluster,
+  proxies: ClientProxy[],
+  request: FaultRequest,
+): Promise<object> {
   switch (request.verb) {
     case 'leaderOf':
       return { node: await cluster.leaderOf(request.key, { timeoutMs: request.timeoutMs }) };
@@ -115,12 +130,33 @@ async function executeRequest(cluster: TestCluster, request: FaultRequest): Prom
     case 'waitUntilHealthy':
       await cluster.waitUntilHealthy({ timeoutMs: request.timeoutMs });
       break;
+    case 'proxy': {
+      const proxy = await cluster.proxy();
+      return { proxy: proxies.push(proxy), addressMap: proxy.addressMap };
+    }
+    case 'isolate':
+      await findProxy(proxies, request.proxy).isolate();
+      break;
+    case 'dropReply':
+      await findProxy(proxies, request.proxy).dropReply(request.key, {
+        reconnect: request.reconnect,
+      });
+      break;
     case 'heal':
+      await (request.proxy === undefined ? cluster : findProxy(proxies, request.proxy)).heal();
+      break;
     case 'close':
-      await cluster[request.verb]();
+      await cluster.close();
       break;
   }
   return {};
+}
+
+/** Returns a proxy by its number, which counts from 1. */
+function findProxy(proxies: readonly ClientProxy[], number: number): ClientProxy {
+  const proxy = proxies[number - 1];
+  if (proxy === undefined) throw new RangeError(`no proxy ${number}: the verb "proxy" opens one`);
+  return proxy;
 }
 
 /** Splits the input at newlines. An overlong line is truncated just past the limit, to bound memory. */

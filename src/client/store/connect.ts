@@ -19,6 +19,8 @@ import { executeAsBytes, executeAsText, type RedisArgument, type RedisReply } fr
 export interface ConnectOptions {
   /** The `host[:port]` of one or more nodes, as an array or comma-separated. Default: QUORATE_ENDPOINTS, or 127.0.0.1:7400. */
   readonly endpoints?: readonly string[] | string | undefined;
+  /** Maps a node's `host:port` to the one to dial instead, for nodes behind NAT, a tunnel or a proxy. */
+  readonly addressMap?: Readonly<Record<string, string>> | undefined;
   /** A directory written by `quorate cert user`, or the PEM text of its files. Default: QUORATE_TLS, or no TLS. */
   readonly tls?: string | TlsFiles | undefined;
   /** The name in the nodes' certificates, if they run with `--tls-name`. Default: QUORATE_TLS_NAME. */
@@ -52,6 +54,10 @@ const connectRules: OptionRules<ConnectOptions> = {
   timeoutMs: requestRules.timeoutMs,
   batching: booleanRule,
   lingerMs: { expected: lingerRange, accepts: isLingerMs },
+  addressMap: {
+    expected: "an object such as { 'node-1:7400': '127.0.0.1:17400' }",
+    accepts: (value) => Object.prototype.toString.call(value) === '[object Object]',
+  },
 };
 
 function isTlsFiles(value: unknown): boolean {
@@ -136,6 +142,7 @@ export function resolveClientOptions(
     authToken = readVariable('QUORATE_TOKEN'),
     timeoutMs,
     lingerMs,
+    addressMap,
     batching = true,
   } = options;
   return {
@@ -147,5 +154,6 @@ export function resolveClientOptions(
     ...(authToken !== undefined && { authToken }),
     ...(timeoutMs !== undefined && { timeoutMs }),
     ...(lingerMs !== undefined && { lingerMs }),
+    ...(addressMap !== undefined && { addressMap }),
   };
 }

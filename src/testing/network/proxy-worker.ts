@@ -3,12 +3,13 @@
  * synchronous call in a test (`execFileSync`, a history check) would stall all Raft traffic.
  */
 import { once } from 'node:events';
-import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
+import { createServer, type AddressInfo, type Socket } from 'node:net';
 import { Transform, type TransformCallback } from 'node:stream';
 import { parentPort } from 'node:worker_threads';
-import { host, parsePort } from '../ports.js';
+import { host } from '../ports.js';
 import type { Link } from './network.js';
 import { findSocketOwner } from './socket-owner.js';
+import { relayConnection } from './relay.js';
 
 export type ProxyRequest =
   | { readonly kind: 'listen'; readonly node: number; readonly target: string }
@@ -86,25 +87,13 @@ function findCallingNode({ remotePort = 0, localPort = 0 }: Socket): number {
   return pid === undefined ? externalClientId : (nodesByPid.get(pid) ?? externalClientId);
 }
 
-function relayConnection(incoming: Socket, node: number, target: string): void {
-  const caller = findCallingNode(incoming);
-  const outgoing = connect(parsePort(target), target.slice(0, target.lastIndexOf(':')));
-  const requests = new LinkStream({ from: caller, to: node });
-  const replies = new LinkStream({ from: node, to: caller });
-  const destroyAll = (): void => {
-    for (const stream of [incoming, outgoing, requests, replies]) stream.destroy();
-  };
-  // A socket error reaches the other side as a closed connection.
-  for (const socket of [incoming, outgoing])
-    socket.setNoDelay(true).on('error', destroyAll).on('close', destroyAll);
-  incoming.pipe(requests).pipe(outgoing);
-  outgoing.pipe(replies).pipe(incoming);
-}
-
 /** Returns the port of the new proxy. */
 async function startProxy(node: number, target: string): Promise<number> {
   const server = createServer((incoming) => {
-    relayConnection(incoming, node, target);
+    const caller = findCallingNode(incoming);
+    const requests = new LinkStream({ from: caller, to: node });
+    const replies = new LinkStream({ from: node, to: caller });
+    relayConnection(incoming, target, { requests, replies });
   });
   await once(server.listen(0, host), 'listening');
   return (server.address() as AddressInfo).port;

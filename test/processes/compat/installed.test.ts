@@ -49,10 +49,11 @@ async function compile(project: string, ...files: string[]): Promise<void> {
   await run(project, tsc, ...strict, '--typeRoots', types, '--types', 'node', ...files);
 }
 
-/** Returns the first code block of docs/develop/testing.md in this language. */
-function readTestingExample(language: string): string {
+/** Returns a code block of docs/develop/testing.md in this language. */
+function readTestingExample(language: string, index = 0): string {
   const page = readFileSync(join(projectRoot, 'docs/develop/testing.md'), 'utf8');
-  const [, code] = new RegExp(`^\`\`\`${language}\\n([^]*?)^\`\`\``, 'm').exec(page) ?? [];
+  const [, code] =
+    [...page.matchAll(new RegExp(`^\`\`\`${language}\\n([^]*?)^\`\`\``, 'gm'))][index] ?? [];
   if (code === undefined) throw new Error(`docs/develop/testing.md has no ${language} example`);
   return code;
 }
@@ -148,9 +149,11 @@ describe('an installed package', function () {
     }
   });
 
-  it('runs the quorate/testing example of docs/develop/testing.md, with correct types', async () => {
+  it('runs the quorate/testing examples of docs/develop/testing.md, with correct types', async () => {
     writeFileSync(join(app, 'faults.mts'), readTestingExample('ts'));
-    await compile(app, 'faults.mts');
+    writeFileSync(join(app, 'client-faults.mts'), readTestingExample('ts', 1));
+    await compile(app, 'faults.mts', 'client-faults.mts');
+    expect(await run(app, 'node', 'client-faults.mjs')).to.equal(readTestingExample('text', 1));
     expect(await run(app, 'node', 'faults.mjs')).to.equal('300 operations are linearizable\n');
   });
 
