@@ -3,6 +3,7 @@
  * with a compression flag (one byte, 0 for uncompressed) and its length as a big-endian u32.
  */
 import { invalid } from '../errors.js';
+import { ProtocolError } from './protocol-errors.js';
 
 export const framePrefixBytes = 5;
 
@@ -34,15 +35,21 @@ export interface FramedMessage {
  */
 export function parseUnaryBody(body: Buffer): FramedMessage {
   if (body.length < framePrefixBytes) {
-    throw invalid(
+    throw new ProtocolError(
+      body.length === 0 ? 'UNIMPLEMENTED' : 'INTERNAL',
       `request body of ${body.length} bytes holds no gRPC message: it needs a 5-byte prefix`,
     );
   }
   const flag = body[0] ?? 0;
-  if (flag > 1) throw invalid(`gRPC prefix begins with ${flag}: 0 is plain, 1 is compressed`);
+  if (flag > 1)
+    throw new ProtocolError(
+      'INTERNAL',
+      `gRPC prefix begins with ${flag}: 0 is plain, 1 is compressed`,
+    );
   const length = body.readUInt32BE(1);
   if (length !== body.length - framePrefixBytes) {
-    throw invalid(
+    throw new ProtocolError(
+      length < body.length - framePrefixBytes ? 'UNIMPLEMENTED' : 'INTERNAL',
       `gRPC prefix announces ${length} bytes, the body holds ${body.length - framePrefixBytes}: ` +
         'a unary call sends exactly one message',
     );

@@ -8,6 +8,7 @@ import { createCodec } from '../../proto/definitions.js';
 import { OutcomeCode, type ErrorDetail } from '../../proto/messages.js';
 import { isRedirect, KvError, type ErrorCode, messageOf } from '../errors.js';
 import { decodeGrpcMessage } from './grpc-frame.js';
+import { ProtocolError } from './protocol-errors.js';
 
 /** The status codes of the gRPC specification. */
 export const GrpcStatus = {
@@ -111,9 +112,13 @@ const statusNames = new Map<number, string>(
   Object.entries(GrpcStatus).map(([name, status]) => [status, name]),
 );
 
-/** Returns the name of an error code's gRPC status, such as UNAVAILABLE, for metrics. */
-export function toGrpcStatusName(code: ErrorCode): string {
-  return statusNames.get(toGrpcStatus(code)) ?? 'UNKNOWN';
+function chooseStatus(error: KvError): number {
+  return error instanceof ProtocolError ? GrpcStatus[error.status] : toGrpcStatus(error.code);
+}
+
+/** Returns the name of an error's gRPC status, such as UNAVAILABLE, for metrics. */
+export function toGrpcStatusName(error: KvError): string {
+  return statusNames.get(chooseStatus(error)) ?? 'UNKNOWN';
 }
 
 /**
@@ -170,7 +175,7 @@ export function decodeError(bytes: Uint8Array): KvError {
 
 export function toStatusTrailers(error: KvError): StatusTrailers {
   const message = truncateMessage(error.message);
-  const code = toGrpcStatus(error.code);
+  const code = chooseStatus(error);
   const value = encodeError(error);
   const details = statusCodec.encode({
     code,

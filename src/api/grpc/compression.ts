@@ -3,7 +3,8 @@
  * message says whether it is compressed.
  */
 import { gunzip, inflate } from 'node:zlib';
-import { KvError, invalid } from '../../errors.js';
+import { KvError } from '../../errors.js';
+import { ProtocolError } from '../../wire/protocol-errors.js';
 
 /** The value of the `grpc-accept-encoding` header, which is sent with every error response. */
 export const acceptedEncodings = 'identity,deflate,gzip';
@@ -38,7 +39,13 @@ export function decompress(
     else if ('code' in error && error.code === 'ERR_BUFFER_TOO_LARGE')
       done(decompressedTooLargeError(bytesMax), bytes);
     else
-      done(invalid(`the message is not ${encoding}, as its header says: ${error.message}`), bytes);
+      done(
+        new ProtocolError(
+          'INTERNAL',
+          `the message is not ${encoding}, as its header says: ${error.message}`,
+        ),
+        bytes,
+      );
   });
 }
 

@@ -197,7 +197,7 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
   }
 
   private fail(error: KvError): void {
-    this.answer(RecordKind.error, encodeError(error), toGrpcStatusName(error.code));
+    this.answer(RecordKind.error, encodeError(error), toGrpcStatusName(error));
   }
 
   private answer(kind: RecordKind, body: Uint8Array, status: string): void {

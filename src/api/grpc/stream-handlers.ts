@@ -5,7 +5,7 @@
 import type { Codec } from '../../../proto/definitions.js';
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid, KvError, messageOf } from '../../errors.js';
+import { KvError, messageOf } from '../../errors.js';
 import { tooManyError } from '../../router/convert.js';
 import { encodeWatchReply } from '../../watch/key-events.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
@@ -14,6 +14,7 @@ import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { unreadMsMax, type ReplySink, type StreamMethods } from './stream-methods.js';
 import type { StreamingCall } from './streaming-call.js';
+import { malformedProtobufError } from '../../wire/protocol-errors.js';
 
 /** A Pipeline queues as many replies as grpc-js would, so that its batches can run concurrently. */
 const pipelineLimits = { repliesMax: 16, msMax: unreadMsMax };
@@ -30,7 +31,7 @@ export function decodeRequest<T>(codec: Pick<Codec<T>, 'decode'>, bytes: Uint8Ar
   try {
     return codec.decode(bytes);
   } catch (error) {
-    throw invalid(`malformed protobuf: ${messageOf(error)}`);
+    throw malformedProtobufError(error);
   }
 }
 

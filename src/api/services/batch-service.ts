@@ -7,7 +7,7 @@
  * The operations of a batch execute in no particular order. For example, a get may or may not see a
  * put in the same batch.
  */
-import { invalid, isRedirect, messageOf } from '../../errors.js';
+import { invalid, isRedirect } from '../../errors.js';
 import {
   type BatchReply,
   type BatchRequest,
@@ -61,6 +61,7 @@ import { isOperationOutcome, roundNeeded, type WriteResults } from '../../router
 import { coordinateWrite, isKnownToSpanSlots } from '../../router/round-writes.js';
 import { readRequestOptions } from './request-header.js';
 import { batchWaves, Waves } from './waves.js';
+import { malformedProtobufError } from '../../wire/protocol-errors.js';
 
 const { request: requestCodec, reply: replyCodec } = rpc.batch;
 
@@ -118,7 +119,7 @@ export class BatchService {
     try {
       request = requestCodec.decode(bytes);
     } catch (error) {
-      done(invalid(`malformed protobuf: ${messageOf(error)}`), undefined);
+      done(malformedProtobufError(error), undefined);
       return;
     }
     call.reservation?.grow((request.operations?.length ?? 0) * operationOverheadBytes);

@@ -5,7 +5,7 @@
  */
 import { type RpcMethod } from '../../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../../proto/messages.js';
-import { invalid, messageOf } from '../../errors.js';
+import {} from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
 import type { Write } from '../../shard/apply/command.js';
@@ -44,6 +44,7 @@ import { expectKind, type WriteOutcome, type WriteResults } from '../../router/o
 import { readRequestOptions } from './request-header.js';
 import { ReplyMemoryError, ReplyReservation, type ReplyMemory } from '../../router/reply-memory.js';
 import { routeWrite } from '../../router/round-writes.js';
+import { malformedProtobufError } from '../../wire/protocol-errors.js';
 
 /**
  * Decodes a request, and reports a failure as the client's error (KV_INVALID) instead of an
@@ -56,7 +57,7 @@ export function decodeRequest<T extends object>(
   try {
     return request.decode(bytes);
   } catch (error) {
-    throw invalid(`malformed protobuf: ${messageOf(error)}`);
+    throw malformedProtobufError(error);
   }
 }
 

@@ -4,7 +4,7 @@
  * pages only as fast as the client consumes them.
  */
 import type { UserPermissions } from '../../auth/access.js';
-import { invalid, messageOf } from '../../errors.js';
+import { invalid } from '../../errors.js';
 import type { ScanReply, ScanRequest } from '../../../proto/messages.js';
 import type { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
@@ -22,6 +22,7 @@ import type { CallMemory } from '../../router/call-memory.js';
 import type { CallContext, UnaryMethod } from '../../router/unary.js';
 import { rpc } from '../../wire/rpc.js';
 import { readRequestOptions } from './request-header.js';
+import { malformedProtobufError } from '../../wire/protocol-errors.js';
 
 const { request: requestCodec, reply: replyCodec } = rpc.scanPage;
 
@@ -187,7 +188,7 @@ function decodeRequest(bytes: Uint8Array): ScanRequest {
   try {
     return requestCodec.decode(bytes);
   } catch (error) {
-    throw invalid(`malformed protobuf: ${messageOf(error)}`);
+    throw malformedProtobufError(error);
   }
 }
 

@@ -118,7 +118,7 @@ for (const kind of endpointKinds) {
         expect(statuses).to.deep.equal([status.RESOURCE_EXHAUSTED, status.INTERNAL]);
         return;
       }
-      expect(statuses).to.deep.equal([status.INVALID_ARGUMENT, status.INVALID_ARGUMENT]);
+      expect(statuses).to.deep.equal([status.INVALID_ARGUMENT, status.INTERNAL]);
       expect(unknown.headers['grpc-accept-encoding']).to.equal('identity,deflate,gzip');
       expect(tooLarge.headers['grpc-message']).to.match(/more than 100000 bytes/);
     });

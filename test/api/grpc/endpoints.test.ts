@@ -7,6 +7,7 @@ import { listen } from '../../../src/api/grpc/listener.js';
 import type { StreamMethods } from '../../../src/api/grpc/stream-methods.js';
 import { defaultLimits, type ApiLimits } from '../../../src/config/limits.js';
 import type { CallContext, UnaryMethod } from '../../../src/router/unary.js';
+import { decodeRequest } from '../../../src/api/services/kv-service.js';
 import { KvError } from '../../../src/errors.js';
 import { createCodec } from '../../../proto/definitions.js';
 import type {
@@ -40,12 +41,9 @@ class FakeService {
     });
     let key: string;
     try {
-      key = text(getRequest.decode(bytes).key);
+      key = text(decodeRequest({ request: getRequest }, bytes).key);
     } catch (error) {
-      done(
-        new KvError(`malformed: ${String(error)}`, { code: 'KV_INVALID', outcome: 'notApplied' }),
-        undefined,
-      );
+      done(error as KvError, undefined);
       return;
     }
     if (key === 'refuse') {
@@ -285,16 +283,18 @@ for (const kind of endpointKinds) {
       expect(headers['grpc-status']).to.equal(String(status.DEADLINE_EXCEEDED));
     });
 
-    it('rejects malformed protobuf', async () => {
-      const session = connect(`http://127.0.0.1:${endpoint.port}`);
-      const { headers } = await rawPost(
-        session,
-        '/quorate.v1.KV/Get',
-        frame(Buffer.from([0xff, 0xff, 0xff])),
-      );
-      session.destroy();
-      expect(headers['grpc-status']).to.equal(String(status.INVALID_ARGUMENT));
-    });
+    const getMessage = frame(getRequest.encode({ key: Buffer.from('a') }));
+    for (const [what, body, expected] of [
+      ['malformed protobuf', frame(Buffer.from([0xff, 0xff, 0xff])), 'INTERNAL'],
+      ['a unary call without a message', Buffer.alloc(0), 'UNIMPLEMENTED'],
+      ['a unary call with two messages', Buffer.concat([getMessage, getMessage]), 'UNIMPLEMENTED'],
+    ] as const)
+      it(`rejects ${what} with ${expected}`, async () => {
+        const session = connect(`http://127.0.0.1:${endpoint.port}`);
+        const { headers } = await rawPost(session, '/quorate.v1.KV/Get', body);
+        session.destroy();
+        expect(headers['grpc-status']).to.equal(String(status[expected]));
+      });
 
     it('rejects a request over the size limit', async () => {
       const session = connect(`http://127.0.0.1:${endpoint.port}`);

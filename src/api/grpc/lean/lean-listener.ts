@@ -250,7 +250,7 @@ export class LeanListener implements Listener {
     error: KvError,
     recordStatus: (code: string) => void,
   ): StreamConsumer {
-    recordStatus(toGrpcStatusName(error.code));
+    recordStatus(toGrpcStatusName(error));
     const send = (): void => {
       stream.end(encodeTrailersOnlyResponse(toStatusTrailers(adaptErrorToAttempt(error, call))));
     };

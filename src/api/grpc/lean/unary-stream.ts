@@ -82,7 +82,7 @@ export class UnaryStream implements StreamConsumer, UnaryResponder {
   }
 
   sendError(error: KvError): void {
-    this.recordStatus(toGrpcStatusName(error.code), isRedirect(error.code, error.fields));
+    this.recordStatus(toGrpcStatusName(error), isRedirect(error.code, error.fields));
     this.releaseFragmentBudget();
     this.stream.end(
       error === overloadError
