@@ -3,7 +3,7 @@
  * A fault lasts until every program has made progress. With `FULL_SIZES=1` it lasts 90 s, and each
  * counter makes 10,000 increments.
  */
-import { execFileSync } from 'node:child_process';
+import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -191,6 +191,21 @@ describe('the programs for generated gRPC stubs', function () {
 
     it('D221: count exactly in the remaining shard', async () => {
       await new Counters(stage, prefix).countTo(isFullSize ? increments : burstLength);
+    });
+
+    it('take both branches of a transaction, and decode an error, in Python', function () {
+      const [python] = commands.python('counter');
+      // This test needs the Python package grpcio-status.
+      if (spawnSync(python, ['-c', 'import grpc_status']).status !== 0) return this.skip();
+      for (const [key, owner, expected] of [
+        [`${prefix}name`, 'a', 'claimed'],
+        [`${prefix}name`, 'b', 'taken by a'],
+        ['', 'c', 'KV_INVALID'],
+      ] as const) {
+        const [command, ...args] = network.wrapClient([python, 'claim.py', key, owner]);
+        const { stdout, stderr } = spawnSync(command, args, { cwd: directory, encoding: 'utf8' });
+        expect(stdout, stderr).to.equal(`${expected}\n`);
+      }
     });
 
     it('D404: count exactly through 1,500 channels, each of which watches the health of the nodes', async () => {
