@@ -61,7 +61,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'A client reports in-flight sequence numbers as finished (R50)',
     file: 'src/client/session-tracker.ts',
     find: 'while (!this.unfinishedSequences.has(this.lowestUnfinished)) this.lowestUnfinished += 1;',
-    replace: 'this.lowestUnfinished = sequence;',
+    replace: 'this.lowestUnfinished = this.nextSequence - 1;',
     checks: [tests('client/session-tracker')],
   },
   {

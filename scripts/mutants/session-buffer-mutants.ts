@@ -14,6 +14,14 @@ export const sessionBufferMutants: readonly Omit<Mutant, 'section'>[] = [
     checks,
   },
   {
+    name: 'session-never-encoded',
+    breaks: 'A changed session record is not encoded at the end of its log entry (D590)',
+    file: 'src/shard/apply/state/working-state.ts',
+    find: 'this.changedSessions.set(record, { slot, clientId, session });',
+    replace: '',
+    checks: [tests('shard/session-bursts', 'D590')],
+  },
+  {
     name: 'buffer-expires-early',
     breaks: 'A buffered session is dropped while a retry is still allowed (R53)',
     file: 'src/shard/apply/sessions/session-buffer.ts',

@@ -117,6 +117,7 @@ export abstract class KvClient extends AdminClient {
     this.batcher = new Batcher({
       clock,
       routes,
+      sessions: this.sessions,
       batchSender: together,
       unarySender: alone,
       lingerMs: batching ? lingerMs : 0,

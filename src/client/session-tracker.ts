@@ -88,21 +88,32 @@ export class SessionTracker {
   }
 
   /**
-   * Creates the session record for a new write. Every attempt must send the same record. `shard` is
-   * 0 if it is unknown.
+   * Creates the session record for a new write. Every attempt must send the same sequence number
+   * and deadline. `shard` is 0 if it is unknown.
    */
   beginWrite(shard = 0): SessionMessage {
     const sequence = this.nextSequence++;
     this.unfinishedSequences.add(sequence);
-    while (!this.unfinishedSequences.has(this.lowestUnfinished)) this.lowestUnfinished += 1;
     const { logTimeMs, atMs } = this.laggingShards.get(shard) ?? this.latestLogTime;
     const serverNow = logTimeMs + (this.clock.monotonicMs() - atMs);
     return {
       clientId: this.clientId,
       sequence,
-      firstUnacknowledged: this.lowestUnfinished,
+      firstUnacknowledged: this.findLowestUnfinished(),
       notAfterMs: Math.floor(serverNow + writeLifetimeMs),
     };
+  }
+
+  /** Lets a write that is about to be sent acknowledge the writes that have finished while it waited. */
+  refresh(session: SessionMessage): void {
+    if (this.unfinishedSequences.has(session.sequence))
+      session.firstUnacknowledged = this.findLowestUnfinished();
+  }
+
+  /** At least one write must be unfinished. */
+  private findLowestUnfinished(): number {
+    while (!this.unfinishedSequences.has(this.lowestUnfinished)) this.lowestUnfinished += 1;
+    return this.lowestUnfinished;
   }
 
   /** Marks a write as finished, whatever its outcome. The client must not retry it afterwards. */

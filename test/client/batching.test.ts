@@ -175,6 +175,19 @@ describe('client batching of operations started in one event-loop tick', () => {
       expect(store.values.get('hot')).to.equal('1200');
     }));
 
+  it('lets the writes of a burst acknowledge those that finished while they waited', () =>
+    withNodes({}, async ({ client, node }) => {
+      await Promise.all(
+        Array.from({ length: 3000 }, () => client.increment({ key: bytes('hot'), delta: 1 })),
+      );
+      const unacknowledged = node.batches
+        .flatMap(({ operations = [] }) =>
+          operations.flatMap((each) => each.increment?.session ?? []),
+        )
+        .map(({ sequence, firstUnacknowledged = 0 }) => sequence - firstUnacknowledged);
+      expect([Math.min(...unacknowledged), Math.max(...unacknowledged)]).to.deep.equal([0, 499]);
+    }));
+
   it('keeps about 8 MiB in flight, and fails operations with KV_OVERLOADED once 256 MiB are waiting', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 1);

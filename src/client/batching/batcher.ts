@@ -15,6 +15,7 @@ import { detachResult, type Operation } from './operation.js';
 import type { Slot } from '../../slots/slot.js';
 import { TransientMap, TransientSet } from '../../transient-map.js';
 import type { Routes } from '../routing/routes.js';
+import type { SessionTracker } from '../session-tracker.js';
 import type { BatchSender } from './senders.js';
 import { PerSlotWriteLimiter } from './slot-windows.js';
 import { WriteLinger } from './write-linger.js';
@@ -67,6 +68,7 @@ type FailedOperation = readonly [Operation, KvError];
 export interface BatcherOptions {
   readonly clock: Clock;
   readonly routes: Routes;
+  readonly sessions: SessionTracker;
   readonly batchSender: BatchSender;
   /** Sends the operations that must not share a batch. */
   readonly unarySender: BatchSender;
@@ -210,9 +212,10 @@ export class Batcher {
     const batch = this.dequeueBatch(queue);
     const [first] = batch;
     if (first === undefined) return;
-    const { routes } = this.options;
+    const { routes, sessions } = this.options;
     let deadline = first.deadline;
     for (const operation of batch) {
+      if (operation.session) sessions.refresh(operation.session);
       operation.inFlight = true;
       operation.endpoint = queue.endpoint;
       deadline = Math.max(deadline, operation.deadline);

@@ -7,6 +7,7 @@ import type {
   OperationMessage,
   OperationResultMessage,
   ReplyHeader,
+  SessionMessage,
 } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
@@ -51,6 +52,8 @@ export class Operation {
   /** The approximate encoded size of the operation. */
   readonly bytes: number;
   readonly isWrite: boolean;
+  /** The session within `message`, if this is a write. */
+  readonly session: SessionMessage | null | undefined;
   /** True if the result may contain a value. */
   readonly returnsValue: boolean;
   /** True while the operation has been sent and its reply has not arrived. */
@@ -86,6 +89,7 @@ export class Operation {
     this.message = message;
     this.deadline = deadline;
     this.isWrite = body !== undefined && isWrite(body);
+    this.session = body !== undefined && isWrite(body) ? body.request.session : undefined;
     this.attempts = new Attempts(!this.isWrite, clock);
     this.mayWait = Boolean(message.put?.lease);
     this.anyReplica = isForAnyReplica(message.get?.level);

@@ -21,6 +21,8 @@ interface WriteWindow {
   readonly admitted: (Operation | undefined)[];
   /** Writes that wait for space in the window, oldest first. Most windows never have any. */
   waiting: Set<Operation> | undefined;
+  /** The position in `waiting`. A new iterator would scan past all deleted entries for each write. */
+  nextWaiting?: Iterator<Operation, undefined>;
 }
 
 export class PerSlotWriteLimiter {
@@ -50,9 +52,10 @@ export class PerSlotWriteLimiter {
     if (index < 0) return;
     admitted[index] = undefined;
     while (admitted.length > 0 && admitted[0] === undefined) admitted.shift();
-    for (const next of waiting ?? []) {
-      if (admitted.length === writesPerWindowMax) break;
-      waiting?.delete(next);
+    while (waiting !== undefined && waiting.size > 0 && admitted.length < writesPerWindowMax) {
+      const next = (window.nextWaiting ??= waiting.values()).next().value;
+      if (next === undefined) throw new Error('a waiting write was skipped');
+      waiting.delete(next);
       this.admit(window, next);
     }
     if (admitted.length === 0) this.windowsBySlot.delete(slot);

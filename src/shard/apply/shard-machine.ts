@@ -430,7 +430,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
         overlay.evictAllClean();
         isLoaded = false;
       }
-      this.journal.add(state.takeEditedSlots(), state, batch);
+      this.journal.add(state.finishCommand(), state, batch);
       if (state.events?.hasRemovedStrings === true) await state.events.addFinalValues(state);
       state.events?.endEntry(entry);
       this.lastCommandIndex = entry.index;

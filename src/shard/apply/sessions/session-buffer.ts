@@ -22,7 +22,7 @@ import { toSlotOrPin, type Slot } from '../../../slots/slot.js';
 import type { Session, WriteResult } from '../command.js';
 import { readMachineRecords } from '../codecs/machine-records.js';
 import { encodeResult, readResult, writeResult } from '../codecs/result-codec.js';
-import type { Fingerprint } from './sessions.js';
+import { mergeSessions, sessionEntriesMax, type Fingerprint } from './sessions.js';
 import type { SessionRecord } from '../codecs/value-codec.js';
 
 const formatVersion = 1;
@@ -86,10 +86,27 @@ export class BufferedSession {
     return true;
   }
 
+  /**
+   * Returns a record that gives the write `sequence` the same verdict as the union of this session
+   * and the slot's `record`. Building that union would encode and sort all results (D590).
+   */
+  mergeForWrite(slot: Slot, record: SessionRecord | undefined, sequence: number): SessionRecord {
+    const buffered = this.results.filter((each) => each.slot === slot && each.sequence >= sequence);
+    const stored = record?.entries.filter((each) => each.sequence >= sequence) ?? [];
+    // The union keeps only the highest sequence numbers, so enough later writes displace this one.
+    const isDisplaced =
+      buffered.length + stored.length > sessionEntriesMax &&
+      new Set([...buffered, ...stored].map((each) => each.sequence)).size > sessionEntriesMax;
+    if (isDisplaced) return { ...this.toRecord(slot, []), floor: sequence + 1 };
+    const isOwn = (each: { readonly sequence: number }): boolean => each.sequence === sequence;
+    const ownRecord = record && { ...record, entries: stored.filter(isOwn) };
+    return mergeSessions(this.toRecord(slot, buffered.filter(isOwn)), ownRecord, 0);
+  }
+
   /** Returns the session as a record of one slot. */
-  toRecord(slot: Slot): SessionRecord {
+  toRecord(slot: Slot, results: readonly BufferedResult[] = this.results): SessionRecord {
     const { floor, lastNotAfterMs } = this;
-    const entries = this.results
+    const entries = results
       .filter((each) => each.slot === slot)
       .map(({ sequence, hash, length, result }) => ({
         sequence,

@@ -20,7 +20,7 @@ import type { SessionEntry, SessionRecord } from '../codecs/value-codec.js';
 import { readStringLength } from '../../values/string/chunk-codec.js';
 
 /** The number of results kept per client and slot. Beyond it, the oldest are dropped. */
-const sessionEntriesMax = 1024;
+export const sessionEntriesMax = 1024;
 /** A larger result is stored without its values, so a retry may get `resultForgotten`. */
 export const resultBytesMax = 4096;
 /**
@@ -177,6 +177,8 @@ export function mergeSessions(
 }
 
 function dropAcknowledged(entries: readonly SessionEntry[], floor: number): SessionEntry[] {
+  // Copying is several times as fast as filtering, and the writes of a burst acknowledge nothing.
+  if (entries.every(({ sequence }) => sequence >= floor)) return entries.slice();
   let left = droppedEntriesPerWriteMax;
   return entries.filter(({ sequence }) => sequence >= floor || left-- <= 0);
 }

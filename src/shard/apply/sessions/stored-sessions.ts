@@ -19,11 +19,7 @@ import {
   rememberResult,
   type Fingerprint,
 } from './sessions.js';
-import {
-  decodeSessionRecord,
-  encodeSessionRecord,
-  type SessionRecord,
-} from '../codecs/value-codec.js';
+import type { SessionRecord } from '../codecs/value-codec.js';
 import type { WorkingState } from '../state/working-state.js';
 import { isSingleKey, refused } from '../commands/write-slot.js';
 
@@ -54,7 +50,7 @@ export class SessionWrite {
     const known =
       buffered === undefined || session.sequence > buffered.highestSequence
         ? record
-        : mergeSessions(buffered.toRecord(this.slot), record, 0);
+        : buffered.mergeForWrite(this.slot, record, session.sequence);
     const verdict = classifyWrite(known, session, this.fingerprint, this.state.logTimeMs);
     if (verdict.kind === 'refused') return refused(verdict.refusal);
     if (verdict.kind === 'repeated') return answerRetry(this.write.operation, verdict.result);
@@ -151,8 +147,7 @@ function readRecord(
 ): SessionRecord | undefined {
   // Every session record has an expiry.
   if (!state.slot(slot).expiring) return undefined;
-  const stored = state.get(slot, KeyKind.session, clientId);
-  return stored === undefined ? undefined : decodeSessionRecord(stored);
+  return state.getSession(slot, clientId);
 }
 
 /** Writes a client's session record. If the record is new, this also schedules its expiry. */
@@ -162,7 +157,7 @@ export function storeSessionRecord(
   clientId: Uint8Array,
   { record, isNew }: { readonly record: SessionRecord; readonly isNew: boolean },
 ): void {
-  state.put(slot, KeyKind.session, clientId, encodeSessionRecord(record));
+  state.putSession(slot, clientId, record);
   // An existing record already has an expiry entry, which is rechecked when it becomes due.
   if (isNew) state.scheduleExpiry(slot, buildSessionExpiry(clientId, record.lastNotAfterMs));
 }

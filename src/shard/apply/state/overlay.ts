@@ -12,7 +12,7 @@ import {
   type KeyKind,
   type SlotInstance,
 } from '../../../../storage/index.js';
-import type { StoredValue } from '../codecs/value-codec.js';
+import type { SessionRecord, StoredValue } from '../codecs/value-codec.js';
 
 /**
  * The bytes of values read per event-loop tick. Reading and checksumming 1 MiB takes 1 to 5 ms, and
@@ -35,6 +35,8 @@ export interface CachedRecord {
   readonly checksum: number | undefined;
   /** The decoded form of a value record, once a reader has needed it. */
   decoded: StoredValue | undefined;
+  /** The decoded form of a session record, once a write has needed it. */
+  session: SessionRecord | undefined;
   /** False before the record is loaded and after it is evicted. */
   readonly isLoaded: boolean;
 }
@@ -160,6 +162,7 @@ export class Overlay {
       if (record.isChanged) continue;
       record.value = undefined;
       record.decoded = undefined;
+      record.session = undefined;
       record.isLoaded = false;
     }
     this.readSinceEviction = [];
@@ -181,6 +184,7 @@ export class Overlay {
     if (!own.isChanged) this.dirtyRecords.push(own);
     own.value = value;
     own.decoded = undefined;
+    own.session = undefined;
     own.checksum = checksum;
     own.isLoaded = true;
     own.isChanged = true;
@@ -210,6 +214,7 @@ export class Overlay {
       next,
       value: undefined,
       decoded: undefined,
+      session: undefined,
       checksum: undefined,
       isLoaded: false,
       isChanged: false,

@@ -38,7 +38,13 @@ import type { RecentRemovals } from './recent-removals.js';
 import type { SessionBuffer } from '../sessions/session-buffer.js';
 import type { Locks } from '../transactions/lock-table.js';
 import type { StoredRounds } from '../transactions/stored-rounds.js';
-import { decodeValue, type StoredValue } from '../codecs/value-codec.js';
+import {
+  decodeSessionRecord,
+  decodeValue,
+  encodeSessionRecord,
+  type SessionRecord,
+  type StoredValue,
+} from '../codecs/value-codec.js';
 import type { EventBatch } from '../../watch/event-batch.js';
 import { findSlotOfKey } from '../../migration/slot-lookup.js';
 import { encodeChangeKey, getChangeRange, type RecordKind } from '../../migration/change-index.js';
@@ -100,6 +106,13 @@ interface RecentLookup extends SlotInstance {
   readonly record: CachedRecord;
 }
 
+/** A session record that has changed, and is not encoded yet. */
+interface ChangedSession {
+  readonly slot: Slot;
+  readonly clientId: Uint8Array;
+  readonly session: SessionRecord;
+}
+
 /** A grant, a renewal or a new member, or the end of a lease if `lease` is undefined. */
 export interface LeaseChange {
   readonly slot: Slot;
@@ -149,6 +162,8 @@ export class WorkingState {
   /** Caches the most recently edited slot, because one write reads its state a dozen times. */
   private lastEdited: { readonly slot: Slot; readonly state: MutableSlotState } | undefined;
   private readonly recentLookups: Partial<Record<RecordKind, RecentLookup>> = {};
+  /** These records have no bytes in the overlay, and are missing from their slots' totals. */
+  private readonly changedSessions = new Map<CachedRecord, ChangedSession>();
   private readonly getStateBefore: WorkingStateOptions['getStateBefore'];
   private readonly getPinsBefore: WorkingStateOptions['getPinsBefore'];
   private readonly removals: WorkingStateOptions['removals'];
@@ -223,8 +238,9 @@ export class WorkingState {
     return state;
   }
 
-  /** Returns and resets the list of edited slots. Called at the end of each command. */
-  takeEditedSlots(): readonly Slot[] {
+  /** Completes the slot states that the current command has edited, and returns their slots. */
+  finishCommand(): readonly Slot[] {
+    this.encodeSessions();
     const slots = [...this.editedSlots];
     this.editedSlots = new Set();
     this.lastEdited = undefined;
@@ -245,6 +261,7 @@ export class WorkingState {
    * so the old records are never read again.
    */
   dropData(slot: Slot): void {
+    this.encodeSessions();
     const state = this.getMutableSlotState(slot);
     const { bytes, expiring, migration, change } = state;
     const indexed = migration !== undefined && (migration.hasTombstones || change > migration.from);
@@ -326,8 +343,14 @@ export class WorkingState {
     );
   }
 
-  /** Looks up a record. Memoizes the last one per kind, as a write repeats the same lookups. */
+  /** Returns a record with its current bytes. */
   private find(slot: Slot, kind: RecordKind, key: Uint8Array): CachedRecord {
+    if (kind === KeyKind.session) this.encodeSessions();
+    return this.lookUp(slot, kind, key);
+  }
+
+  /** Looks up a record. Memoizes the last one per kind, as a write repeats the same lookups. */
+  private lookUp(slot: Slot, kind: RecordKind, key: Uint8Array): CachedRecord {
     const { instance } = this.slot(slot);
     const last = this.recentLookups[kind];
     const isSame = last?.key === key && last.slot === slot && last.instance === instance;
@@ -430,6 +453,39 @@ export class WorkingState {
     if (ownership !== SlotOwnership.exporting || migration === undefined) return;
     const entry = { migration: migration.id, change, kind, key };
     this.batch.put(encodeChangeKey(this.prefix, this.getSlotInstance(slot), entry), noBytes);
+  }
+
+  // ---- session records
+
+  getSession(slot: Slot, clientId: Uint8Array): SessionRecord | undefined {
+    const record = this.lookUp(slot, KeyKind.session, clientId);
+    return (record.session ??= record.value && decodeSessionRecord(record.value));
+  }
+
+  /**
+   * Replaces a session record. A record has up to 1,024 results, and a command may change it as
+   * often, so it is encoded only when its bytes are needed (D590).
+   */
+  putSession(slot: Slot, clientId: Uint8Array, session: SessionRecord): void {
+    const record = this.lookUp(slot, KeyKind.session, clientId);
+    // The slot journal stores the slots in the order of their first edit, which is now.
+    this.getMutableSlotState(slot);
+    this.subtractFromTotals(slot, KeyKind.session, clientId, record);
+    this.overlay.set(record, undefined);
+    record.session = session;
+    this.changedSessions.set(record, { slot, clientId, session });
+    this.recordInChangeIndex(slot, KeyKind.session, clientId);
+  }
+
+  /** Encodes the changed session records, which brings the sizes and checksums of their slots up to date. */
+  private encodeSessions(): void {
+    if (this.changedSessions.size === 0) return;
+    for (const [record, { slot, clientId, session }] of this.changedSessions) {
+      const stored = encodeSessionRecord(session);
+      this.overlay.set(record, stored, this.addToTotals(slot, KeyKind.session, clientId, stored));
+      record.session = session;
+    }
+    this.changedSessions.clear();
   }
 
   // ---- Tombstones. In a migration, they stop a delayed chunk from restoring a deleted record (R78)

@@ -13,11 +13,7 @@ import { decodeResult } from '../codecs/result-codec.js';
 import { classifyWrite, rememberResult } from '../sessions/sessions.js';
 import { storeSessionRecord } from '../sessions/stored-sessions.js';
 import { isExpired, isTransient, listCollectionIds, StoredValues } from '../state/stored-values.js';
-import {
-  decodeSessionRecord,
-  type SessionRecord,
-  type StoredValue,
-} from '../codecs/value-codec.js';
+import type { SessionRecord, StoredValue } from '../codecs/value-codec.js';
 import type { WorkingState } from '../state/working-state.js';
 import {
   listMutations,
@@ -106,8 +102,7 @@ function* readSession(
   clientId: Uint8Array,
 ): ApplySteps<SessionRecord | undefined> {
   yield load(state, slot, { kind: KeyKind.session, key: clientId });
-  const stored = state.get(slot, KeyKind.session, clientId);
-  return stored === undefined ? undefined : decodeSessionRecord(stored);
+  return state.getSession(slot, clientId);
 }
 
 /**

@@ -26,7 +26,6 @@ import {
   omitIfOverBudget,
   type ReserveBytes,
 } from '../../apply/commands/slot-write-applier.js';
-import { decodeSessionRecord, encodeSessionRecord } from '../../apply/codecs/value-codec.js';
 import {
   growsData,
   listChangedKeys,
@@ -182,8 +181,7 @@ async function executeWrite(context: WriteContext, write: Write): Promise<WriteR
   const session = stamped[0]?.session;
   if (session === undefined) return evaluate(context, operation);
 
-  const stored = records.getRecord(key, KeyKind.session, session.clientId);
-  const record = stored && decodeSessionRecord(stored);
+  const record = records.getSession(key, session.clientId);
   const writer = new ByteWriter();
   encodeOperation(writer, operation);
   const fingerprint = computeFingerprint(writer.finish());
@@ -202,7 +200,7 @@ async function executeWrite(context: WriteContext, write: Write): Promise<WriteR
     change,
     isKeptWhole,
   });
-  records.setRecord(key, KeyKind.session, session.clientId, encodeSessionRecord(remembered));
+  records.setSession(key, session.clientId, remembered);
   return result;
 }
 

@@ -2,11 +2,16 @@
  * The records that the gRPC writes of one round read and write. Each write sees those before it, and
  * the round's parts describe them all.
  */
-import type { KeyKind } from '../../../../storage/index.js';
+import { KeyKind } from '../../../../storage/index.js';
 import type { Slot } from '../../../slots/slot.js';
 import { isExpired } from '../../apply/state/stored-values.js';
 import type { Part, PartMutation, SessionResult } from '../../apply/transactions/part.js';
-import { decodeValue, type StoredValue } from '../../apply/codecs/value-codec.js';
+import {
+  decodeSessionRecord,
+  decodeValue,
+  type SessionRecord,
+  type StoredValue,
+} from '../../apply/codecs/value-codec.js';
 import type { SlotPosition } from '../../reads/slot-position.js';
 import type { LoadedKey, RoundJob, RoundReader, SlotSnapshot } from '../job.js';
 import { toMapKey } from '../../values/packed.js';
@@ -36,6 +41,10 @@ export class WorkingSet {
   /** The values that were read, or written since. */
   private readonly values = new Map<string, StoredValue | undefined>();
   private readonly otherRecords = new Map<string, Uint8Array | undefined>();
+  /** The session records that were read, or written since. Each is decoded once per round (D590). */
+  private readonly sessions = new Map<string, SessionRecord | undefined>();
+  /** The loads of `otherRecords`, which the writes of one client share. */
+  private readonly loads = new Map<string, Promise<void>>();
 
   constructor(reader: RoundReader) {
     this.reader = reader;
@@ -61,8 +70,12 @@ export class WorkingSet {
     const name = this.nameRecord(key, recordKind, recordKey);
     if (this.otherRecords.has(name)) return;
     const query = { kind: 'record', recordKind, key: recordKey } as const;
-    const { record } = await this.getSlot(key).query(query);
-    this.otherRecords.set(name, record);
+    const load = async (): Promise<void> => {
+      const { record } = await this.getSlot(key).query(query);
+      this.otherRecords.set(name, record);
+    };
+    if (!this.loads.has(name)) this.loads.set(name, load());
+    await this.loads.get(name);
   }
 
   getRecord(key: Uint8Array, kind: OtherKind, recordKey: Uint8Array): Uint8Array | undefined {
@@ -80,6 +93,18 @@ export class WorkingSet {
     record: Uint8Array | undefined,
   ): void {
     this.otherRecords.set(this.nameRecord(key, kind, recordKey), record);
+  }
+
+  /** Returns a client's session record in the slot of `key`. */
+  getSession(key: Uint8Array, clientId: Uint8Array): SessionRecord | undefined {
+    const stored = this.getRecord(key, KeyKind.session, clientId);
+    const name = this.nameRecord(key, KeyKind.session, clientId);
+    if (!this.sessions.has(name)) this.sessions.set(name, stored && decodeSessionRecord(stored));
+    return this.sessions.get(name);
+  }
+
+  setSession(key: Uint8Array, clientId: Uint8Array, record: SessionRecord): void {
+    this.sessions.set(this.nameRecord(key, KeyKind.session, clientId), record);
   }
 
   getSlot(key: Uint8Array): SlotSnapshot {
