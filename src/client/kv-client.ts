@@ -62,6 +62,7 @@ import {
 import { rangePages, type Range } from './range.js';
 import { scanPages } from './scan.js';
 import { PipelineSender, UnarySender } from './batching/senders.js';
+import { slotOf } from '../slots/slot.js';
 import { SessionTracker } from './session-tracker.js';
 import { TopologyCache } from './routing/topology-cache.js';
 import { asKvError, cancelledError } from './unary-call.js';
@@ -406,7 +407,7 @@ export abstract class KvClient extends AdminClient {
   }
 
   /** Sends a write as a unary RPC instead of in a batch. */
-  private writeUnary<Q extends object, R extends object>(
+  private writeUnary<Q extends { session?: SessionMessage | null }, R extends object>(
     method: RpcMethod<Q, R>,
     request: Q,
     key: Uint8Array,
@@ -414,7 +415,10 @@ export abstract class KvClient extends AdminClient {
     attemptMsMin = 0,
   ): Promise<R> {
     const header = context.token?.headerOf('none');
-    return this.calls.call(method, request, { header, key, attemptMsMin, ...context });
+    return this.batcher.sendInWindow(slotOf(key), context, () => {
+      if (request.session) this.sessions.refresh(request.session);
+      return this.calls.call(method, request, { header, key, attemptMsMin, ...context });
+    });
   }
 
   /**

@@ -175,6 +175,29 @@ describe('client batching of operations started in one event-loop tick', () => {
       expect(store.values.get('hot')).to.equal('1200');
     }));
 
+  it('D21: holds back a transaction too, until its slot has room or it is cancelled', () =>
+    withNodes({}, async ({ client, node }) => {
+      await puts(client, 1);
+      const held: BatchCall[] = [];
+      node.onBatch = (call) => held.push(call);
+      node.onUnary = () => refusal('KV_NOT_INTEGER');
+      const increments = Promise.all(
+        Array.from({ length: 500 }, () => client.increment({ key: bytes('hot'), delta: 1 })),
+      );
+      const controller = new AbortController();
+      const cancelled = errorOf(client.txn({ then: [put('hot')] }, { signal: controller.signal }));
+      const waiting = errorOf(client.txn({ then: [put('hot')] }));
+      await errorOf(client.txn({ then: [put('cold')] }));
+      const countSent = (): number => node.unary.filter(({ method }) => method === 'Txn').length;
+      expect(countSent()).to.equal(1);
+      controller.abort();
+      expect(await cancelled).to.include({ code: 'KV_CANCELLED', outcome: 'notApplied' });
+      await until('the increments', () => held.length > 0);
+      for (const call of held) call.answer();
+      await increments;
+      expect([(await waiting).code, countSent()]).to.deep.equal(['KV_NOT_INTEGER', 2]);
+    }));
+
   it('lets the writes of a burst acknowledge those that finished while they waited', () =>
     withNodes({}, async ({ client, node }) => {
       await Promise.all(

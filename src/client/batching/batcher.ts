@@ -15,6 +15,9 @@ import { detachResult, type Operation } from './operation.js';
 import type { Slot } from '../../slots/slot.js';
 import { TransientMap, TransientSet } from '../../transient-map.js';
 import type { Routes } from '../routing/routes.js';
+import type { RequestContext } from '../log-time.js';
+import { sleepUnlessAborted } from '../retried-calls.js';
+import { cancelledError } from '../unary-call.js';
 import type { SessionTracker } from '../session-tracker.js';
 import type { BatchSender } from './senders.js';
 import { PerSlotWriteLimiter } from './slot-windows.js';
@@ -92,8 +95,10 @@ export class Batcher {
    * values stop counting.
    */
   private recentValueBytes = replyBytesMax / valuesPerBatchMin / valueSizeSafetyFactor;
-  private readonly writeWindows = new PerSlotWriteLimiter((operation) => {
-    this.enqueue(operation);
+  /** A function stands for a write that is sent as a unary RPC, and lets that write go ahead. */
+  private readonly writeWindows = new PerSlotWriteLimiter<Operation | (() => void)>((write) => {
+    if (typeof write === 'function') write();
+    else this.enqueue(write);
   });
   private closed = false;
 
@@ -126,6 +131,35 @@ export class Batcher {
     };
     if (window === undefined) this.enqueue(operation);
     else this.writeWindows.addWrite(window, operation);
+  }
+
+  /** Calls `send` for a write that is not batched, once it fits into the window of its slot (D21). */
+  async sendInWindow<R>(
+    slot: Slot,
+    { deadline, signal }: RequestContext,
+    send: () => Promise<R>,
+  ): Promise<R> {
+    const { clock } = this.options;
+    const wait: { isAdmitted: boolean; controller?: AbortController } = { isAdmitted: false };
+    const admit = (): void => {
+      wait.isAdmitted = true;
+      wait.controller?.abort(null);
+    };
+    this.writeWindows.addWrite(slot, admit);
+    try {
+      while (!wait.isAdmitted) {
+        if (signal?.aborted === true) throw cancelledError('notApplied');
+        if (clock.wallMs() >= deadline) throw windowDeadlineError();
+        wait.controller = new AbortController();
+        await sleepUnlessAborted(clock, deadline - clock.wallMs(), [
+          signal,
+          wait.controller.signal,
+        ]);
+      }
+      return await send();
+    } finally {
+      this.writeWindows.removeWrite(slot, admit);
+    }
   }
 
   close(): void {
@@ -371,6 +405,13 @@ function findResultError(result: OperationResultMessage, endpoint: string): KvEr
   return new KvError(`${endpoint}: the reply has no result for this operation`, {
     code: 'KV_INTERNAL',
     outcome: 'unknown',
+  });
+}
+
+function windowDeadlineError(): KvError {
+  return new KvError('the deadline passed while earlier writes to its slot were unanswered', {
+    code: 'KV_DEADLINE',
+    outcome: 'notApplied',
   });
 }
 

@@ -9,46 +9,45 @@
  */
 import type { Slot } from '../../slots/slot.js';
 import { TransientMap } from '../../transient-map.js';
-import type { Operation } from './operation.js';
 
 const writesPerWindowMax = 500;
 
-interface WriteWindow {
+interface WriteWindow<Write> {
   /**
    * The writes that may be sent, in order, starting with the oldest unanswered one. A later write
    * that has finished is replaced by undefined, because it still takes up its place in the window.
    */
-  readonly admitted: (Operation | undefined)[];
+  readonly admitted: (Write | undefined)[];
   /** Writes that wait for space in the window, oldest first. Most windows never have any. */
-  waiting: Set<Operation> | undefined;
+  waiting: Set<Write> | undefined;
   /** The position in `waiting`. A new iterator would scan past all deleted entries for each write. */
-  nextWaiting?: Iterator<Operation, undefined>;
+  nextWaiting?: Iterator<Write, undefined>;
 }
 
-export class PerSlotWriteLimiter {
-  private readonly windowsBySlot = new TransientMap<Slot, WriteWindow>();
-  private readonly onWriteAdmitted: (operation: Operation) => void;
+export class PerSlotWriteLimiter<Write extends object> {
+  private readonly windowsBySlot = new TransientMap<Slot, WriteWindow<Write>>();
+  private readonly onWriteAdmitted: (write: Write) => void;
 
   /** `onWriteAdmitted` is called when a write enters the window and may be sent. */
-  constructor(admit: (operation: Operation) => void) {
+  constructor(admit: (write: Write) => void) {
     this.onWriteAdmitted = admit;
   }
 
-  addWrite(slot: Slot, operation: Operation): void {
+  addWrite(slot: Slot, write: Write): void {
     const window = this.windowsBySlot.get(slot);
     if (window === undefined) {
-      this.windowsBySlot.set(slot, { admitted: [operation], waiting: undefined });
-      this.onWriteAdmitted(operation);
-    } else if (window.admitted.length < writesPerWindowMax) this.admit(window, operation);
-    else (window.waiting ??= new Set()).add(operation);
+      this.windowsBySlot.set(slot, { admitted: [write], waiting: undefined });
+      this.onWriteAdmitted(write);
+    } else if (window.admitted.length < writesPerWindowMax) this.admit(window, write);
+    else (window.waiting ??= new Set()).add(write);
   }
 
   /** Removes a write that the client will not send again, whether or not it was answered. */
-  removeWrite(slot: Slot, operation: Operation): void {
+  removeWrite(slot: Slot, write: Write): void {
     const window = this.windowsBySlot.get(slot);
     if (window === undefined) return;
     const { admitted, waiting } = window;
-    const index = waiting?.delete(operation) === true ? -1 : admitted.indexOf(operation);
+    const index = waiting?.delete(write) === true ? -1 : admitted.indexOf(write);
     if (index < 0) return;
     admitted[index] = undefined;
     while (admitted.length > 0 && admitted[0] === undefined) admitted.shift();
@@ -61,8 +60,8 @@ export class PerSlotWriteLimiter {
     if (admitted.length === 0) this.windowsBySlot.delete(slot);
   }
 
-  private admit({ admitted }: WriteWindow, operation: Operation): void {
-    admitted.push(operation);
-    this.onWriteAdmitted(operation);
+  private admit({ admitted }: WriteWindow<Write>, write: Write): void {
+    admitted.push(write);
+    this.onWriteAdmitted(write);
   }
 }
