@@ -45,7 +45,8 @@ export interface Pair {
 export interface EngineIterator {
   /**
    * Returns the next page, which may end before its limits. Only an empty page marks the end. Rejects with
-   * `EngineClosed` after `close()`, so that an interrupted scan is not mistaken for a complete one.
+   * `EngineClosed` after `close()`, so that an interrupted scan is not mistaken for a complete one. It may
+   * yield to the event loop, and calls must not overlap.
    */
   next(): Promise<readonly Pair[]>;
   close(): Promise<void>;
@@ -138,7 +139,8 @@ export interface RangeReader {
 
 /**
  * The data access of a task. Its writes form one atomic, unsynced batch, which is written when the
- * task returns and dropped if it throws. `read` does not see them.
+ * task returns and dropped if it throws. `read` does not see them. The task must not modify a key or
+ * value after writing it.
  */
 export interface TaskStore extends RangeReader {
   put(key: Uint8Array, value: Uint8Array): void;

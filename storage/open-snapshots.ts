@@ -4,7 +4,8 @@
  * A snapshot within one slot saves the old values of the written keys in its undo log. A wider snapshot
  * opens RocksDB iterators before the write, and holds them until it is closed. That is simpler, but
  * such iterators span the whole snapshot. A read may then have to skip the tombstones of a neighbouring
- * deleted collection, which takes seconds in reverse.
+ * deleted collection, which takes seconds in reverse. So a wide snapshot also uses its undo log if it
+ * has many tombstones and is long-lived, which limits the size of that log (D578).
  */
 import { getSlotOrder, isWithinOneSlot } from './keys.js';
 import type { EngineOperation } from './operation-list.js';
@@ -27,18 +28,22 @@ export function preserveSnapshots(
 ): void {
   limitLongLivedSnapshots(snapshots);
   const bySlot = new Map<number, RocksSnapshot[]>();
+  const wide: RocksSnapshot[] = [];
   for (const snapshot of snapshots) {
-    if (!isWithinOneSlot(snapshot.range)) snapshot.holdIterators();
     if (snapshot.holdsIterators) continue;
-    const slot = getSlotOrder(snapshot.range.start);
-    if (bySlot.get(slot)?.push(snapshot) === undefined) bySlot.set(slot, [snapshot]);
+    if (isWithinOneSlot(snapshot.range)) {
+      const slot = getSlotOrder(snapshot.range.start);
+      if (bySlot.get(slot)?.push(snapshot) === undefined) bySlot.set(slot, [snapshot]);
+    } else if (snapshot.options.isLongLived === true && snapshot.hasManyTombstones)
+      wide.push(snapshot);
+    else snapshot.holdIterators();
   }
-  if (bySlot.size === 0) return;
+  if (bySlot.size === 0 && wide.length === 0) return;
   for (const { key } of operations) {
-    const affected = bySlot
-      .get(getSlotOrder(key))
-      ?.filter((each) => !each.holdsIterators && each.covers(key));
-    if (affected === undefined || affected.length === 0) continue;
+    const candidates = bySlot.get(getSlotOrder(key))?.concat(wide) ?? wide;
+    if (candidates.length === 0) continue;
+    const affected = candidates.filter((each) => !each.holdsIterators && each.covers(key));
+    if (affected.length === 0) continue;
     const [text, oldValue] = [toKeyText(key), read(key)];
     for (const snapshot of affected)
       if (snapshot.saveOldValue(text, oldValue) >= undoLogBytesMax) snapshot.holdIterators();

@@ -10,6 +10,7 @@
  * compete for the same cores. No caller depends on this choice, because the interface is asynchronous.
  */
 import type { RocksBatch, RocksIterator, RocksLevel } from 'rocksdb';
+import { noBytes } from './buffers.js';
 import {
   EngineClosed,
   type Engine,
@@ -27,16 +28,24 @@ import {
   type SnapshotPageOptions,
 } from './engine.js';
 import { hashKey } from './key-hash.js';
+import { getNextKey } from './keys.js';
 import { preserveSnapshots } from './open-snapshots.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 import type { KeyCount } from './reads/disk-monitor.js';
+import { EmptyRanges } from './reads/empty-ranges.js';
 import { PagePacer } from './reads/page-pacer.js';
 import { RocksReads, type LookupResult } from './reads/rocks-reads.js';
 import { SampleFile } from './reads/sample-file.js';
+import { SnapshotIterator } from './reads/snapshot-iterator.js';
 import { TombstoneSamples } from './reads/tombstone-samples.js';
 import { RecordCache } from './record-cache.js';
 import { createOpenError, createOperationError } from './rocks-errors.js';
-import { RocksEngineIterator, RocksSnapshot, type PairParts } from './rocks-iterators.js';
+import {
+  endPageAt,
+  RocksEngineIterator,
+  RocksSnapshot,
+  type PairParts,
+} from './rocks-iterators.js';
 import { RocksTasks } from './rocks-tasks.js';
 import { toBindingOptions, type RocksEngineOptions } from './rocks-options.js';
 import { readTableTotals, SpaceReclaimer, type ReclaimHost } from './rocks-reclaim.js';
@@ -64,8 +73,14 @@ const writeStallLimits = [
 /** A native batch keeps its memory, so it is not reused after a write larger than this. */
 const reusableBatchBytesMax = 1024 * 1024;
 
+/** This sentinel sorts before the keys of all replicas, whose prefixes have 8 bytes. */
+const firstSentinel = Buffer.alloc(7);
+/** This sentinel sorts after the keys of all replicas. */
+const lastSentinel = Buffer.alloc(10, 0xff);
+
 export class RocksEngine implements Engine {
   readonly tombstones = new TombstoneSamples();
+  readonly emptyRanges = new EmptyRanges(this.tombstones);
   readonly pagePacer = new PagePacer();
   private readonly db: RocksLevel;
   private readonly directory: string;
@@ -120,8 +135,13 @@ export class RocksEngine implements Engine {
         this.assertUsable();
       },
       fail: (operation, cause) => this.fail(operation, cause),
-      onWritten: (keyHashes) => {
+      hasManyTombstones: (range) => this.tombstones.hasMany(range),
+      onWritten: ({ keyHashes, putKeys, putKeyLengths }) => {
         for (const hash of keyHashes) this.cache?.forget(hash);
+        if (this.emptyRanges.bytes === 0) return;
+        let at = 0;
+        for (const length of putKeyLengths)
+          this.emptyRanges.recordPut(putKeys.subarray(at, (at += length)));
       },
     });
   }
@@ -164,8 +184,9 @@ export class RocksEngine implements Engine {
 
   prefetchPage(locatePage: () => SnapshotPageOptions): Promise<void> | undefined {
     if (!this.reads.monitor.isDiskSlow) return undefined;
-    const page = locatePage();
-    if (Buffer.compare(page.start, page.end) >= 0) return undefined;
+    const trimmed = this.emptyRanges.trimRange(locatePage());
+    if (trimmed === undefined || Buffer.compare(trimmed.start, trimmed.end) >= 0) return undefined;
+    const page = endPageAt(trimmed, this.emptyRanges.findSplitKey(trimmed));
     return this.runAsPromise('read', () => this.reads.prefetchPage(page, snapshotPageBytes));
   }
 
@@ -173,6 +194,10 @@ export class RocksEngine implements Engine {
     this.assertUsable();
     this.flushBuffer();
     const { start, end, reverse = false, pageBytesMax, keysOnly = false } = options;
+    if (this.tombstones.hasAny(options)) {
+      const costs = { fillsCache: false, isForwardOnly: !reverse, isLongLived: true };
+      return new SnapshotIterator(this.openSnapshot({ start, end }, costs), options);
+    }
     this.counts['iterators-opened']++;
     // The binding seeks when it opens an iterator, so this call may wait for the disk.
     const nativeIterator = this.reads.monitor.watch(1, () =>
@@ -222,6 +247,24 @@ export class RocksEngine implements Engine {
     });
   }
 
+  /**
+   * Opens a native iterator for a caller that seeks into `range` before each read. The binding moves a
+   * new iterator to its first key, across any number of tombstones. If there may be many, the iterator
+   * therefore begins at a sentinel key, which is deleted again at once (D578). A sentinel that a
+   * crash leaves behind is harmless, because it belongs to no replica.
+   */
+  openSeekingIterator(range: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator {
+    const key = reverse ? lastSentinel : firstSentinel;
+    const order = reverse ? key.compare(range.end) : Buffer.compare(range.start, key);
+    if (order <= 0 || !this.tombstones.hasMany(range))
+      return this.openNativeIterator(range, reverse, fillCache);
+    const widened = reverse ? { ...range, end: getNextKey(key) } : { ...range, start: key };
+    this.buffer.add({ key, value: noBytes }, hashKey(key));
+    const iterator = this.openNativeIterator(widened, reverse, fillCache);
+    this.buffer.add({ key, value: undefined }, hashKey(key));
+    return iterator;
+  }
+
   getSync(key: Uint8Array): Uint8Array | undefined {
     return this.reads.readKey(key);
   }
@@ -266,6 +309,7 @@ export class RocksEngine implements Engine {
         this.cache?.update(operation.key, operation.value, hash);
         this.buffer.add(operation, hash);
         if (operation.value === undefined) this.tombstones.recordDelete(operation.key, hash);
+        else this.emptyRanges.recordPut(operation.key);
         this.hasUnreclaimedDeletes ||= operation.value === undefined;
       }
       if (options.sync || this.buffer.isFull)

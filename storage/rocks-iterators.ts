@@ -16,6 +16,7 @@ import {
 import { toKeyText } from './key-text.js';
 import { getNextKey } from './keys.js';
 import { countPageKeys, type KeyCount } from './reads/disk-monitor.js';
+import type { EmptyRanges } from './reads/empty-ranges.js';
 import type { PagePacer } from './reads/page-pacer.js';
 import type { TombstoneSamples } from './reads/tombstone-samples.js';
 import { UndoLog } from './undo-log.js';
@@ -32,6 +33,7 @@ export type PairParts = 'both' | 'keys' | 'values';
 /** The calls of the engine that its iterators and snapshots use. */
 interface IteratorOwner {
   readonly tombstones: TombstoneSamples;
+  readonly emptyRanges: EmptyRanges;
   readonly pagePacer: PagePacer;
   openNativeIterator(
     range: KeyRange,
@@ -39,6 +41,7 @@ interface IteratorOwner {
     fillCache: boolean,
     parts?: PairParts,
   ): RocksIterator;
+  openSeekingIterator(range: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator;
   closeNativeIterator(iterator: RocksIterator): void;
   flushBuffer(): void;
   getSync(key: Uint8Array): Uint8Array | undefined;
@@ -83,7 +86,7 @@ export class RocksSnapshot implements EngineSnapshot {
   holdIterators(): void {
     const { fillsCache = true, isForwardOnly = false } = this.options;
     const open = (reverse: boolean): RocksIterator =>
-      this.engine.openNativeIterator(
+      this.engine.openSeekingIterator(
         reverse ? includeEnd(this.range) : this.range,
         reverse,
         fillsCache,
@@ -101,7 +104,7 @@ export class RocksSnapshot implements EngineSnapshot {
 
   /** True if an iterator over the whole snapshot may have to skip many tombstones in one call. */
   get hasManyTombstones(): boolean {
-    return this.engine.tombstones.findSplitKey(this.range) !== undefined;
+    return this.engine.tombstones.hasMany(this.range);
   }
 
   narrow(range: KeyRange): void {
@@ -157,25 +160,34 @@ export class RocksSnapshot implements EngineSnapshot {
 
   /** Reads a page, one segment in each step; see tombstone-samples.ts. */
   private *readSegments(page: SnapshotPageOptions): Generator<void, readonly Pair[]> {
-    const { tombstones } = this.engine;
-    const [near, far] =
-      page.reverse === true ? (['end', 'start'] as const) : (['start', 'end'] as const);
-    // Held iterators have fixed bounds, so they would not stop at the end of a segment.
-    const findSplitKey = (rest: SnapshotPageOptions): Uint8Array | undefined =>
-      this.holdsIterators ? undefined : tombstones.findSplitKey(rest);
-    // They also run past the page's own range, where another slot may have many tombstones.
+    const near = page.reverse === true ? 'end' : 'start';
+    // Held iterators run past the page's own range, where another slot may have many tombstones.
     if (this.holdsIterators && this.hasManyTombstones) return this.readSparseRange(page);
-    let splitKey = findSplitKey(page);
+    let splitKey = this.findSplitKey(page);
     if (splitKey === undefined) return this.readRange(page);
-    let pairs = this.readRange({ ...page, [far]: splitKey });
+    let pairs = this.readRange(endPageAt(page, splitKey));
     while (splitKey !== undefined && !isFullPage(pairs, page)) {
       yield;
       const lengthMax = page.lengthMax - pairs.length;
       const rest: SnapshotPageOptions = { ...page, [near]: splitKey, lengthMax };
-      splitKey = findSplitKey(rest);
-      pairs = pairs.concat(this.readSparseRange({ ...rest, [far]: splitKey ?? page[far] }));
+      splitKey = this.findSplitKey(rest);
+      pairs = pairs.concat(this.readSparseRange(endPageAt(rest, splitKey)));
     }
     return pairs;
+  }
+
+  /**
+   * Returns the key at which a page's first segment ends, or undefined if it has only one. A segment
+   * has known empty ranges only at its ends, where they cost nothing.
+   */
+  private findSplitKey(page: SnapshotPageOptions): Uint8Array | undefined {
+    // Held iterators have fixed bounds, so they would not stop at the end of a segment.
+    if (this.holdsIterators) return undefined;
+    const { emptyRanges, tombstones } = this.engine;
+    const trimmed = emptyRanges.trimRange(page);
+    if (trimmed === undefined) return undefined;
+    const emptyFrom = emptyRanges.findSplitKey(trimmed);
+    return tombstones.findSplitKey(endPageAt(trimmed, emptyFrom)) ?? emptyFrom;
   }
 
   /**
@@ -194,20 +206,33 @@ export class RocksSnapshot implements EngineSnapshot {
   }
 
   private readPage(options: SnapshotPageOptions): readonly Pair[] {
-    const { reverse = false, lengthMax, mayOmitKeys = false } = options;
+    const { reverse = false } = options;
     if (reverse && this.options.isForwardOnly === true)
       throw new Error('a forward-only engine snapshot was read in reverse');
     const held = this.heldIterators?.[reverse ? 1 : 0];
+    if (held !== undefined) return this.runRead(countPageKeys, () => readHeldPage(held, options));
     // Flush before the read is timed, so that the flush is not mistaken for a slow disk.
-    if (held === undefined) this.engine.flushBuffer();
-    if (held === undefined && mayOmitKeys && !reverse)
-      return this.runRead(countPageKeys, () => this.readValuesFirst(options));
-    const parts = options.mayOmitValues === true ? 'keys' : 'both';
-    return this.runRead(countPageKeys, () =>
-      held === undefined
-        ? rowsToPairs(this.readLiveRows(options, lengthMax, parts))
-        : readHeldPage(held, options),
-    );
+    this.engine.flushBuffer();
+    return this.runRead(countPageKeys, () => this.readLivePage(options));
+  }
+
+  /** Reads a page of the current state, and tells the cache of empty ranges what it has found. */
+  private readLivePage(options: SnapshotPageOptions): readonly Pair[] {
+    const { emptyRanges } = this.engine;
+    const page = emptyRanges.trimRange(options);
+    if (page === undefined) return [];
+    const { reverse = false, lengthMax, mayOmitKeys = false } = page;
+    const parts = page.mayOmitValues === true ? 'keys' : 'both';
+    const pairs =
+      mayOmitKeys && !reverse
+        ? this.readValuesFirst(page)
+        : rowsToPairs(this.readLiveRows(page, lengthMax, parts));
+    // A full page proves nothing beyond its last key, and nothing at all if it has omitted its keys.
+    const last = isFullPage(pairs, page) ? pairs.at(-1)?.key : undefined;
+    if (last?.length === 0) return pairs;
+    if (reverse) emptyRanges.recordRead(endPageAt(page, last), pairs.toReversed());
+    else emptyRanges.recordRead(endPageAt(page, last && getNextKey(last)), pairs);
+    return pairs;
   }
 
   /** Reads a page's values. Its keys are read too only if it has fewer than `lengthMax` pairs. */
@@ -249,6 +274,20 @@ export class RocksSnapshot implements EngineSnapshot {
     if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
     return this.engine.runSnapshotRead(keys, read);
   }
+}
+
+/** Moves the bound at which the read of a page ends to `key`, if there is one. */
+export function endPageAt(
+  page: SnapshotPageOptions,
+  key: Uint8Array | undefined,
+): SnapshotPageOptions {
+  if (key === undefined) return page;
+  return page.reverse === true ? { ...page, start: key } : { ...page, end: key };
+}
+
+/** Returns the maximum number of pairs in one page of an iterator. */
+export function getPageLength(options: IterateOptions): number {
+  return Math.min(options.pageLengthMax ?? pageLengthMax, pageLengthMax);
 }
 
 /** Returns true if a page has reached one of its limits, so that its range may have further pairs. */
@@ -312,8 +351,7 @@ export class RocksEngineIterator implements EngineIterator {
       return Promise.reject(new EngineClosed('the iterator is closed'));
     return this.engine.runAsPromise('iterate', () => {
       if (this.finished) return [];
-      const size = Math.min(this.options.pageLengthMax ?? pageLengthMax, pageLengthMax);
-      const { rows, finished } = readRows(this.nativeIterator, size);
+      const { rows, finished } = readRows(this.nativeIterator, getPageLength(this.options));
       this.finished = finished;
       return rowsToPairs(rows);
     });

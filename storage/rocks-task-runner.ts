@@ -3,6 +3,7 @@ import type { RocksBatch, RocksLevel } from 'rocksdb';
 import { importExport, ScanSteps } from './engine-task.js';
 import type { EngineTask, ExportAddress, TaskStore, KeyRange, ScanTask } from './engine.js';
 import { hashKey } from './key-hash.js';
+import { transferWithResult } from './reply-transfers.js';
 import { BindingError, callBinding, RocksRangeReader } from './rocks-range-reader.js';
 import type { WorkerFunction } from './worker-pool.js';
 
@@ -13,10 +14,17 @@ export type TaskOutcome<O> =
   | { readonly kind: 'done'; readonly result: O }
   | { readonly kind: 'engineFailed'; readonly cause: unknown };
 
-/** A task's result, and the `hashKey` of each key that it wrote, for the record cache. */
-export interface TaskResult<O> {
-  readonly output: O;
+/** Tells the engine's caches what a task has written, in a form that is cheap to pass between threads. */
+export interface TaskWrites {
+  /** The `hashKey` of each key that was put or deleted. */
   readonly keyHashes: Uint32Array;
+  /** The concatenated keys of the puts. */
+  readonly putKeys: Uint8Array;
+  readonly putKeyLengths: Uint32Array;
+}
+
+export interface TaskResult<O> extends TaskWrites {
+  readonly output: O;
 }
 
 /** Runs `work`, and turns a BindingError into an outcome. Other exceptions pass through. */
@@ -42,11 +50,13 @@ export function executeTask<I, O>(
   batches.set(db, batch);
   db.detachResource(batch);
   const keyHashes: number[] = [];
+  const putKeys: Uint8Array[] = [];
   let reader: RocksRangeReader | undefined;
   const store: TaskStore = {
     read: (part) => (reader ??= new RocksRangeReader(db, range)).read(part),
     put: (key, value) => {
       keyHashes.push(hashKey(key));
+      putKeys.push(key);
       batch._put(key, value, noOptions);
     },
     delete: (key) => {
@@ -60,7 +70,12 @@ export function executeTask<I, O>(
       callBinding(() => {
         batch._writeSync({ sync: false });
       });
-    return { output, keyHashes: Uint32Array.from(keyHashes) };
+    return {
+      output,
+      keyHashes: Uint32Array.from(keyHashes),
+      putKeys: transferWithResult(Buffer.concat(putKeys)),
+      putKeyLengths: Uint32Array.from(putKeys.map(({ length }) => length)),
+    };
   } finally {
     batch._clear();
     reader?.close();

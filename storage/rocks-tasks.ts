@@ -1,6 +1,7 @@
 /**
  * The tasks and scans of the RocksDB engine. Large ones run in worker threads, and small ones on the
- * calling thread, because starting a thread costs more than they do.
+ * calling thread, because starting a thread costs more than they do. A range with many tombstones
+ * counts as large, however few keys it has (D578).
  */
 import { availableParallelism } from 'node:os';
 import type { RocksLevel } from 'rocksdb';
@@ -23,6 +24,7 @@ import {
   runTaskInThread,
   stepScanInThread,
   type TaskOutcome,
+  type TaskWrites,
 } from './rocks-task-runner.js';
 import { RocksRangeReader } from './rocks-range-reader.js';
 import { WorkerPool } from './worker-pool.js';
@@ -41,8 +43,9 @@ export interface TaskHost {
   assertUsable(): void;
   /** Breaks the engine, and returns the error to throw. */
   fail(operation: string, cause: unknown): EngineFailure;
-  /** Called with the `hashKey` of each key that a task has written, before the task resolves. */
-  onWritten(keyHashes: Uint32Array): void;
+  hasManyTombstones(range: KeyRange): boolean;
+  /** Called after a task has written its batch, and before it resolves. */
+  onWritten(writes: TaskWrites): void;
 }
 
 export class RocksTasks {
@@ -70,12 +73,12 @@ export class RocksTasks {
   }
 
   async run<I, O>(task: EngineTask<I, O>, input: I, { range, bytes }: TaskOptions): Promise<O> {
-    const { output, keyHashes } = this.unwrap(
-      bytes < threadTaskBytesMin
+    const { output, ...writes } = this.unwrap(
+      bytes < threadTaskBytesMin && !this.host.hasManyTombstones(range)
         ? catchBindingError(() => executeTask(this.db, task, { input, range }))
         : await this.pool.call(runTaskInThread, { task: registerExport(task), input, range }),
     );
-    if (keyHashes.length > 0) this.host.onWritten(keyHashes);
+    this.host.onWritten(writes);
     return output as O;
   }
 
@@ -94,6 +97,7 @@ export class RocksTasks {
   }
 
   private readIfSmall(range: KeyRange): readonly Pair[] | undefined {
+    if (this.host.hasManyTombstones(range)) return undefined;
     const reader = new RocksRangeReader(this.db, range);
     try {
       const pairs: Pair[] = [];

@@ -7,7 +7,7 @@
  *
  * The sample affects only speed, because any key is a correct place to divide a range.
  */
-import type { SnapshotPageOptions } from '../engine.js';
+import type { KeyRange, SnapshotPageOptions } from '../engine.js';
 import { countKeysBelow, fromKeyText, toKeyText } from '../key-text.js';
 import type { SampleFile } from './sample-file.js';
 
@@ -58,17 +58,43 @@ export class TombstoneSamples {
     sorted.splice(countKeysBelow(sorted, oldest), 1);
   }
 
+  /** Counts the sampled keys from `start` up to but excluding `end`, which are key texts. */
+  countBetween(start: string, end: string): number {
+    return countKeysBelow(this.sorted, end) - countKeysBelow(this.sorted, start);
+  }
+
+  /** Returns the sampled keys of a range. */
+  listKeys(range: KeyRange): readonly Uint8Array[] {
+    return this.sorted.slice(...this.locateRange(range)).map(fromKeyText);
+  }
+
+  /** Returns true if a range has a sampled key, which stands for hundreds of deletes. */
+  hasAny(range: KeyRange): boolean {
+    const [from, to] = this.locateRange(range);
+    return from < to;
+  }
+
+  /** Returns true if a range may have more tombstones than one call on the event loop should skip. */
+  hasMany(range: KeyRange): boolean {
+    const [from, to] = this.locateRange(range);
+    return to - from > samplesPerSegment;
+  }
+
   /**
    * Returns the key that separates a range's first segment, in reading order, from the rest. Returns
    * undefined if the range is a single segment.
    */
   findSplitKey(range: Omit<SnapshotPageOptions, 'lengthMax'>): Uint8Array | undefined {
-    const { sorted } = this;
-    if (sorted.length <= samplesPerSegment) return undefined;
-    const from = countKeysBelow(sorted, toKeyText(range.start));
-    const to = countKeysBelow(sorted, toKeyText(range.end));
+    const [from, to] = this.locateRange(range);
     if (to - from <= samplesPerSegment) return undefined;
     const at = range.reverse === true ? to - samplesPerSegment : from + samplesPerSegment;
-    return fromKeyText(sorted[at] ?? '');
+    return fromKeyText(this.sorted[at] ?? '');
+  }
+
+  /** Returns the indexes [from, to) of a range's keys in `sorted`. */
+  private locateRange({ start, end }: KeyRange): readonly [from: number, to: number] {
+    const { sorted } = this;
+    if (sorted.length === 0) return [0, 0];
+    return [countKeysBelow(sorted, toKeyText(start)), countKeysBelow(sorted, toKeyText(end))];
   }
 }

@@ -3,7 +3,7 @@ import { features } from '../../src/config/level.js';
 import { decodeCommand } from '../../src/shard/apply/codecs/command-codec.js';
 import { sessionSweepPeriodMs } from '../../src/shard/apply/state/next-expiry-times.js';
 import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
-import { decodeSlotKey, KeyKind, MemoryEngine } from '../../storage/index.js';
+import { decodeSlotKey, EngineClosed, KeyKind, MemoryEngine } from '../../storage/index.js';
 import { bytes, put, remove, session, write } from './support/command-texts.js';
 import { birth, create, perform, storeExpanded } from './support/expanded.js';
 import { HookedEngine } from './support/hooked-engine.js';
@@ -33,6 +33,19 @@ async function withKeys(
 }
 
 describe("the expiry sweep (the leader's background removal of expired keys)", () => {
+  it('reports no failure if the node stops during its read', async () => {
+    const engine = new HookedEngine();
+    const served = await withKeys(['a'], engine);
+    let hasStopped = false;
+    engine.onPage = () => {
+      served.shard.close();
+      hasStopped = true;
+      return Promise.reject(new EngineClosed());
+    };
+    await served.pass(1000);
+    expect([hasStopped, served.fatal]).to.eql([true, []]);
+  });
+
   it('limits the size of a log entry, even when many collections with long members are deleted', async () => {
     const replica = Replica.fresh();
     const keys = Array.from({ length: 10 }, (_, n) => `{s}${n}`);

@@ -7,6 +7,7 @@
  * In an idle shard, only these entries advance log time (rule D22). One timer is set for the
  * earliest expiry, and none if nothing can expire.
  */
+import { EngineClosed } from '../../../storage/index.js';
 import type { Group, ProposeOutcome } from '../../group/group.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import { keyspaceCounts } from '../../observe/keyspace-counts.js';
@@ -211,6 +212,8 @@ export class ExpirySweep {
         else this.scheduleNext();
       },
       (error: unknown) => {
+        // The node may stop while a read yields among tombstones.
+        if (this.closed && error instanceof EngineClosed) return;
         onFatal(error instanceof Error ? error : new Error(String(error)));
       },
     );

@@ -15,6 +15,8 @@ import {
   type Pair,
 } from '../../../storage/index.js';
 import { TombstoneSamples } from '../../../storage/reads/tombstone-samples.js';
+import { readAllPairs } from '../../support/engine-pairs.js';
+import { countSteps, writeTask } from './sample-tasks.js';
 
 const prefix = Buffer.alloc(8, 1);
 const slotInstance = { slot: 7, instance: 0 };
@@ -124,6 +126,30 @@ describe('R83: a page read across many tombstones', () => {
     expect(view.page({ ...rest, lengthMax: 100 }).map(toNumber)).to.deep.equal(live.slice(-3));
   });
 
+  it('D578: holds iterators that begin at a sentinel, and leaves none behind', async () => {
+    const firstKeys: (Uint8Array | undefined)[] = [];
+    const open = engine.openNativeIterator.bind(engine);
+    engine.openNativeIterator = (...parameters) => {
+      const iterator = open(...parameters);
+      firstKeys.push(iterator._nextvSync(1, {}).rows[0]);
+      return iterator;
+    };
+    const view = engine.openSnapshot(range);
+    await engine.clear(range);
+    engine.openNativeIterator = open;
+    expect(firstKeys).to.deep.equal([Buffer.alloc(7), Buffer.alloc(10, 0xff)]);
+    expect(view.page({ ...range, lengthMax: 100 }).map(toNumber)).to.deep.equal(live);
+    const everything = { start: Buffer.of(0), end: Buffer.alloc(11, 0xff) };
+    expect(await readAllPairs(engine, everything)).to.deep.equal([]);
+  });
+
+  it('D578: runs in a worker thread for a task or a scan, however few keys are left', async () => {
+    expect(await engine.runTask(writeTask, {}, { range, bytes: 0 })).to.be.above(0);
+    const scan = await engine.openScan(range);
+    expect((await scan.run(countSteps, undefined)).threadId).to.be.above(0);
+    await scan.close();
+  });
+
   it('is still divided after a restart, and correct with a damaged file of samples', async () => {
     const splitKey =
       engine.tombstones.findSplitKey(range) ?? expect.fail('the range is not divided');
@@ -146,6 +172,8 @@ describe('R83: a page read across many tombstones', () => {
     const source = { view, prefix, slotInstance, yieldToLoop: () => Promise.resolve() };
     let hasYielded = false;
     setImmediate(() => (hasYielded = true));
+    // Otherwise only the first job would meet the tombstones.
+    engine.emptyRanges.recordRead = () => undefined;
     const reads = Array.from({ length: 50 }, async () => {
       const elements = new ElementReader(source).openElements(collectionId);
       const page = { reverse: true, lengthMax: 100 };
