@@ -28,9 +28,16 @@ export class IndexReader {
   private readonly snapshot: EngineSnapshot;
   private readonly reverse: boolean;
   private unread: KeyRange;
-  private pageLength = pageLengthMin;
+  private pageLength: number;
 
-  constructor({ engine, keyIndex }: ShardMachine, interval: KeyInterval, reverse: boolean) {
+  /** The first page has at most `limit` entries. */
+  constructor(
+    { engine, keyIndex }: ShardMachine,
+    interval: KeyInterval,
+    reverse: boolean,
+    limit = Infinity,
+  ) {
+    this.pageLength = Math.min(pageLengthMin, limit);
     this.engine = engine;
     this.reverse = reverse;
     this.unread = keyIndexRange(keyIndex.prefix, interval);

@@ -29,6 +29,8 @@ export interface IndexCursorOptions {
   readonly machine: ShardMachine;
   readonly range: KeyInterval;
   readonly reverse: boolean;
+  /** The reader expects to need at most this many records. It may still read more. */
+  readonly limit: number;
   /** The slots that the view owns. */
   readonly spans: readonly SlotSpan[];
   readonly instances: SlotSurvey['instances'];
@@ -59,9 +61,9 @@ class IndexCursor implements RecordSource {
   private position = 0;
 
   constructor(options: IndexCursorOptions, firstSlotWithKeys: Slot) {
-    const { machine, range, reverse } = options;
+    const { machine, range, reverse, limit } = options;
     this.options = options;
-    this.index = new IndexReader(machine, range, reverse);
+    this.index = new IndexReader(machine, range, reverse, limit);
     // The snapshot leaves out the empty slots at the start, where RocksDB may have to skip many tombstones.
     const { start } = slotRange(machine.prefix, firstSlotWithKeys);
     this.values = machine.engine.openSnapshot({ ...machine.range, start }, { isForwardOnly: true });

@@ -140,7 +140,7 @@ export class ShardViews {
   }
 
   private openRecords(
-    { range, limit, reverse = false, stringId }: ViewQuery,
+    { range, limit = Infinity, reverse = false, stringId }: ViewQuery,
     { slots: spans }: ViewPosition,
     { instances }: SlotSurvey,
   ): RecordSource {
@@ -149,8 +149,8 @@ export class ShardViews {
     if (stringId !== undefined) return openStringCursor(machine, range.start, stringId, instances);
     // The values of one hash tag are stored in key order, so the index would only add a lookup for each.
     return machine.keyIndex.phase === 'complete' && findIntervalSlot(range) === undefined
-      ? openIndexCursor({ machine, range, reverse, spans, instances })
-      : new SlotMerge({ machine, range, reverse, spans, gate, pause: this.pause });
+      ? openIndexCursor({ machine, range, reverse, limit, spans, instances })
+      : new SlotMerge({ machine, range, reverse, limit, spans, gate, pause: this.pause });
   }
 
   private surveyAllSlots(): SlotSurvey {

@@ -8,16 +8,21 @@ import {
   isLastPage,
   KeyKind,
   kindRange,
+  readPageInSteps,
   slotKey,
   type EngineSnapshot,
+  type Pair,
   type SlotInstance,
   type SnapshotPageOptions,
 } from '../../../../storage/index.js';
 import { resumeInterval, type KeyInterval } from '../../../slots/key-interval.js';
 import type { Slot } from '../../../slots/slot.js';
+import { mapAwaitable, type Awaitable } from '../../values/awaitable.js';
 
 /** The memory that a buffered record takes besides its key and value. */
 const recordOverheadBytes = 100;
+/** A first page of two records shows without a second seek that a slot has only one. */
+const firstPageLength = 2;
 const pageLengthMax = 512;
 
 /** The state that the cursors of one view share. */
@@ -27,6 +32,8 @@ export interface CursorSource {
   readonly prefix: Uint8Array;
   readonly range: KeyInterval;
   readonly reverse: boolean;
+  /** The first page has at most this many records. */
+  readonly limit: number;
   readonly bufferBytesMax: number;
 }
 
@@ -50,20 +57,20 @@ export class SlotCursor {
   private readonly buffer: BufferedRecord[] = [];
   private lastKey: Uint8Array | undefined;
   private isExhausted = false;
-  private pageLength = 2;
+  private pageLength: number;
 
   constructor(source: CursorSource, slot: ViewSlot) {
     this.source = source;
     this.slot = slot;
+    this.pageLength = Math.min(firstPageLength, source.limit);
   }
 
   get needsPage(): boolean {
     return this.buffer.length === 0 && !this.isExhausted;
   }
 
-  /** Returns the next key, or undefined at the end. Reads a page if `needsPage` is true. */
+  /** Returns the next key, or undefined at the end. If `needsPage` is true, call `readPage` first. */
   peek(): Uint8Array | undefined {
-    if (this.needsPage) this.readPage();
     return this.buffer.at(-1)?.key;
   }
 
@@ -90,10 +97,17 @@ export class SlotCursor {
     };
   }
 
-  private readPage(): void {
-    const { snapshot, bufferBytesMax } = this.source;
+  /** Reads the next page. Returns a promise only if it has to yield among many tombstones. */
+  readPage(): Awaitable<void> {
+    const { snapshot } = this.source;
     const options = this.locatePage();
-    const pairs = Buffer.compare(options.start, options.end) < 0 ? snapshot.page(options) : [];
+    const pairs =
+      Buffer.compare(options.start, options.end) < 0 ? readPageInSteps(snapshot, options) : [];
+    return mapAwaitable(pairs, (page) => this.bufferPage(page));
+  }
+
+  private bufferPage(pairs: readonly Pair[]): void {
+    const { snapshot, bufferBytesMax } = this.source;
     let bytes = 0;
     for (const { key, value } of pairs) {
       bytes += key.length + value.length + recordOverheadBytes;

@@ -2,7 +2,7 @@
  * Reads a view in key order with a k-way merge of its slots, which costs a seek in each of them. It
  * serves the intervals within one hash tag, and all others while the key index is incomplete.
  */
-import type { EngineSnapshot } from '../../../../storage/index.js';
+import { instanceRange, type EngineSnapshot } from '../../../../storage/index.js';
 import { MiB } from '../../../bytes.js';
 import type { Pause } from '../../../observe/time-slice.js';
 import {
@@ -31,6 +31,8 @@ export interface SlotMergeOptions {
   readonly pause: Pause;
   readonly range: KeyInterval;
   readonly reverse: boolean;
+  /** The reader expects to need at most this many records. It may still read more. */
+  readonly limit: number;
   /** The slots that the view owns. */
   readonly spans: readonly SlotSpan[];
 }
@@ -44,6 +46,11 @@ export class SlotMerge implements RecordSource {
   private readonly heap: MergeHeap<SlotCursor>;
   private readonly cursorBufferBytes: number;
   private readonly loadCount: number;
+  /**
+   * This cursor has returned the last record of its page. It reads on only when another record is
+   * needed, because many tombstones may follow.
+   */
+  private drainedCursor: SlotCursor | undefined;
 
   /** Captures the replica's state, so it must be called between two apply batches. */
   constructor(options: SlotMergeOptions) {
@@ -62,13 +69,13 @@ export class SlotMerge implements RecordSource {
         slots.push({ slot, instance, logTimeMs, change: pins.length > 0 ? -1 : change });
       }
     this.loadCount = machine.loadCount;
-    this.snapshot = slots.length === 0 ? undefined : machine.engine.openSnapshot(machine.range);
+    this.snapshot = openSnapshot(options, slots);
     this.heap = new MergeHeap(reverse);
     this.cursorBufferBytes = Math.max(cursorBufferBytesMin, bufferBytes / slots.length);
   }
 
   get isExhausted(): boolean {
-    return this.slots.length === 0 && this.heap.isEmpty;
+    return this.slots.length === 0 && this.heap.isEmpty && this.drainedCursor === undefined;
   }
 
   async advance(): Promise<ViewRecord | undefined> {
@@ -77,12 +84,19 @@ export class SlotMerge implements RecordSource {
       await this.addCursors(this.slots.splice(-readsPerPrefetch));
       return undefined;
     }
+    const { drainedCursor } = this;
+    if (drainedCursor !== undefined) {
+      await this.prefetch(drainedCursor);
+      await drainedCursor.readPage();
+      this.enqueue(drainedCursor);
+      this.drainedCursor = undefined;
+    }
     const cursor = this.heap.pop();
     const { snapshot } = this;
     if (cursor === undefined || snapshot === undefined) return undefined;
     const { key, stored } = cursor.take();
-    if (cursor.needsPage) await this.prefetch(cursor);
-    this.enqueue(cursor);
+    if (cursor.needsPage) this.drainedCursor = cursor;
+    else this.enqueue(cursor);
     return { key, stored, logTimeMs: cursor.slot.logTimeMs, snapshot, slotInstance: cursor.slot };
   }
 
@@ -93,12 +107,15 @@ export class SlotMerge implements RecordSource {
   private async addCursors(slots: readonly ViewSlot[]): Promise<void> {
     const { snapshot, cursorBufferBytes: bufferBytesMax } = this;
     if (snapshot === undefined) return;
-    const { machine, range, reverse, pause } = this.options;
-    const source = { snapshot, prefix: machine.prefix, range, reverse, bufferBytesMax };
+    const { machine, range, reverse, limit, pause } = this.options;
+    const source = { snapshot, prefix: machine.prefix, range, reverse, limit, bufferBytesMax };
     const cursors = slots.map((slot) => new SlotCursor(source, slot));
     await Promise.all(cursors.flatMap((cursor) => this.prefetch(cursor) ?? []));
     for (const cursor of cursors) {
       if (this.wasFoundEmpty(cursor.slot)) continue;
+      // A needless `await` would let concurrent readers repeat the seek before the slot is marked.
+      const reading = cursor.readPage();
+      if (reading instanceof Promise) await reading;
       if (!this.enqueue(cursor)) this.filter.markEmpty(cursor.slot.slot);
       await pause();
     }
@@ -125,6 +142,16 @@ export class SlotMerge implements RecordSource {
     if (key !== undefined) this.heap.push(cursor, key);
     return key !== undefined;
   }
+}
+
+/** Opens a snapshot that covers the slots. That of a single slot costs the writes to other slots nothing. */
+function openSnapshot(
+  { machine, reverse }: SlotMergeOptions,
+  [first, second]: readonly ViewSlot[],
+): EngineSnapshot | undefined {
+  if (first === undefined) return undefined;
+  const range = second === undefined ? instanceRange(machine.prefix, first) : machine.range;
+  return machine.engine.openSnapshot(range, { isLongLived: true, isForwardOnly: !reverse });
 }
 
 function openFilter(machine: ShardMachine, range: KeyInterval): SlotFilter {

@@ -28,7 +28,8 @@ class CountingEngine extends HookedEngine {
   override openSnapshot(range: KeyRange): EngineSnapshot {
     const snapshot = super.openSnapshot(range);
     const page = snapshot.page.bind(snapshot);
-    snapshot.page = (options) => {
+    // Like RocksDB without tombstones, this engine never yields within a page.
+    snapshot.pageInSteps = (options) => {
       this.seeks++;
       this.onSeek();
       return page(options);
