@@ -54,6 +54,7 @@ import { measureTransactions } from './bench/scenarios/transactions.js';
 import { measureHistoryCost } from './bench/coordination/history-cost.js';
 import { measureLockQueues } from './bench/coordination/lock-queues.js';
 import { measureLocks } from './bench/coordination/locks.js';
+import { measureQueueHead } from './bench/coordination/queue-head.js';
 import { measureRanges } from './bench/coordination/ranges.js';
 import { measureWatchCost } from './bench/coordination/watch-cost.js';
 import { measureWatchLatency } from './bench/coordination/watch-latency.js';
@@ -140,6 +141,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
   watch: measureWatchLatency,
   watchers: measureWatchCost,
   ranges: measureRanges,
+  'queue-head': measureQueueHead,
   locks: measureLocks,
   'lock-queues': measureLockQueues,
   transactions: measureTransactions,
@@ -371,7 +373,7 @@ function defineProgram(): Command {
     )
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of history, watch, watchers, ranges, locks, lock-queues, memory and neighbours, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of history, watch, watchers, ranges, queue-head, locks, lock-queues, memory and neighbours, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )

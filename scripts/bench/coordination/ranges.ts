@@ -30,7 +30,7 @@ const rangeEnd = Buffer.from('key.');
 /** The CPU milliseconds that all nodes spend on one call, for each round. */
 type Rounds = readonly number[];
 
-const listPids = (cluster: LocalCluster): readonly number[] =>
+export const listPids = (cluster: LocalCluster): readonly number[] =>
   cluster.ids.map((node) => cluster.pid(node) ?? 0);
 
 /** Returns a random key that lies in the first half of the keys, so that a whole page follows it. */
@@ -42,7 +42,7 @@ function pickStartKey(): Buffer {
   );
 }
 
-async function measureCpu(
+export async function measureCpu(
   pids: readonly number[],
   { seconds, turns }: RoundOptions,
   call: () => Promise<unknown>,
@@ -147,7 +147,7 @@ function withLoadedCluster<T>(
 }
 
 /** Runs `work` beside a client that puts a key every 20 ms, and prints that client's longest wait. */
-function runBesideBystander<T>(
+export function runBesideBystander<T>(
   cluster: LocalCluster,
   name: string,
   work: () => Promise<T>,
@@ -177,7 +177,7 @@ function runBesideBystander<T>(
   });
 }
 
-async function waitForIndexes(cluster: LocalCluster): Promise<void> {
+export async function waitForIndexes(cluster: LocalCluster): Promise<void> {
   await cluster.waitFor('the key indexes', backgroundWorkTimeoutMs, async () => {
     await sleep(500);
     return (await sumMetric(cluster, 'quorate_key_index_builds')) === 0;
