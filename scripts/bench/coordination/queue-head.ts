@@ -61,7 +61,7 @@ export async function measureQueueHead(options: RoundOptions): Promise<void> {
     (await startProbedCluster(directory, { shards })).cluster;
   await withSystem(start, async (cluster) => {
     await waitForIndexes(cluster);
-    const kv = connect({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
+    const kv = connect({ endpoints: cluster.endpoints, timeoutMs: 45_000 });
     const measure = (read: () => Promise<void>): Promise<readonly number[]> =>
       measureCpu(listPids(cluster), options, read);
     try {
