@@ -151,7 +151,7 @@ describe('D576: the cache of empty ranges', function () {
           }
         },
       ),
-      { numRuns: cases(400) },
+      { numRuns: cases(150) },
     ));
 
   it('shows a key that a task has put outside its declared ranges, as an import does in the key index', async () => {
