@@ -10,25 +10,8 @@
  */
 import { ByteWriter } from '../bytes.js';
 import { decodeChangeList, RecordCounter, RecordCursor } from '../shard/export/backup-records.js';
-import type { ManifestSlot } from './manifest.js';
 import { addTotals, areTotalsEqual, emptyTotals } from './records.js';
 import { mergedBlockBytes, RecordStream } from './slot-chain-reader.js';
-
-/** The slots with the shortest chains are copied whole after this many increments. */
-const shortestChainLimit = 16;
-/** The limit rises by one for each so many slots, from 16 to 31. */
-const slotsPerChainLimit = 1024;
-
-/**
- * Returns false if a slot must be copied whole, because its chain has become too long, or holds
- * more obsolete data than live data (D90). The limit differs between slots, so that one backup
- * renews only a sixteenth of the chains. Neighbours share a limit, because they share packs.
- */
-export function canExtendChain(base: ManifestSlot): boolean {
-  const { slot, bytes, increments = [], obsoleteBytes = 0 } = base;
-  const stagger = Math.floor(slot / slotsPerChainLimit) % shortestChainLimit;
-  return increments.length < shortestChainLimit + stagger && obsoleteBytes <= bytes;
-}
 
 /** Thrown if the base backup and the changes do not add up to the slot on the node. */
 export class BaseMismatch extends Error {

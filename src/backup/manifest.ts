@@ -70,7 +70,7 @@ const backupSchema = z.object({
    * sets it.
    */
   scrubbedUntilMs: nonNegativeInt.exactOptional(),
-  /** The earlier backups in which the rolling verification has found damage so far. */
+  /** The earlier backups that version 0.4.0 has found damaged. Later versions mark the packs. */
   damagedBackups: z.array(z.string()).readonly().exactOptional(),
   /** The settings and permissions. They are absent below cluster level 6. */
   configuration: configurationSchema.exactOptional(),
@@ -118,8 +118,16 @@ export function listExtents({ places, increments = [] }: SlotChain): readonly Ex
 
 /** Returns a copy of a slot with each extent converted, in the order of `listExtents`. */
 export function mapExtents(slot: ManifestSlot, convert: (extent: Extent) => Extent): ManifestSlot {
-  const places = slot.places.map(convert);
-  const increments = slot.increments?.map((increment) => increment.map(convert));
+  return flatMapExtents(slot, (extent) => [convert(extent)]);
+}
+
+/** Returns a copy of a slot with each extent replaced by any number of others. */
+export function flatMapExtents(
+  slot: ManifestSlot,
+  replace: (extent: Extent) => Extent[],
+): ManifestSlot {
+  const places = slot.places.flatMap(replace);
+  const increments = slot.increments?.map((increment) => increment.flatMap(replace));
   return increments === undefined ? { ...slot, places } : { ...slot, places, increments };
 }
 

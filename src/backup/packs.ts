@@ -29,9 +29,9 @@ export interface PackSizes {
 }
 
 /** The pack size also bounds memory, because a writer buffers a pack until it is full. */
-const defaultPackSizes: PackSizes = { packBytesMax: 16 * MiB, blockBytes: MiB };
+export const defaultPackSizes: PackSizes = { packBytesMax: 16 * MiB, blockBytes: MiB };
 const blockHeaderBytes = 4;
-const saltBytes = 16;
+export const saltBytes = 16;
 /**
  * The limit for decompressing a block. It exceeds any valid block, and keeps a damaged one from
  * exhausting memory.
@@ -60,7 +60,7 @@ const gzipMagic = Buffer.of(0x1f, 0x8b, 0x08);
 const [gzipAsync, gunzipAsync] = [promisify(gzip), promisify(gunzip)];
 
 export class PackWriter {
-  private readonly store: BackupStore;
+  private readonly store: Pick<BackupStore, 'write'>;
   /** All packs of the backup. The list is shared by all writers, and each appends its own packs. */
   private readonly packs: Pack[];
   private readonly sizes: PackSizes;
@@ -69,7 +69,7 @@ export class PackWriter {
   /** The index in `packs` of the pack that is being filled. */
   private packIndex = -1;
 
-  constructor(store: BackupStore, packs: Pack[], sizes = defaultPackSizes) {
+  constructor(store: Pick<BackupStore, 'write'>, packs: Pack[], sizes = defaultPackSizes) {
     this.store = store;
     this.packs = packs;
     this.sizes = sizes;
@@ -302,7 +302,12 @@ async function readPack(
   sha256: string,
   part?: { readonly from: number; readonly length: number },
 ): Promise<Buffer> {
-  const bytes = await store.read(`${packDirectory}/${sha256}`, part);
+  const bytes = await store.read(`${packDirectory}/${sha256}`, part).catch((error: unknown) => {
+    // A bad sector would otherwise fail every later backup that reads this pack.
+    throw (error as NodeJS.ErrnoException).code === 'EIO'
+      ? createPackError(sha256, 'unreadable (EIO)')
+      : error;
+  });
   if (bytes === undefined) throw createMissingPackError(sha256);
   return bytes;
 }

@@ -10,13 +10,15 @@
  * retained backups.
  *
  * Step 3: If a backup is running, keep all packs. Each backup writes a marker file before it reuses
- * or writes a pack.
+ * or writes a pack (attempt.ts).
  *
  * Step 4: Read the manifests that have appeared since, and delete the packs of step 1 that no
  * manifest references.
  */
 import { Unhealthy } from '../command-errors.js';
+import { readLeaseState } from './attempt.js';
 import {
+  damageMarkerPath,
   manifestPath,
   inProgressMarkerPath,
   parseStartTime,
@@ -29,7 +31,7 @@ import { hasPackHeader, isPackName, packDirectory, requirePacks } from './packs.
 import { stripTemporarySuffix } from './stores/store.js';
 
 const dayMs = 86_400_000;
-/** A backup that has not finished after this time is assumed to have been killed. */
+/** A backup of version 0.4.0 or earlier has no heartbeat, and counts as killed after this time. */
 const backupDurationMsMax = dayMs;
 
 export interface PruneResult {
@@ -38,7 +40,7 @@ export interface PruneResult {
   /** The number of deleted pack files. */
   readonly packs: number;
   /**
-   * The name of a backup that is in progress, or was killed less than a day ago. While there is
+   * The name of a backup that is in progress, or was killed only recently. While there is
    * one, no pack is deleted.
    */
   readonly running: string | undefined;
@@ -52,7 +54,7 @@ interface ListedBackup {
   readonly hasIdentity: boolean;
   /** True if the latest backup is from another cluster than this one. */
   readonly isForeign: boolean;
-  /** True if the backup is a consistent cut, and no later one lists it as damaged. */
+  /** True if the backup is a consistent cut, and has no known damage. */
   readonly isSound: boolean;
   readonly packs: readonly Pack[];
 }
@@ -71,13 +73,11 @@ export async function pruneBackups(
   const first = await repository.list();
   const all = await readBackups(repository, first.manifests);
   const originals = all.filter(({ isCopy }) => !isCopy);
-  const latest = originals.at(-1);
-  if (latest === undefined) return { backups: [], packs: 0, running: undefined };
   const old = chooseOldBackups(repository, originals, keep, keepDaily);
   const kept = all.filter((backup) => !old.includes(backup));
   const files = await store.list(packDirectory);
   // Older backups must not be deleted if the latest one cannot be restored.
-  requirePacks(files, latest.packs);
+  requirePacks(files, originals.at(-1)?.packs ?? []);
   const unused = await findUnusedPacks(repository, [...files.keys()], { old, kept });
 
   const backups = old.map(({ name }) => name);
@@ -85,22 +85,64 @@ export async function pruneBackups(
     await store.remove(manifestPath(name));
     if (first.begun.includes(name)) await store.remove(inProgressMarkerPath(name));
   }
+  return { backups, ...(await removeUnusedFiles(repository, first, kept, unused)) };
+}
 
-  const { begun, manifests } = await relistBackups(repository, kept);
-  const recent = begun.filter((name) => Date.now() - parseStartTime(name) < backupDurationMsMax);
-  // A complete backup may still have its in-progress marker file, if its credentials lacked
-  // permission to delete files.
-  const running = recent.find((name) => !manifests.includes(name));
-  if (running !== undefined) return { backups, packs: 0, running };
-  for (const name of begun)
-    if (!recent.includes(name)) await store.remove(inProgressMarkerPath(name));
+/**
+ * Deletes the files that failed attempts have left, and no backup (D562). The result names a running
+ * backup only if there are packs that stay because of it.
+ */
+export async function sweepLeftovers(repository: BackupRepository): Promise<PruneResult> {
+  const first = await repository.list();
+  const kept = await readBackups(repository, first.manifests);
+  const files = await repository.store.list(packDirectory);
+  const unused = await findUnusedPacks(repository, [...files.keys()], { old: [], kept });
+  const { packs, running } = await removeUnusedFiles(repository, first, kept, unused);
+  return { backups: [], packs, running: unused.length > 0 ? running : undefined };
+}
 
-  const last = await relistBackups(repository, kept);
-  const added = last.manifests.filter((name) => !kept.some((backup) => backup.name === name));
-  const shared = collectPackNames(await readBackups(repository, added));
-  const removed = unused.filter((name) => !shared.has(name));
+/** Runs steps 3 and 4. `first` is the listing of step 1. */
+async function removeUnusedFiles(
+  repository: BackupRepository,
+  first: BackupListing,
+  kept: readonly ListedBackup[],
+  unused: readonly string[],
+): Promise<Omit<PruneResult, 'backups'>> {
+  const { store } = repository;
+  // Without a manifest, nothing else shows that this location is a repository.
+  if (kept.length === 0) await repository.rejectUnrelatedFiles();
+  const running = await revokeKilledAttempts(repository, await relistBackups(repository, kept));
+  if (running !== undefined) return { packs: 0, running };
+
+  const used = collectPackNames(kept);
+  for (const name of (await relistBackups(repository, kept)).manifests)
+    if (!kept.some((backup) => backup.name === name))
+      for (const { sha256 } of (await repository.readListedManifest(name)).packs) used.add(sha256);
+  const removed = unused.filter((name) => !used.has(name));
   for (const name of removed) await store.remove(`${packDirectory}/${name}`);
-  return { backups, packs: removed.length, running: undefined };
+  for (const name of first.damagedPacks)
+    if (!used.has(name)) await store.remove(damageMarkerPath(name));
+  for (const path of first.temporaryFiles) await store.remove(path);
+  return { packs: removed.length, running: undefined };
+}
+
+/** Deletes the markers of killed attempts, and returns the newest attempt that may be running. */
+async function revokeKilledAttempts(
+  repository: BackupRepository,
+  { begun, manifests }: BackupListing,
+): Promise<string | undefined> {
+  let running: string | undefined;
+  for (const name of begun) {
+    // A complete backup still has its marker if its credentials forbid deletion, or if it is about
+    // to check that marker. It would withdraw its manifest if the marker were gone.
+    const isComplete = manifests.includes(name);
+    const lease = isComplete ? 'unknown' : await readLeaseState(repository, name);
+    const isOld = repository.clock.wallMs() - parseStartTime(name) >= backupDurationMsMax;
+    if (lease === 'expired' || (lease === 'unknown' && isOld))
+      await repository.store.remove(inProgressMarkerPath(name));
+    else if (!isComplete) running = name;
+  }
+  return running;
 }
 
 /** Chooses the backups to delete. None is deleted in favour of another cluster's backup (D220). */
@@ -135,22 +177,22 @@ function chooseOldBackups(
   return old.filter((backup) => backup !== unproven);
 }
 
+/** Returns the named backups, oldest first. Rejects with Unhealthy if a manifest is unreadable. */
 async function readBackups(
   repository: BackupRepository,
   names: readonly string[],
 ): Promise<readonly ListedBackup[]> {
   const backups: ListedBackup[] = [];
-  const damaged = new Set<string>();
   let latest: Manifest | undefined;
   // The latest manifest is read first, so that the slots of the others need not stay in memory.
-  for (const name of names.toReversed()) {
-    const manifest = await repository.readListedManifest(name);
-    const { id, identity, takenMs, packs } = manifest;
-    const isCopy = id !== name;
+  for await (const backup of repository.readBackups(names)) {
+    if (backup.kind === 'unreadable') throw new Unhealthy(backup.damage);
+    const { name, manifest, damage } = backup;
+    const { identity, takenMs, packs } = manifest;
+    const isCopy = backup.kind === 'copy';
     if (!isCopy) latest ??= manifest;
     const isForeign = latest !== undefined && !isSameCluster(manifest, latest);
-    const isSound = manifest.isConsistent && !damaged.has(name);
-    for (const earlier of manifest.damagedBackups ?? []) damaged.add(earlier);
+    const isSound = manifest.isConsistent && damage === undefined;
     backups.push({
       name,
       takenMs,
@@ -164,7 +206,7 @@ async function readBackups(
   return backups.reverse();
 }
 
-function collectPackNames(backups: readonly ListedBackup[]): ReadonlySet<string> {
+function collectPackNames(backups: readonly ListedBackup[]): Set<string> {
   return new Set(backups.flatMap(({ packs }) => packs.map(({ sha256 }) => sha256)));
 }
 

@@ -2,7 +2,8 @@
  * A backup repository holds the backups of one cluster in a directory or an S3 bucket. `data/`
  * contains the packs (data files), which backups share, and `backups/NAME.json` is a backup's
  * manifest. The manifest is written last and commits the backup. Until then, the marker file
- * `backups/NAME.begun` shows that the backup is in progress.
+ * `backups/NAME.begun` shows that the backup is in progress (attempt.ts). Whoever finds a pack
+ * damaged writes the marker `backups/SHA256.damaged`, so that all other commands know of it.
  *
  * Names sort in the order in which the backups started (D61). A manifest whose file name differs
  * from its id is a copy that an operator wants to keep. Such a copy can be read by its file name,
@@ -11,37 +12,70 @@
 import { randomBytes } from 'node:crypto';
 import { messageOf } from '../errors.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
+import { systemClock, type Clock } from '../observe/clock.js';
 import { decodeManifest, encodeManifest, type Manifest } from './manifest.js';
 import { isPackName, packDirectory } from './packs.js';
 import { stripTemporarySuffix, type BackupStore } from './stores/store.js';
 
 const manifestDirectory = 'backups';
 const [manifestSuffix, markerSuffix] = ['.json', '.begun'];
+const [heartbeatSuffix, damageSuffix] = ['.alive', '.damaged'];
 const idPattern = /^(\d{4})(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)-(\d{3})-[0-9a-f]{6}$/;
 
 export const manifestPath = (name: string): string =>
   `${manifestDirectory}/${name}${manifestSuffix}`;
 export const inProgressMarkerPath = (name: string): string =>
   `${manifestDirectory}/${name}${markerSuffix}`;
+export const heartbeatPath = (name: string): string =>
+  `${manifestDirectory}/${name}${heartbeatSuffix}`;
+export const damageMarkerPath = (sha256: string): string =>
+  `${manifestDirectory}/${sha256}${damageSuffix}`;
 
-/** The result of one listing of `backups/`. Both lists are sorted. */
+/** The result of one listing of `backups/`. The lists are sorted. */
 export interface BackupListing {
   /** The names of all manifests, including copies that an operator has saved under another name. */
   readonly manifests: readonly string[];
   /** The names of the backups that have a `.begun` file, which marks a backup as in progress. */
   readonly begun: readonly string[];
+  /** The names of the packs that are marked as damaged. */
+  readonly damagedPacks: ReadonlySet<string>;
+  /** The paths of heartbeats and half-written manifests, which only a running backup needs. */
+  readonly temporaryFiles: readonly string[];
 }
 
-/** A manifest with the name of its file, which differs from its id if it is a copy. */
-type NamedManifest = readonly [name: string, manifest: Manifest];
+/** A backup whose manifest is intact. */
+export interface ReadableBackup {
+  readonly kind: 'original' | 'copy';
+  /** The name of the manifest's file, which differs from its id if it is a copy. */
+  readonly name: string;
+  readonly manifest: Manifest;
+  /** Why the backup cannot be restored, if any damage is known. */
+  readonly damage: string | undefined;
+}
+
+export type StoredBackup =
+  ReadableBackup | { readonly kind: 'unreadable'; readonly name: string; readonly damage: string };
+
+export interface RepositoryHealth {
+  /** The newest backup without known damage. */
+  readonly lastGood: Manifest | undefined;
+  /** The names of the damaged backups, newest first. */
+  readonly damaged: readonly string[];
+}
 
 export class BackupRepository {
   readonly store: BackupStore;
   readonly warn: (line: string) => void;
+  readonly clock: Clock;
 
-  constructor(store: BackupStore, warn: (line: string) => void = console.error) {
+  constructor(
+    store: BackupStore,
+    warn: (line: string) => void = console.error,
+    clock = systemClock,
+  ) {
     this.store = store;
     this.warn = warn;
+    this.clock = clock;
   }
 
   async list(): Promise<BackupListing> {
@@ -51,6 +85,10 @@ export class BackupRepository {
     return {
       manifests: namesWith(manifestSuffix),
       begun: namesWith(markerSuffix).filter(isBackupId),
+      damagedPacks: new Set(namesWith(damageSuffix).filter(isPackName)),
+      temporaryFiles: files
+        .filter((file) => isOwnFile(file) && /\.(alive|json\.)/.test(file))
+        .map((file) => `${manifestDirectory}/${file}`),
     };
   }
 
@@ -60,17 +98,55 @@ export class BackupRepository {
   }
 
   /**
-   * Reads the manifest of the named backup, or of the newest one for 'latest'. Rejects with
-   * UsageError if there is no such backup.
+   * Yields the named backups, or by default all of them, with their known damage (D564). The newest
+   * comes first, and those with an operator's names last. It reads no packs.
    */
-  async read(name = 'latest'): Promise<Manifest> {
-    const { manifests } = await this.list();
-    if (name !== 'latest' && manifests.includes(name)) return this.readListedManifest(name);
-    if (name === 'latest')
-      for (const each of manifests.filter(isBackupId).reverse()) {
-        const manifest = await this.readListedManifest(each);
-        if (manifest.id === each) return manifest;
+  async *readBackups(names?: readonly string[]): AsyncGenerator<StoredBackup> {
+    const { manifests, damagedPacks } = await this.list();
+    // The packs are listed after the manifests, and before those are read. So a concurrent backup
+    // or prune cannot make a pack seem lost.
+    const files = await this.store.list(packDirectory);
+    const reported = new Set<string>();
+    const describeDamage = ({ id, packs }: Manifest): string | undefined => {
+      for (const { sha256, bytes } of packs) {
+        if (files.get(sha256) !== bytes)
+          return `${packDirectory}/${sha256} is missing or incomplete`;
+        if (damagedPacks.has(sha256)) return `${packDirectory}/${sha256} has failed a check`;
       }
+      return reported.has(id) ? 'one of its files has failed a check' : undefined;
+    };
+    const all = (names ?? manifests).toReversed();
+    for (const name of [...all.filter(isBackupId), ...all.filter((each) => !isBackupId(each))])
+      try {
+        const manifest = await this.readListedManifest(name);
+        for (const earlier of manifest.damagedBackups ?? []) reported.add(earlier);
+        const kind = manifest.id === name ? 'original' : 'copy';
+        yield { kind, name, manifest, damage: describeDamage(manifest) };
+      } catch (error) {
+        if (!(error instanceof Unhealthy)) throw error;
+        const isPruned = !(await this.list()).manifests.includes(name);
+        if (!isPruned) yield { kind: 'unreadable', name, damage: error.message };
+      }
+  }
+
+  /** Returns the manifest of the backup that `find` returns. */
+  async read(name?: string): Promise<Manifest> {
+    return (await this.find(name)).manifest;
+  }
+
+  /**
+   * Returns the named backup, or the newest one for 'latest'. Rejects with UsageError if there is no
+   * such backup, and with Unhealthy if its manifest is damaged.
+   */
+  async find(name = 'latest'): Promise<ReadableBackup> {
+    const { manifests } = await this.list();
+    const names = manifests.filter((each) =>
+      name === 'latest' ? isBackupId(each) : each === name,
+    );
+    for await (const backup of this.readBackups(names)) {
+      if (backup.kind === 'unreadable') throw new Unhealthy(backup.damage);
+      if (backup.kind === 'original' || name !== 'latest') return backup;
+    }
     const location = this.store.name;
     throw new UsageError(
       manifests.length === 0
@@ -92,32 +168,30 @@ export class BackupRepository {
   }
 
   /**
-   * Yields the named manifests, or by default all of them, including the copies. Warns about damaged
-   * ones, and skips them.
-   */
-  async *readIntact(names?: readonly string[]): AsyncGenerator<NamedManifest> {
-    for (const name of names ?? (await this.list()).manifests)
-      try {
-        yield [name, await this.readListedManifest(name)];
-      } catch (error) {
-        if (!(error instanceof Unhealthy)) throw error;
-        this.warn(`warning: ${error.message}`);
-      }
-  }
-
-  /**
    * Returns the newest manifest that is not damaged, which shows the cluster that the repository
    * belongs to (D410). It returns an operator's copy only if no original is intact.
    */
-  async findNewestIntact(): Promise<NamedManifest | undefined> {
-    const names = (await this.list()).manifests.toReversed();
-    const idsFirst = [...names.filter(isBackupId), ...names.filter((name) => !isBackupId(name))];
-    let copy: NamedManifest | undefined;
-    for await (const [name, manifest] of this.readIntact(idsFirst)) {
-      if (manifest.id === name) return [name, manifest];
-      copy ??= [name, manifest];
+  async findNewestIntact(): Promise<ReadableBackup | undefined> {
+    let copy: ReadableBackup | undefined;
+    for await (const backup of this.readBackups()) {
+      if (backup.kind === 'original') return backup;
+      if (backup.kind === 'unreadable') this.warn(`warning: ${backup.damage}`);
+      else copy ??= backup;
     }
     return copy;
+  }
+
+  async assessBackups(): Promise<RepositoryHealth> {
+    let lastGood: Manifest | undefined;
+    const damaged: string[] = [];
+    for await (const backup of this.readBackups())
+      if (backup.damage !== undefined) damaged.push(backup.name);
+      else if (backup.kind === 'original') lastGood ??= backup.manifest;
+    return { lastGood, damaged };
+  }
+
+  async markDamaged(sha256: string): Promise<void> {
+    await this.store.write(damageMarkerPath(sha256), new Uint8Array());
   }
 
   /**
@@ -128,7 +202,7 @@ export class BackupRepository {
     const { manifests, begun: unfinished } = await this.list();
     const last = manifests.filter(isBackupId).at(-1);
     if (last === undefined && unfinished.length === 0) await this.rejectUnrelatedFiles();
-    const nowMs = Date.now();
+    const nowMs = this.clock.wallMs();
     const lastMs = last === undefined ? 0 : parseStartTime(last);
     if (lastMs > nowMs + 1000)
       this.warn(
@@ -138,18 +212,28 @@ export class BackupRepository {
     const time = new Date(Math.max(nowMs, lastMs + 1)).toISOString();
     const digits = time.replaceAll(/[-:Z]/g, '').replaceAll(/[T.]/g, '-');
     const name = `${digits}-${randomBytes(3).toString('hex')}`;
-    await this.store.write(inProgressMarkerPath(name), new Uint8Array());
+    await this.writeTimestamp(inProgressMarkerPath(name));
     return name;
+  }
+
+  async writeTimestamp(path: string): Promise<void> {
+    await this.store.write(path, Buffer.from(new Date(this.clock.wallMs()).toISOString()));
+  }
+
+  /** Rejects with Unhealthy if `prune` has removed the backup's in-progress marker. */
+  async requireInProgress(name: string): Promise<void> {
+    if ((await this.store.read(inProgressMarkerPath(name))) === undefined)
+      throw createRevokedError();
   }
 
   /**
    * Rejects if a repository without backups contains anything other than the leftovers of a failed
    * backup.
    */
-  private async rejectUnrelatedFiles(): Promise<void> {
+  async rejectUnrelatedFiles(): Promise<void> {
     const isOwn: Readonly<Record<string, (name: string) => boolean>> = {
       '': (name) => [`${manifestDirectory}/`, `${packDirectory}/`, 'lost+found/'].includes(name),
-      [manifestDirectory]: (name) => isBackupId(name.replace(/\.(json|begun)$/, '')),
+      [manifestDirectory]: isOwnFile,
       [packDirectory]: isPackName,
     };
     for (const [directory, accepts] of Object.entries(isOwn)) {
@@ -180,23 +264,42 @@ export class BackupRepository {
     // ones.
     if ((await store.read(path)) === undefined) return;
     await store.remove(path);
-    throw new Unhealthy(
-      `this backup took more than a day, and quorate backup prune has removed files of it: repeat it with --since ` +
-        'latest or a higher --rate, and do not prune meanwhile',
-    );
+    throw createRevokedError();
+  }
+
+  async removeInProgressMarker(name: string): Promise<void> {
+    await this.tryRemove(inProgressMarkerPath(name));
   }
 
   /**
-   * Deletes the in-progress marker file of a finished or failed backup. A failed deletion only
-   * prints a warning, because the credentials may forbid deletion.
+   * Deletes a file that is no longer needed. A failure only prints a warning and returns false,
+   * because the credentials may forbid deletion.
    */
-  async removeInProgressMarker(name: string): Promise<void> {
-    await this.store.remove(inProgressMarkerPath(name)).catch((error: unknown) => {
+  async tryRemove(path: string): Promise<boolean> {
+    try {
+      await this.store.remove(path);
+      return true;
+    } catch (error) {
       this.warn(
-        `warning: ${inProgressMarkerPath(name)} stays until quorate backup prune removes it: ${messageOf(error)}`,
+        `warning: ${path} stays until quorate backup prune removes it: ${messageOf(error)}`,
       );
-    });
+      return false;
+    }
   }
+}
+
+function createRevokedError(): Unhealthy {
+  return new Unhealthy(
+    'this backup seemed to have been killed, so a prune has removed files of it: check the clocks of the machines ' +
+      'that use this location, and repeat the backup',
+  );
+}
+
+/** Returns true if Quorate gives a file in `backups/` such a name. */
+function isOwnFile(file: string): boolean {
+  const [, name = '', suffix = ''] = /^([^.]*)(.*)$/.exec(stripTemporarySuffix(file)) ?? [];
+  if (suffix === damageSuffix) return isPackName(name);
+  return isBackupId(name) && [manifestSuffix, markerSuffix, heartbeatSuffix].includes(suffix);
 }
 
 function isBackupId(name: string): boolean {

@@ -6,9 +6,11 @@
 import type { RecordBackupRequest } from '../../proto/messages.js';
 import { UsageError } from '../command-errors.js';
 import { messageOf } from '../errors.js';
+import { encodeBackupFailure } from '../overview/backup-report.js';
+import { attemptLeaseMs, readLeaseState } from './attempt.js';
 import type { Manifest } from './manifest.js';
-import { pruneBackups, type PruneResult } from './prune.js';
-import type { BackupRepository } from './repository.js';
+import { pruneBackups, sweepLeftovers, type PruneResult } from './prune.js';
+import type { BackupRepository, RepositoryHealth } from './repository.js';
 import { scrubRepository, type ScrubResult } from './scrub.js';
 import type { WriteOptions, WrittenBackup } from './write-backup.js';
 
@@ -18,7 +20,6 @@ const retryMsMin = 5000;
  * clock is noticed.
  */
 const pauseMsMax = 15 * 60_000;
-const failureLengthMax = 1000;
 
 /** The connection to the cluster that one round uses. */
 export interface ScheduledCluster {
@@ -43,15 +44,18 @@ export interface SchedulerOptions {
 
 export class BackupScheduler {
   private readonly options: SchedulerOptions;
-  /** The newest backup that is known to be from this cluster. */
-  private latest: Pick<Manifest, 'id' | 'takenMs' | 'identity'> | undefined;
+  /** The newest backup, unless it is damaged or from another cluster. */
+  private latest: Pick<Manifest, 'takenMs'> | undefined;
+  private health: RepositoryHealth = { lastGood: undefined, damaged: [] };
   /**
    * The result of the last scrub, until a manifest records it. It is kept so that the retry of a
    * failed backup does not read the packs again.
    */
   private scrub: ScrubResult | undefined;
-  /** Describes the damage that the last backup has found, or is empty. */
-  private damage = '';
+  /** False only if the last attempt was made by this process, and succeeded. */
+  private mayHaveLeftovers = true;
+  /** The name of this process's last attempt, whose marker an outage may have left behind. */
+  private lastAttempt: string | undefined;
   private mayPrune = false;
   private hasAnnounced = false;
   private retryMs = retryMsMin;
@@ -98,19 +102,26 @@ export class BackupScheduler {
       if (!this.options.signal.aborted) await tryReport(messageOf(error));
       throw error;
     }
-    await this.report(cluster, this.damage);
+    await this.report(cluster, '');
   }
 
   private async doDueWork(cluster: ScheduledCluster): Promise<void> {
     const { openRepository, keep, keepDaily, onPruned } = this.options;
     const repository = await openRepository();
     const lastName = (await repository.listCompleteBackups()).at(-1);
-    const [intactName, newest] = (await repository.findNewestIntact()) ?? [];
-    // A full backup is due at once if the last manifest is damaged (D410). A backup is also due if
-    // that manifest is from another cluster, but `writeBackup` then refuses the repository (D220).
-    const isLastIntact = intactName === lastName;
-    this.latest = isLastIntact && newest?.identity === cluster.identity ? newest : undefined;
-    if (this.computeWaitMs() === 0) await this.backUp(cluster, repository, newest, isLastIntact);
+    const intact = await repository.findNewestIntact();
+    const newest = intact?.manifest;
+    this.health = await repository.assessBackups();
+    // A backup is due at once if the last one is damaged, and a full one if its manifest is (D410).
+    // It is also due after another cluster's, but `writeBackup` then refuses the repository (D220).
+    const isLastIntact = intact?.name === lastName;
+    const isLastGood = isLastIntact && intact?.damage === undefined;
+    this.latest = isLastGood && newest?.identity === cluster.identity ? newest : undefined;
+    if (this.computeWaitMs() === 0) {
+      const isForeign = newest?.identity !== undefined && newest.identity !== cluster.identity;
+      if (this.mayHaveLeftovers && !isForeign) await this.sweep(repository);
+      await this.backUp(cluster, repository, newest, isLastIntact);
+    }
     // Only a new, verified backup permits deleting older ones (D361). While any manifest is damaged,
     // the prune fails without deleting anything (D60), and its error reports the damage.
     if (!this.mayPrune) return;
@@ -120,6 +131,31 @@ export class BackupScheduler {
       throw new Error(`old backups cannot be pruned: ${messageOf(error)}`, { cause: error });
     }
     this.mayPrune = false;
+    if (this.health.damaged.length > 0) this.health = await repository.assessBackups();
+  }
+
+  /**
+   * Deletes the files of failed attempts. Rejects while they must stay for another attempt's lease,
+   * because a process that is killed again and again would otherwise fill the repository (D562).
+   */
+  private async sweep(repository: BackupRepository): Promise<void> {
+    const { onPruned, warn } = this.options;
+    if (this.lastAttempt !== undefined) await repository.removeInProgressMarker(this.lastAttempt);
+    let result: PruneResult;
+    try {
+      result = await sweepLeftovers(repository);
+    } catch (error) {
+      if (error instanceof UsageError) throw error;
+      // Backups must go on beside a damaged manifest, and without the permission to delete.
+      warn(`warning: unused files cannot be removed: ${messageOf(error)}`);
+      return;
+    }
+    onPruned(result);
+    const { running } = result;
+    if (running !== undefined && (await readLeaseState(repository, running)) === 'held')
+      throw new Error(
+        `waiting for backup ${running}, which is being written, or was killed less than ${attemptLeaseMs / 60_000} minutes ago`,
+      );
   }
 
   private async backUp(
@@ -132,25 +168,24 @@ export class BackupScheduler {
     if (this.scrub === undefined) {
       this.scrub = await scrubRepository(repository, wallMs(), signal);
       onScrubbed(this.scrub);
+      if (this.scrub.hasNewDamage) this.health = await repository.assessBackups();
     }
-    const { damagedBackups, untilMs } = this.scrub;
-    const { id: base = '', damagedBackups: known = [] } = newest ?? {};
+    const { hasNewDamage, untilMs } = this.scrub;
     const existing = await repository.listCompleteBackups();
+    this.mayHaveLeftovers = true;
     const { manifest, unreadablePacks } = await cluster.takeBackup(repository, {
-      since: damagedBackups.size > 0 || !isLastIntact ? undefined : 'latest',
+      since: hasNewDamage || !isLastIntact ? undefined : 'latest',
       scrubbedUntilMs: untilMs,
-      damagedBackups: existing.filter((name) => damagedBackups.has(name) || known.includes(name)),
+      damagedBackups: (newest?.damagedBackups ?? []).filter((name) => existing.includes(name)),
       signal,
+      onBegun: (name) => (this.lastAttempt = name),
     });
-    const damaged = new Set([...damagedBackups, ...(unreadablePacks.length > 0 ? [base] : [])]);
-    this.damage =
-      damaged.size === 0
-        ? ''
-        : `${repository.store.name} has damaged files, so check its storage. The last backup does not use ` +
-          `them, unlike ${[...damaged].join(', ')}`;
     this.latest = manifest;
+    this.health = { ...this.health, lastGood: manifest };
     this.scrub = undefined;
+    this.mayHaveLeftovers = false;
     this.mayPrune = true;
+    if (unreadablePacks.length > 0) this.health = await repository.assessBackups();
   }
 
   /**
@@ -164,12 +199,13 @@ export class BackupScheduler {
   }
 
   private async report(cluster: ScheduledCluster, failure: string): Promise<void> {
-    const own = this.latest?.identity === cluster.identity ? this.latest : undefined;
+    const { lastGood, damaged } = this.health;
+    const own = lastGood?.identity === cluster.identity ? lastGood : undefined;
     await cluster.report({
       name: own?.id ?? '',
       takenMs: own?.takenMs ?? 0,
       intervalMs: this.options.intervalMs,
-      failure: failure.replaceAll(/\p{Cc}+/gu, ' ').slice(0, failureLengthMax),
+      failure: encodeBackupFailure(damaged, failure),
     });
     this.hasAnnounced = true;
   }

@@ -5,8 +5,11 @@
  * The next manifest stores how far the scrub got, so restarts and outages skip no pack (D362).
  */
 import { messageOf } from '../errors.js';
-import { readAndVerifyPack } from './packs.js';
-import type { BackupRepository } from './repository.js';
+import type { Manifest } from './manifest.js';
+import { packDirectory, readAndVerifyPack, UnreadablePack } from './packs.js';
+import { damageMarkerPath, type BackupRepository } from './repository.js';
+import { isPackDue } from './rotation.js';
+import { verifyBackup } from './verify.js';
 
 export const scrubPeriodMs = 7 * 86_400_000;
 
@@ -14,34 +17,68 @@ export interface ScrubResult {
   /** All packs that were due up to this time have been read. */
   readonly untilMs: number;
   readonly packsRead: number;
-  /** The names of the backups that need a pack that could not be read. */
-  readonly damagedBackups: ReadonlySet<string>;
+  /** True if a pack could not be read, and was not yet marked as damaged. */
+  readonly hasNewDamage: boolean;
 }
 
-/** Reads the packs that are due. Rejects if the repository as a whole is unreachable. */
+/**
+ * Reads the packs that are due, and marks those that are damaged. It also reads the marked ones,
+ * which may have been repaired. Rejects if the repository as a whole is unreachable.
+ */
 export async function scrubRepository(
   repository: BackupRepository,
   nowMs: number,
   signal: AbortSignal,
 ): Promise<ScrubResult> {
   const { backupsByPack, sinceMs } = await indexPacks(repository, nowMs);
-  const due = [...backupsByPack].filter(([sha256]) => isPackDue(sha256, sinceMs, nowMs));
-  const damagedBackups = new Set<string>();
+  const { damagedPacks } = await repository.list();
+  const due = [...backupsByPack].filter(
+    ([sha256]) =>
+      damagedPacks.has(sha256) || isPackDue(sha256, scrubPeriodMs, { sinceMs, untilMs: nowMs }),
+  );
+  let hasNewDamage = false;
   for (const [sha256, backups] of due) {
     signal.throwIfAborted();
     try {
       await readAndVerifyPack(repository.store, sha256);
+      if (damagedPacks.has(sha256)) await repository.tryRemove(damageMarkerPath(sha256));
     } catch (error) {
+      signal.throwIfAborted();
       // The failure may not mean damage, so the backups are listed again. In an outage the listing
       // fails too, and after a concurrent prune it lacks the backups that used the pack.
       const { manifests } = await repository.list();
       const affected = backups.filter((name) => manifests.includes(name));
-      for (const name of affected) damagedBackups.add(name);
-      if (affected.length > 0)
-        repository.warn(`warning: ${affected.join(', ')} cannot be restored: ${messageOf(error)}`);
+      if (affected.length === 0 || damagedPacks.has(sha256)) continue;
+      repository.warn(`warning: ${affected.join(', ')} cannot be restored: ${messageOf(error)}`);
+      await repository.markDamaged(sha256);
+      hasNewDamage = true;
     }
   }
-  return { untilMs: nowMs, packsRead: due.length, damagedBackups };
+  return { untilMs: nowMs, packsRead: due.length, hasNewDamage };
+}
+
+/** Verifies a whole backup, and sets or clears the damage markers of its packs accordingly. */
+export async function verifyAndMark(
+  repository: BackupRepository,
+  manifest: Manifest,
+  onProgress?: (slots: number) => void,
+): Promise<void> {
+  const { damagedPacks } = await repository.list();
+  const files = await repository.store.list(packDirectory);
+  try {
+    await verifyBackup(repository, manifest, onProgress);
+  } catch (error) {
+    // A missing pack needs no marker, because every listing shows that.
+    if (error instanceof UnreadablePack && files.has(error.sha256))
+      await repository.markDamaged(error.sha256).catch((reason: unknown) => {
+        repository.warn(
+          `warning: other commands will not know of this damage: ${messageOf(reason)}`,
+        );
+      });
+    throw error;
+  }
+  for (const { sha256 } of manifest.packs)
+    if (damagedPacks.has(sha256)) await repository.tryRemove(damageMarkerPath(sha256));
 }
 
 /** Finds the backups that use each pack, and the time at which the previous scrub ended. */
@@ -51,21 +88,17 @@ async function indexPacks(
 ): Promise<{ readonly backupsByPack: ReadonlyMap<string, string[]>; readonly sinceMs: number }> {
   const backupsByPack = new Map<string, string[]>();
   let [oldestMs, scrubbedMs] = [nowMs, -1];
-  for await (const [name, { packs, takenMs, scrubbedUntilMs = -1 }] of repository.readIntact()) {
+  for await (const backup of repository.readBackups()) {
+    if (backup.kind === 'unreadable') continue;
+    const { packs, takenMs, scrubbedUntilMs = -1 } = backup.manifest;
     oldestMs = Math.min(oldestMs, takenMs);
     // A time in the future comes from a wrong clock, and would suspend scrubbing until then.
     if (scrubbedUntilMs <= nowMs) scrubbedMs = Math.max(scrubbedMs, scrubbedUntilMs);
     for (const { sha256 } of packs) {
       const backups = backupsByPack.get(sha256) ?? [];
-      backups.push(name);
+      backups.push(backup.name);
       backupsByPack.set(sha256, backups);
     }
   }
   return { backupsByPack, sinceMs: scrubbedMs < 0 ? oldestMs : scrubbedMs };
-}
-
-function isPackDue(sha256: string, sinceMs: number, untilMs: number): boolean {
-  const offsetMs = Number.parseInt(sha256.slice(0, 12), 16) % scrubPeriodMs;
-  const countTurns = (timeMs: number): number => Math.floor((timeMs - offsetMs) / scrubPeriodMs);
-  return countTurns(untilMs) > countTurns(sinceMs);
 }

@@ -9,12 +9,15 @@ import { crc32 } from 'node:zlib';
 import { messageOf } from '../errors.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import { decodeChangeList } from '../shard/export/backup-records.js';
+import { BackupAttempt } from './attempt.js';
+import { canExtendChain, choosePacksToRewrite, needsCleaning } from './compaction.js';
 import type { Configuration } from './configuration.js';
-import { BaseMismatch, canExtendChain, IncrementBuilder } from './increment.js';
+import { BaseMismatch, IncrementBuilder } from './increment.js';
 import type { BackupRepository } from './repository.js';
 import {
   groupBy,
   findHashSlot,
+  flatMapExtents,
   listExtents,
   mapExtents,
   type Manifest,
@@ -24,8 +27,16 @@ import {
 } from './manifest.js';
 import { isSameCluster } from './origin.js';
 import { runWorkers } from '../parallel.js';
-import { packDirectory, PackWriter, UnreadablePack, type PackSizes } from './packs.js';
+import {
+  defaultPackSizes,
+  packDirectory,
+  PackReader,
+  PackWriter,
+  UnreadablePack,
+  type PackSizes,
+} from './packs.js';
 import { addTotals, computeTotals, needsLevel6, needsLevel5, emptyTotals } from './records.js';
+import type { RunInterval } from './rotation.js';
 import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';
 import { SlotChainReader } from './slot-chain-reader.js';
 import { verifyWrittenRuns, type WrittenRun } from './verify.js';
@@ -48,7 +59,7 @@ export interface WriteOptions {
   readonly configuration?: Configuration | undefined;
   /** The progress of the rolling verification, to store in the manifest. */
   readonly scrubbedUntilMs?: number;
-  /** The earlier backups that are known to be damaged, to store in the manifest. */
+  /** The earlier backups that version 0.4.0 has found damaged, to store in the manifest. */
   readonly damagedBackups?: readonly string[];
   /** Overrides the default sizes of pack files and of their blocks. */
   readonly sizes?: PackSizes;
@@ -57,6 +68,8 @@ export interface WriteOptions {
    * written.
    */
   readonly signal?: AbortSignal;
+  /** `writeBackup` calls this with the backup's name, once it has written its in-progress marker. */
+  readonly onBegun?: (name: string) => void;
   readonly onProgress?: (progress: { readonly slots: number; readonly bytes: number }) => void;
 }
 
@@ -76,26 +89,17 @@ export interface WrittenBackup {
 
 /**
  * Writes a backup. Rejects with UsageError if the repository belongs to another cluster. A failure
- * leaves no new backup, unless it comes after the store has taken the manifest.
+ * leaves no new backup or pack, unless it comes after the store has taken the manifest.
  */
 export async function writeBackup(
   repository: BackupRepository,
   cut: Cut,
   options: WriteOptions = {},
 ): Promise<WrittenBackup> {
-  let id: string | undefined;
-  const ended = new AbortController();
   try {
-    id = await repository.beginBackup();
-    const backupId = id;
-    const work = readBaseManifest(repository, cut, options.since).then((base) =>
-      new BackupWriter(repository, { id: backupId, base }, cut, options).run(),
-    );
-    const written = await Promise.race([work, rejectOnAbort(ended.signal, options.signal)]);
-    await repository.commit(written.manifest);
-    return written;
+    const attempt = new BackupAttempt(repository, await repository.beginBackup());
+    return await runAttempt(repository, attempt, cut, options);
   } catch (error) {
-    if (id !== undefined) await repository.removeInProgressMarker(id);
     if ((error as NodeJS.ErrnoException).code !== 'ENOSPC') throw error;
     const { name } = repository.store;
     throw new Error(
@@ -103,8 +107,28 @@ export async function writeBackup(
         `quorate backup prune ${shellQuote(name)} --keep 3, then repeat it (${messageOf(error)})`,
       { cause: error },
     );
+  }
+}
+
+async function runAttempt(
+  repository: BackupRepository,
+  attempt: BackupAttempt,
+  cut: Cut,
+  options: WriteOptions,
+): Promise<WrittenBackup> {
+  const ended = new AbortController();
+  try {
+    options.onBegun?.(attempt.id);
+    const work = readBaseManifest(repository, cut, options.since).then(async (base) => {
+      await attempt.probeStore();
+      return new BackupWriter(repository, { attempt, base }, cut, options).run();
+    });
+    const written = await Promise.race([work, rejectOnAbort(ended.signal, options.signal)]);
+    await attempt.commit(written.manifest);
+    return written;
   } finally {
     ended.abort();
+    await attempt.end();
   }
 }
 
@@ -132,7 +156,9 @@ async function readBaseManifest(
   if ((await repository.listCompleteBackups()).length === 0) return undefined;
   // A full backup needs a manifest only to compare the clusters, so it can skip damaged ones (D410).
   const manifest =
-    since === undefined ? (await repository.findNewestIntact())?.[1] : await repository.read(since);
+    since === undefined
+      ? (await repository.findNewestIntact())?.manifest
+      : await repository.read(since);
   if (manifest === undefined) return undefined;
   if (isSameCluster(manifest, { ...cut, slots: cut.sources.map(({ metadata }) => metadata) }))
     return since === undefined ? undefined : manifest;
@@ -157,8 +183,9 @@ interface ChainExtension {
 
 class BackupWriter {
   private readonly repository: BackupRepository;
-  private readonly backupId: string;
+  private readonly attempt: BackupAttempt;
   private readonly base: Manifest | undefined;
+  private readonly sinceBase: RunInterval;
   private readonly clusterSnapshot: Cut;
   private readonly options: WriteOptions;
   private readonly packs: Pack[] = [];
@@ -176,13 +203,14 @@ class BackupWriter {
 
   constructor(
     repository: BackupRepository,
-    { id, base }: { readonly id: string; readonly base: Manifest | undefined },
+    { attempt, base }: { readonly attempt: BackupAttempt; readonly base: Manifest | undefined },
     cut: Cut,
     options: WriteOptions,
   ) {
     this.repository = repository;
-    this.backupId = id;
+    this.attempt = attempt;
     this.base = base;
+    this.sinceBase = { sinceMs: (base ?? cut).takenMs, untilMs: cut.takenMs };
     this.clusterSnapshot = cut;
     this.options = options;
   }
@@ -203,10 +231,11 @@ class BackupWriter {
       Math.floor(previous.slot / chainsPerBatch),
     );
     await this.runWriters(batches.values(), (batch, writer) => this.extendChains(batch, writer));
+    const rewritten = await this.rewritePacks();
     await this.replaceDamagedSlots();
-    const { packs, slots, runs } = this.omitUnreadablePacks();
+    const { packs, slots, runs } = this.omitPacks(rewritten);
     const manifest = {
-      id: this.backupId,
+      id: this.attempt.id,
       clusterId,
       ...(identity !== undefined && { identity }),
       takenMs,
@@ -231,18 +260,55 @@ class BackupWriter {
     return { manifest, copied, writtenBytes, unreadablePacks: [...this.unreadablePacks] };
   }
 
-  /** Returns the slots of the base backup whose packs all exist with their full size. */
+  /** Returns the slots of the base backup whose packs have no known damage. */
   private async listAvailableBaseSlots(): Promise<readonly ManifestSlot[]> {
     if (this.base === undefined) return [];
     const { packs, slots } = this.base;
     const files = await this.repository.store.list(packDirectory);
+    const { damagedPacks } = await this.repository.list();
     for (const { sha256, bytes } of packs)
-      if (files.get(sha256) !== bytes) this.unreadablePacks.add(sha256);
+      if (files.get(sha256) !== bytes || damagedPacks.has(sha256)) this.unreadablePacks.add(sha256);
     return slots.filter((slot) => !this.usesUnreadablePack(slot, packs));
   }
 
   private usesUnreadablePack(slot: ManifestSlot, packs: readonly Pack[]): boolean {
     return listExtents(slot).some(([pack]) => this.unreadablePacks.has(packs[pack]?.sha256 ?? ''));
+  }
+
+  private async recordDamage({ sha256 }: UnreadablePack): Promise<void> {
+    if (this.unreadablePacks.has(sha256)) return;
+    this.unreadablePacks.add(sha256);
+    await this.repository.markDamaged(sha256);
+  }
+
+  /** Moves the extents out of the packs that compaction chooses, and returns those packs' indexes. */
+  private async rewritePacks(): Promise<ReadonlySet<number>> {
+    const { packs, slots } = this;
+    const { sizes = defaultPackSizes } = this.options;
+    const sharedIndexes = new Set(this.sharedPackIndexes.values());
+    const shared = [...packs.entries()].filter(([index]) => sharedIndexes.has(index));
+    const chosen = choosePacksToRewrite(shared, slots, this.sinceBase, sizes.packBytesMax);
+    const moves = slots.flatMap((slot) =>
+      listExtents(slot).flatMap((extent) => (chosen.has(extent[0]) ? [{ slot, extent }] : [])),
+    );
+    const moved = new Map<Extent, Extent[]>();
+    const writer = new PackWriter(this.attempt, packs, sizes);
+    for (const inPack of groupBy(moves, ({ extent: [pack] }) => pack).values()) {
+      const places = inPack.map(({ extent }) => extent);
+      const reader = new PackReader(this.repository.store, { packs, slots: [{ places }] });
+      try {
+        for (const { slot, extent } of inPack)
+          moved.set(extent, await this.writeRun(slot, writer, reader.read([extent])));
+      } catch (error) {
+        if (!(error instanceof UnreadablePack)) throw error;
+        await this.recordDamage(error);
+      }
+    }
+    await writer.flushPack();
+    this.slots = slots.map((slot) =>
+      flatMapExtents(slot, (extent) => moved.get(extent) ?? [extent]),
+    );
+    return chosen;
   }
 
   /**
@@ -260,19 +326,21 @@ class BackupWriter {
     await this.runWriters(sources, (source, writer) => this.copySlot(source, writer));
   }
 
-  /** Removes the unreadable packs, and renumbers the references to the remaining ones. */
-  private omitUnreadablePacks(): {
+  /** Removes the rewritten and the unreadable packs, and renumbers the references to the others. */
+  private omitPacks(rewritten: ReadonlySet<number>): {
     readonly packs: Pack[];
     readonly slots: readonly ManifestSlot[];
     readonly runs: readonly WrittenRun[];
   } {
     const packs: Pack[] = [];
-    const newIndexes = this.packs.map((pack) =>
-      this.unreadablePacks.has(pack.sha256) ? undefined : packs.push(pack) - 1,
+    const newIndexes = this.packs.map((pack, index) =>
+      rewritten.has(index) || this.unreadablePacks.has(pack.sha256)
+        ? undefined
+        : packs.push(pack) - 1,
     );
     const renumber = ([pack, from, length]: Extent): Extent => {
       const index = newIndexes[pack];
-      assert(index !== undefined, 'a slot uses an unreadable pack');
+      assert(index !== undefined, 'a slot uses an omitted pack');
       return [index, from, length];
     };
     return {
@@ -297,7 +365,8 @@ class BackupWriter {
         sources.every(({ metadata }) => previous.some((each) => isUnchanged(each, metadata)));
       const fitsFormat =
         requestChanges !== undefined || previous.every((slot) => slot.increments === undefined);
-      if (!isSame || !fitsFormat) return sources;
+      const isClean = !previous.some((slot) => needsCleaning(slot, this.sinceBase));
+      if (!isSame || !fitsFormat || !isClean) return sources;
       for (const source of sources) source.skip?.();
       for (const slot of previous) this.slots.push(this.shareData(slot));
       return [];
@@ -329,7 +398,12 @@ class BackupWriter {
     const [copies, extensions]: [SlotSource[], ChainExtension[]] = [[], []];
     for (const source of changed) {
       const previous = baseSlotsByNumber.get(source.metadata.slot);
-      if (requestChanges === undefined || previous === undefined || !canExtendChain(previous)) {
+      if (
+        requestChanges === undefined ||
+        previous === undefined ||
+        !canExtendChain(previous) ||
+        needsCleaning(previous, this.sinceBase)
+      ) {
         copies.push(source);
         continue;
       }
@@ -346,7 +420,7 @@ class BackupWriter {
     write: (item: T, writer: PackWriter) => Promise<void>,
   ): Promise<void> {
     return runWorkers(writersMax, items, async (ownItems) => {
-      const writer = new PackWriter(this.repository.store, this.packs, this.options.sizes);
+      const writer = new PackWriter(this.attempt, this.packs, this.options.sizes);
       for (const item of ownItems) await write(item, writer);
       await writer.flushPack();
     });
@@ -358,7 +432,7 @@ class BackupWriter {
       totals = addTotals(totals, computeTotals(chunk));
       return chunk.byteLength;
     });
-    const places = await this.writeRun(source, writer, chunks);
+    const places = await this.writeRun(source.metadata, writer, chunks);
     this.addSlot({ ...toManifestEntry(source.metadata), ...totals, places }, true);
   }
 
@@ -369,7 +443,7 @@ class BackupWriter {
       try {
         await this.extendChain(extension, reader, writer);
       } catch (error) {
-        if (error instanceof UnreadablePack) this.unreadablePacks.add(error.sha256);
+        if (error instanceof UnreadablePack) await this.recordDamage(error);
         else if (!(error instanceof BaseMismatch)) throw error;
         await this.copySlot(extension.source, writer);
       }
@@ -383,7 +457,7 @@ class BackupWriter {
     const builder = new IncrementBuilder(reader.read(previous));
     // The rate limit protects the node, so it counts what the node has read, and not what it sent.
     const lists = this.throttle(changeLists, (list) => decodeChangeList(list).totals.bytes);
-    const places = await this.writeRun(source, writer, builder.build(lists));
+    const places = await this.writeRun(source.metadata, writer, builder.build(lists));
     const entry = { ...toManifestEntry(source.metadata), ...builder.totals };
     if (builder.isWholeSlot) {
       this.addSlot({ ...entry, places }, true);
@@ -398,9 +472,9 @@ class BackupWriter {
     this.addSlot(slot, places.length > 0);
   }
 
-  /** Writes a whole copy or an increment of a slot, and returns its locations. */
+  /** Writes a whole copy, an increment or a moved extent of a slot, and returns its locations. */
   private async writeRun(
-    { metadata: { slot } }: SlotSource,
+    { slot }: Pick<ManifestSlot, 'slot'>,
     writer: PackWriter,
     chunks: AsyncIterable<Uint8Array>,
   ): Promise<Extent[]> {

@@ -1,11 +1,13 @@
 /** Describes the state of scheduled backups, for `cluster status`, the dashboard and the metrics. */
 import type { BackupStatus } from '../../proto/messages.js';
+import { decodeBackupHealth, type BackupHealth } from './backup-report.js';
+import { countNoun, formatDuration } from './format.js';
 import { metadataGroupId, type ClusterOverview } from './overview.js';
 
 type Replies = Pick<ClusterOverview, 'nodes' | 'groups'>;
 
 interface BackupProblem {
-  readonly kind: 'backup_missed' | 'backup_failed';
+  readonly kind: 'backup_missed' | 'backup_failed' | 'backup_damaged';
   readonly text: string;
   readonly remedy: string;
 }
@@ -21,14 +23,52 @@ function findBackupStatus({ nodes, groups }: Replies): BackupStatus | undefined 
   return source?.reply?.backups ?? undefined;
 }
 
+/** Returns null if no backups are scheduled. */
+export function summarizeBackups(
+  replies: Replies,
+): (BackupHealth & Pick<BackupStatus, 'intervalMs'>) | null {
+  const status = findBackupStatus(replies);
+  return status === undefined
+    ? null
+    : { ...decodeBackupHealth(status), intervalMs: status.intervalMs };
+}
+
+/** Returns one sentence that gives the time of the last good backup. */
+export function describeBackups(replies: Replies): string {
+  const summary = summarizeBackups(replies);
+  if (summary === null) return 'No backups are scheduled.';
+  const { lastGood, intervalMs } = summary;
+  const last =
+    lastGood === null
+      ? 'but there is no good one'
+      : `and the last good one is from ${new Date(lastGood.takenMs).toISOString()}`;
+  return `Backups are scheduled every ${formatDuration(intervalMs)}, ${last}.`;
+}
+
+export function listBackupProblems(replies: Replies): BackupProblem[] {
+  const status = findBackupStatus(replies);
+  if (status === undefined) return [];
+  const { damaged, failure } = decodeBackupHealth(status);
+  const problems = listScheduleProblems(status, failure);
+  if (damaged > 0)
+    problems.push({
+      kind: 'backup_damaged',
+      text: `the backup location has ${countNoun(damaged, 'damaged backup')}`,
+      remedy:
+        'Check its storage. `quorate backup list` names the damaged files: replace them from a copy, or remove the ' +
+        'manifests of those backups.',
+    });
+  return problems;
+}
+
 /**
  * Reports failing or missed backups. It returns at most one problem, even if a failure has also
  * caused a missed backup.
  */
-export function listBackupProblems(replies: Replies): BackupProblem[] {
-  const status = findBackupStatus(replies);
-  if (status === undefined) return [];
-  const { name, takenMs, intervalMs, waitedMs, failure } = status;
+function listScheduleProblems(
+  { name, takenMs, intervalMs, waitedMs }: BackupStatus,
+  failure: string,
+): BackupProblem[] {
   const isMissed = waitedMs > intervalsMax * intervalMs;
   if (!isMissed && failure === '') return [];
   const last = name === '' ? 'none yet' : `the last is from ${new Date(takenMs).toISOString()}`;

@@ -178,7 +178,7 @@ describe('a backup repository', () => {
       },
     }));
     const work = writeBackup(repository, { ...cut, sources: late });
-    expect(await failure(work)).to.match(/took more than a day, .* do not prune/);
+    expect(await failure(work)).to.match(/seemed to have been killed/);
     expect(readdirSync(backups)).to.deep.equal([]);
   });
 

@@ -107,7 +107,7 @@ describe('a backup directory', () => {
     expect(paths()).to.include.members(pathsOf(old));
   });
 
-  for (const wrong of [1, 2, 3])
+  for (const wrong of [1, 2, 3, 4])
     it(`keeps a backup's data files during a prune even if directory listing number ${wrong} omits its manifest (D60)`, async () => {
       const [, , latest] = [await create(), await create(), await create()];
       const list = store.list.bind(store);
@@ -118,7 +118,7 @@ describe('a backup directory', () => {
         return found;
       };
       const pruning = pruneBackups(repository, 1);
-      await (wrong === 1 ? pruning : rejects(pruning, /has stopped listing backup/));
+      await (wrong <= 2 ? pruning : rejects(pruning, /has stopped listing backup/));
       expect(listings).to.be.at.least(wrong);
       await verifyBackup(repository, await repository.read(latest.id));
     });
@@ -127,11 +127,12 @@ describe('a backup directory', () => {
     const remove = store.remove.bind(store);
     store.remove = () => Promise.reject(new Error('403 AccessDenied'));
     const [old, latest] = [await create(), await create()];
-    expect(warnings[0]).to.match(/\.begun stays .*: 403 AccessDenied/);
+    expect(warnings.at(-1)).to.match(/\.begun stays .*: 403 AccessDenied/);
     store.remove = remove;
     expect(await pruneBackups(repository, 1)).to.deep.equal({
       backups: [old.id],
-      packs: 1,
+      // The test files of both backups are deleted too.
+      packs: 3,
       running: undefined,
     });
     expect(paths()).to.have.members([...pathsOf(latest), inProgressMarkerPath(latest.id)]);

@@ -129,7 +129,7 @@ describe('reading a backup', () => {
   it('is part of creating a backup, so creation fails if the storage has corrupted a data file', async () => {
     const write = store.write.bind(store);
     store.write = (path, bytes) =>
-      write(path, path.startsWith('data/') ? Buffer.from(bytes).fill(0, 0, 16) : bytes);
+      write(path, /^data\/\w+$/.test(path) ? Buffer.from(bytes).fill(0, 0, 16) : bytes);
     await rejects(create(one), /pack \w+ is damaged/);
     expect(await repository.listCompleteBackups()).to.deep.equal([]);
   });

@@ -140,7 +140,7 @@ describe('the S3 client', () => {
     const repository = new BackupRepository(open(), (line) => warnings.push(line));
     await rejects(
       writeBackup(repository, cut),
-      /PUT data\/\w+: 503 SlowDown.*given up after 3\d\d s/,
+      /PUT data\/\S+: 503 SlowDown.*given up after 3\d\d s/,
     );
     expect(nowMs).to.be.within(300_000, 340_000);
     expect(warnings.at(-1)).to.match(/\.begun stays/);

@@ -68,8 +68,8 @@ class Site implements ScheduledCluster {
 
   async listHours(): Promise<number[]> {
     const hours = [];
-    for await (const [, { takenMs }] of this.repository.readIntact())
-      hours.push((takenMs - startMs) / hourMs);
+    for await (const backup of this.repository.readBackups())
+      if (backup.kind !== 'unreadable') hours.unshift((backup.manifest.takenMs - startMs) / hourMs);
     return hours;
   }
 
@@ -265,6 +265,8 @@ describe('the backup scheduler', () => {
       await site.runAt([scrubPeriodMs / hourMs]);
       await rejects(verifyBackup(site.repository, first));
       await verifyBackup(site.repository, await site.repository.read());
-      expect(site.reports.at(-1)?.failure).to.contain('damaged files').and.contain(first.id);
+      expect(site.reports.at(-1)?.failure).to.equal(
+        `damaged backups: 1, the newest is ${first.id}`,
+      );
     });
 });

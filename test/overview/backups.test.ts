@@ -6,7 +6,9 @@ import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { encodeMetaCommand, type CommandOf } from '../../src/meta/commands/schema.js';
 import { decodeTopology, diffTopologyRecords } from '../../src/meta/topology/storage-format.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
-import { gatherOverview } from '../../src/overview/overview.js';
+import { encodeBackupFailure } from '../../src/overview/backup-report.js';
+import { describeBackups } from '../../src/overview/backups.js';
+import { gatherOverview, type ClusterOverview } from '../../src/overview/overview.js';
 import { listProblems } from '../../src/overview/problems.js';
 import { createStatus, createTopology } from './fake-cluster.js';
 
@@ -27,12 +29,15 @@ function record(...reports: Partial<Report>[]): Topology {
   );
 }
 
-async function describeProblems(topology: Topology, nowMs: number): Promise<string[]> {
+function gather(topology: Topology, nowMs = 1000): Promise<ClusterOverview> {
   const reply = buildOperatorReply(topology);
-  const overview = await gatherOverview(reply, ({ nodeId }) =>
+  return gatherOverview(reply, ({ nodeId }) =>
     Promise.resolve({ ...createStatus(reply, nodeId), ...buildBackupStatus(topology, nowMs) }),
   );
-  return listProblems(overview).map(({ kind, text }) => `${kind}: ${text}`);
+}
+
+async function describeProblems(topology: Topology, nowMs: number): Promise<string[]> {
+  return listProblems(await gather(topology, nowMs)).map(({ kind, text }) => `${kind}: ${text}`);
 }
 
 describe('the problems of scheduled backups', () => {
@@ -58,6 +63,28 @@ describe('the problems of scheduled backups', () => {
     expect(await describeProblems(topology, 2000)).to.eql([
       'backup_missed: backups are overdue (none yet): no bucket',
     ]);
+  });
+
+  it('reports damage apart from a failure', async () => {
+    const report = (failure: string): Promise<string[]> =>
+      describeProblems(
+        record({ name: '', failure: encodeBackupFailure(['c', 'b'], failure) }),
+        1000,
+      );
+    const damage = 'backup_damaged: the backup location has 2 damaged backups';
+    expect(await report('')).to.eql([damage]);
+    expect(await report('x; y')).to.eql([
+      'backup_failed: backups are failing (none yet): x; y',
+      damage,
+    ]);
+  });
+
+  it('tells a cluster with a good backup from one with none, and from one without a schedule', async () => {
+    const lost = { name: '', failure: encodeBackupFailure(['a'], 'x') };
+    expect(describeBackups(await gather(record()))).to.equal('No backups are scheduled.');
+    expect(describeBackups(await gather(record({})))).to.contain('last good one is from 1970');
+    for (const topology of [record({ name: '' }), record({}, lost)])
+      expect(describeBackups(await gather(topology))).to.contain('there is no good one');
   });
 
   it('reports nothing after the schedule was ended', async () => {

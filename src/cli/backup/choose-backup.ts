@@ -3,7 +3,7 @@ import { z } from 'zod';
 import type { Manifest } from '../../backup/manifest.js';
 import { findBackupBefore } from '../../backup/point-in-time.js';
 import type { BackupRepository } from '../../backup/repository.js';
-import { formatDuration, UsageError } from '../output.js';
+import { formatDuration, Unhealthy, UsageError } from '../output.js';
 
 /**
  * The formats that `--at` accepts. They require a time zone, because a wrong guess could select a
@@ -24,7 +24,7 @@ export async function chooseBackup(
   name: string | undefined,
   at: string | undefined,
 ): Promise<{ readonly manifest: Manifest; readonly gapMs?: number }> {
-  if (at === undefined) return { manifest: await repository.read(name) };
+  if (at === undefined) return { manifest: await chooseByName(repository, name) };
   if (name !== undefined) throw new UsageError('give either the name of a backup or --at');
   if (!timeSchema.safeParse(at).success)
     throw new UsageError(
@@ -36,4 +36,23 @@ export async function chooseBackup(
     `using backup ${manifest.id}, which lacks the writes of the ${formatDuration(gapMs)} before ${at}`,
   );
   return { manifest, gapMs };
+}
+
+/**
+ * Refuses a damaged backup unless the user has named it, for example to save its other keys. An
+ * older backup never replaces the latest one unasked, because that would lose writes (D564).
+ */
+async function chooseByName(repository: BackupRepository, name = 'latest'): Promise<Manifest> {
+  const { manifest, damage } = await repository.find(name);
+  if (damage === undefined) return manifest;
+  if (name !== 'latest') {
+    repository.warn(`warning: backup ${name} is damaged: ${damage}`);
+    return manifest;
+  }
+  const { lastGood } = await repository.assessBackups();
+  const other = lastGood === undefined ? '' : `, or name the last good backup, ${lastGood.id}`;
+  throw new Unhealthy(
+    `the latest backup, ${manifest.id}, is damaged, because ${damage}: replace that file from a copy and run ` +
+      `quorate backup verify${other}`,
+  );
 }

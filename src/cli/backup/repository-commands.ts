@@ -4,6 +4,7 @@
 import { once } from 'node:events';
 import { parseInteger } from '../options.js';
 import {
+  ExitCode,
   formatBytes,
   formatCount,
   printJson,
@@ -15,12 +16,12 @@ import {
 import { formatDumpLine } from '../kv/load-dump.js';
 import { startProgressBar } from '../terminal.js';
 import { chooseBackup } from './choose-backup.js';
-import { BackupRepository } from '../../backup/repository.js';
+import { BackupRepository, type StoredBackup } from '../../backup/repository.js';
 import type { Manifest, ManifestSlot } from '../../backup/manifest.js';
 import { pruneBackups, type PruneResult } from '../../backup/prune.js';
 import { DirectoryStore } from '../../backup/stores/store.js';
 import { readDumpItems } from '../../backup/read-items.js';
-import { verifyBackup } from '../../backup/verify.js';
+import { verifyAndMark } from '../../backup/scrub.js';
 import { tuneRuntime } from '../../config/runtime.js';
 import { shellQuote } from '../../config/shell-quote.js';
 
@@ -51,36 +52,64 @@ interface OutputFlag {
   readonly output: OutputFormat;
 }
 
+interface ListRow extends Pick<StoredBackup, 'kind' | 'name' | 'damage'> {
+  /** An unreadable manifest has no summary. */
+  readonly summary: BackupSummary | undefined;
+}
+
 export async function runList(path: string, { output }: OutputFlag): Promise<void> {
   const repository = await openRepository(path);
-  const { manifests } = await repository.list();
-  if (manifests.length === 0) await repository.read();
-  const copies: BackupSummary[] = [];
-  const originals: BackupSummary[] = [];
-  for (const name of manifests) {
-    const manifest = await repository.readListedManifest(name);
-    (manifest.id === name ? originals : copies).push({
-      ...summarizeBackup(manifest),
-      backup: name,
-    });
+  const [copies, others]: [ListRow[], ListRow[]] = [[], []];
+  for await (const backup of repository.readBackups()) {
+    const { kind, name, damage } = backup;
+    const summary = backup.kind === 'unreadable' ? undefined : summarizeBackup(backup.manifest);
+    (kind === 'copy' ? copies : others).unshift({ kind, name, damage, summary });
   }
-  const all = [...copies, ...originals];
-  if (output === 'json') {
-    printJson(all);
-    return;
-  }
+  const rows = [...copies, ...others];
+  // Reading the latest manifest fails with a helpful error if the repository has no backup.
+  if (rows.length === 0) await repository.read();
+  if (rows.some(({ kind }) => kind === 'unreadable')) process.exitCode = ExitCode.unhealthy;
+  if (output === 'json')
+    printJson(
+      rows.map(({ name, damage, summary }) => ({
+        ...summary,
+        backup: name,
+        state: formatState(damage),
+        damage: damage ?? null,
+      })),
+    );
+  else printList(rows);
+}
+
+function formatState(damage: string | undefined): string {
+  return damage === undefined ? 'ok' : 'damaged';
+}
+
+function printList(rows: readonly ListRow[]): void {
+  const details = ['taken', 'cluster', 'keys', 'data', 'files', 'moment', 'increments'];
+  const formatDetails = (summary: BackupSummary): string[] => [
+    summary.taken,
+    summary.identity ?? summary.clusterId,
+    formatCount(summary.keys),
+    formatBytes(summary.bytes),
+    formatBytes(summary.fileBytes),
+    summary.isConsistent ? 'one' : 'one per shard',
+    String(summary.increments),
+  ];
   printTable(
-    ['backup', 'taken', 'cluster', 'keys', 'data', 'files', 'moment', 'increments'],
-    all.map((each) => [
-      each.backup,
-      each.taken,
-      each.identity ?? each.clusterId,
-      formatCount(each.keys),
-      formatBytes(each.bytes),
-      formatBytes(each.fileBytes),
-      each.isConsistent ? 'one' : 'one per shard',
-      String(each.increments),
+    ['backup', ...details, 'state'],
+    rows.map(({ name, damage, summary }) => [
+      name,
+      ...(summary === undefined ? details.map(() => '?') : formatDetails(summary)),
+      formatState(damage),
     ]),
+  );
+  if (rows.every(({ damage }) => damage === undefined)) return;
+  for (const { name, damage } of rows)
+    if (damage !== undefined) console.error(`${name}: ${damage}`);
+  const good = rows.findLast(({ damage }) => damage === undefined);
+  console.error(
+    good === undefined ? 'all backups are damaged' : `the last good backup is ${good.name}`,
   );
 }
 
@@ -134,7 +163,8 @@ export async function runShow(
   name: string | undefined,
   { output }: OutputFlag,
 ): Promise<void> {
-  const manifest = await (await openRepository(path)).read(name);
+  const { manifest, damage } = await (await openRepository(path)).find(name);
+  if (damage !== undefined) console.error(`warning: this backup is damaged: ${damage}`);
   const summary = summarizeBackup(manifest);
   const pins = manifest.slots.flatMap(describePin);
   if (output === 'json') {
@@ -186,7 +216,7 @@ export async function runVerify(path: string, name: string | undefined): Promise
   const bar = process.stderr.isTTY
     ? startProgressBar(manifest.slots.length, progressBarOptions)
     : undefined;
-  await verifyBackup(repository, manifest, (slots) => bar?.update(slots)).finally(() =>
+  await verifyAndMark(repository, manifest, (slots) => bar?.update(slots)).finally(() =>
     bar?.stop(),
   );
   const { keys, bytes } = summarizeBackup(manifest);
@@ -233,9 +263,10 @@ export function parseRetention({
 export async function runPrune(path: string, flags: RetentionFlags): Promise<void> {
   const { keep, keepDaily } = parseRetention(flags);
   const repository = await openRepository(path);
-  // Reading the latest manifest fails with a helpful error if the repository has no backup.
-  await repository.read();
-  printPruneResult(await pruneBackups(repository, keep, keepDaily), console.log);
+  const result = await pruneBackups(repository, keep, keepDaily);
+  // A location with neither backups nor leftovers is probably mistyped, so this read fails for it.
+  if (result.packs === 0 && result.running === undefined) await repository.read();
+  printPruneResult(result, console.log);
 }
 
 export function printPruneResult(
@@ -245,7 +276,7 @@ export function printPruneResult(
   log(`${backups.length} backups and ${packs} files removed`);
   if (running === undefined) return;
   console.error(
-    `no data files were removed, because backup ${running} is being written, or was killed less than a day ago: repeat ` +
+    `no data files were removed, because backup ${running} is being written, or was killed only recently: repeat ` +
       `this command when it has ended; if no backup is running, remove backups/${running}.begun first`,
   );
 }

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
@@ -34,6 +34,28 @@ describe('the backup commands', function () {
       const { out: some } = await quorate.run(['backup', 'cat', folder, '--prefix', '{t}']);
       expect(some).to.match(/^\{"key":"\{t\}free".*\n\{"key":"\{t\}pinned".*\n$/);
     });
+
+  it('D564: list every backup with its state, also beside a damaged manifest', async () => {
+    const folder = join(directory, 'damaged');
+    const list = argv`backup list ${folder}`;
+    for (const format of ['format-1', 'format-2'])
+      cpSync(join(records, format), folder, { recursive: true });
+    const { packs } = await new BackupRepository(new DirectoryStore(folder)).read();
+    rmSync(join(folder, 'data', packs.at(-1)?.sha256 ?? ''));
+    await quorate.expect(
+      list,
+      0,
+      /45d589 .* ok\s+\S+552e60 .* damaged[^]*is missing[^]*last good backup is \S+45d589/,
+    );
+    writeFileSync(join(folder, 'backups/kept.json'), '{');
+    await quorate.expect(list, 3, /kept .* damaged\s+\S+45d589 .* ok/);
+    const { out } = await quorate.run([...list, '-o', 'json']);
+    expect((JSON.parse(out) as { state: string }[]).map(({ state }) => state)).to.eql([
+      'damaged',
+      'ok',
+      'damaged',
+    ]);
+  });
 
   it('prune all but the latest backups, and reject invalid arguments', async () => {
     const folder = join(directory, 'copy');

@@ -1,0 +1,111 @@
+/**
+ * One attempt to write a backup. It holds a lease on the repository, which keeps `prune` from
+ * deleting packs: the marker `NAME.begun` has the time of its start, and `NAME.alive` that of its
+ * last heartbeat. `prune` revokes an expired lease by deleting the marker, and the attempt then
+ * cannot commit. So a wrong clock can fail a backup, but not damage one (D563).
+ *
+ * A failed attempt deletes its packs, whose random names no other backup shares. It keeps them
+ * once it has sent its manifest, because that write may have succeeded without a reply (D562).
+ */
+import { randomBytes } from 'node:crypto';
+import { Unhealthy } from '../command-errors.js';
+import { messageOf } from '../errors.js';
+import type { Cancel } from '../observe/clock.js';
+import type { Manifest } from './manifest.js';
+import { packDirectory } from './packs.js';
+import { heartbeatPath, inProgressMarkerPath, type BackupRepository } from './repository.js';
+
+const heartbeatIntervalMs = 60_000;
+/** An attempt counts as killed after this time without a heartbeat. It outlasts the retries of S3. */
+export const attemptLeaseMs = 10 * 60_000;
+
+export class BackupAttempt {
+  readonly id: string;
+  private readonly repository: BackupRepository;
+  private readonly stopHeartbeats: Cancel;
+  /** The paths of the packs that no manifest can refer to. */
+  private uncommittedPacks: string[] = [];
+  private hasSentHeartbeat = false;
+  private isCommitted = false;
+  private hasEnded = false;
+
+  /** `id` is the result of `beginBackup`. The caller must call `end`. */
+  constructor(repository: BackupRepository, id: string) {
+    this.repository = repository;
+    this.id = id;
+    this.stopHeartbeats = repository.clock.every(heartbeatIntervalMs, () => {
+      this.hasSentHeartbeat = true;
+      repository.writeTimestamp(heartbeatPath(id)).catch((error: unknown) => {
+        repository.warn(`warning: backup ${id} missed a heartbeat: ${messageOf(error)}`);
+      });
+    });
+  }
+
+  /**
+   * Tries each operation of a backup and a restore on a small file, so that a missing permission
+   * shows before the upload. The file is named like an unfinished pack, which `prune` deletes.
+   */
+  async probeStore(): Promise<void> {
+    const { store } = this.repository;
+    const content = randomBytes(32);
+    const name = `${content.toString('hex')}.${randomBytes(6).toString('hex')}.part`;
+    const path = `${packDirectory}/${name}`;
+    const check = (operation: string, isRight = false): void => {
+      if (!isRight)
+        throw new Unhealthy(
+          `${store.name} gives a wrong result for ${operation} of the test file ${path}, so it could not serve a ` +
+            'restore: check the storage service, and any proxy before it',
+        );
+    };
+    try {
+      await store.write(path, content);
+      check('a read', (await store.read(path))?.equals(content));
+      const range = await store.read(path, { from: 8, length: 16 });
+      check('a range read', range?.equals(content.subarray(8, 24)));
+      check('a listing', (await store.list(packDirectory)).get(name) === content.length);
+    } finally {
+      await this.repository.tryRemove(path);
+    }
+  }
+
+  /** Writes a pack. The writers of an aborted backup may still call it after `end`. */
+  async write(path: string, bytes: Uint8Array): Promise<void> {
+    if (this.hasEnded) throw new Error(`backup ${this.id} has ended`);
+    this.uncommittedPacks.push(path);
+    await this.repository.store.write(path, bytes);
+  }
+
+  async commit(manifest: Manifest): Promise<void> {
+    await this.repository.requireInProgress(this.id);
+    this.uncommittedPacks = [];
+    await this.repository.commit(manifest);
+    this.isCommitted = true;
+  }
+
+  /** Releases the lease, and deletes the packs of a failed attempt. `prune` deletes what remains. */
+  async end(): Promise<void> {
+    const { repository, id } = this;
+    this.hasEnded = true;
+    this.stopHeartbeats();
+    // The marker goes first, because a process that has got SIGTERM may soon be killed.
+    if (!this.isCommitted) await repository.removeInProgressMarker(id);
+    if (this.hasSentHeartbeat) await repository.tryRemove(heartbeatPath(id));
+    for (const path of this.uncommittedPacks) if (!(await repository.tryRemove(path))) return;
+  }
+}
+
+/**
+ * Returns whether the lease of an attempt is 'held' or 'expired'. It is 'unknown' for a marker of
+ * version 0.4.0 or earlier, which is empty.
+ */
+export async function readLeaseState(
+  { store, clock }: BackupRepository,
+  id: string,
+): Promise<'held' | 'expired' | 'unknown'> {
+  const file =
+    (await store.read(heartbeatPath(id))) ?? (await store.read(inProgressMarkerPath(id)));
+  const renewedMs = Date.parse(file?.toString() ?? '');
+  if (Number.isNaN(renewedMs)) return 'unknown';
+  // A time far in the future comes from a wrong clock, and must not block the repository until then.
+  return Math.abs(clock.wallMs() - renewedMs) < attemptLeaseMs ? 'held' : 'expired';
+}

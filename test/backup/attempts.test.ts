@@ -1,0 +1,110 @@
+import { expect } from 'chai';
+import { rejects } from 'node:assert/strict';
+import { attemptLeaseMs, BackupAttempt } from '../../src/backup/attempt.js';
+import { pruneBackups } from '../../src/backup/prune.js';
+import { inProgressMarkerPath, manifestPath } from '../../src/backup/repository.js';
+import { verifyBackup } from '../../src/backup/verify.js';
+import { intervalMs, isPackPath, SimulatedSite } from './support/simulated-site.js';
+
+describe('failed attempts of a backup', () => {
+  let site: SimulatedSite;
+  beforeEach(() => {
+    site = new SimulatedSite();
+    site.put('key', 10_000);
+  });
+  const create = (): Promise<unknown> => site.takeBackup(site.repository, {});
+  const listFiles = (): readonly string[] => [...site.store.files.keys()];
+  const kill = (): Promise<number> => site.runInterrupted(site.start(), isPackPath);
+
+  for (const fault of ['a read', 'a range read', 'a listing'])
+    it(`upload nothing to a location that gets ${fault} wrong`, async () => {
+      const { store } = site;
+      const read = store.read.bind(store);
+      if (fault === 'a listing') store.list = () => Promise.resolve(new Map());
+      else store.read = (path) => read(fault === 'a read' ? 'other' : path);
+      await rejects(create(), new RegExp(`wrong result for ${fault} of the test file`));
+      expect(listFiles()).to.eql([]);
+      expect(site.clock.timersSet).to.equal(0);
+    });
+
+  it('D562: delete their own packs, and none that they share', async () => {
+    await create();
+    const before = listFiles();
+    site.put('other', 100);
+    const read = site.store.read.bind(site.store);
+    site.store.read = (path, part) =>
+      isPackPath(path) ? Promise.reject(new Error('denied')) : read(path, part);
+    await rejects(site.takeBackup(site.repository, { since: 'latest' }), /denied/);
+    expect(listFiles()).to.eql(before);
+  });
+
+  it('D562: keep their packs if only the reply to the manifest is lost', async () => {
+    const write = site.store.write.bind(site.store);
+    site.store.write = async (path, bytes) => {
+      await write(path, bytes);
+      if (path.endsWith('.json')) throw new Error('no reply');
+    };
+    await rejects(create(), /no reply/);
+    await verifyBackup(site.repository, await site.repository.read());
+  });
+
+  it('D562: take the space of one after many outages, and do not delay the next backup', async () => {
+    const scheduler = site.start();
+    for (let n = 0; n < 10; n++) {
+      await site.runInterrupted(scheduler, isPackPath);
+      expect(site.listPacks()).to.have.length(1);
+    }
+    await scheduler.runRound();
+    expect(site.lastReport.failure).to.equal('');
+    expect(listFiles()).to.have.length(2);
+  });
+
+  it('D562: take the space of one if the process is killed every three minutes', async () => {
+    for (let n = 0; n < 20; n++) {
+      await kill();
+      expect(site.listPacks()).to.have.length(1);
+      site.clock.jump(180_000);
+    }
+    expect(site.lastReport.failure).to.match(/waiting for backup .* 10 minutes/);
+    await site.start().runRound();
+    expect(site.lastReport.failure).to.equal('');
+    expect(listFiles()).to.have.length(2);
+  });
+
+  it('are pruned without a complete backup, unless the location has unrelated files (D60)', async () => {
+    await kill();
+    const [name = ''] = (await site.repository.list()).begun;
+    site.store.files.set(`${manifestPath(name)}.0123456789ab.part`, Buffer.from('{'));
+    site.store.files.set('moved/a.json', Buffer.from('{}'));
+    site.clock.jump(attemptLeaseMs);
+    await rejects(pruneBackups(site.repository, 1), /has other files/);
+    site.store.files.delete('moved/a.json');
+    expect((await pruneBackups(site.repository, 1)).packs).to.equal(1);
+    expect(listFiles()).to.eql([]);
+  });
+
+  it('D563: are told from a backup that runs for days by its heartbeat', async () => {
+    const { repository, clock } = site;
+    await create();
+    const attempt = new BackupAttempt(repository, await repository.beginBackup());
+    clock.jump(9 * intervalMs);
+    await clock.settle();
+    expect((await pruneBackups(repository, 1)).running).to.equal(attempt.id);
+    clock.stall(attemptLeaseMs);
+    expect((await pruneBackups(repository, 1)).running).to.equal(undefined);
+    await rejects(attempt.commit({ ...(await repository.read()), id: attempt.id }), /killed/);
+    await attempt.end();
+    expect(listFiles()).to.have.length(2);
+  });
+
+  it('D563: keep their packs for a day if their marker is from 0.4.0, while backups go on', async () => {
+    await kill();
+    const [name = ''] = (await site.repository.list()).begun;
+    site.store.files.set(inProgressMarkerPath(name), Buffer.alloc(0));
+    for (const packs of [2, 2, 1]) {
+      site.clock.jump(intervalMs);
+      await site.start().runRound();
+      expect(site.listPacks()).to.have.length(packs);
+    }
+  });
+});
