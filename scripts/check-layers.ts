@@ -104,6 +104,8 @@ const importRules: readonly ImportRule[] = [
       'src/wire',
       'proto',
       'storage',
+      'src/observe/clock.ts',
+      'src/overview/backup-report.ts',
       'src/shard/export/backup-records.ts',
       'src/shard/migration',
       'src/shard/values',

@@ -5,6 +5,7 @@ import { decodeClusterLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { describePlan, findTarget, summarizeAutopilot } from '../overview/autopilot.js';
+import { describeBackups } from '../overview/backups.js';
 import { findLabel } from '../overview/failure-domains.js';
 import { computeFaultTolerance } from '../overview/fault-tolerance.js';
 import {
@@ -111,6 +112,7 @@ export class ClusterStatus {
       openMigrations: topology.migrations.filter(isUnfinished).length,
       runningOperations: topology.operations.filter(({ state }) => state === 'running').length,
       faultTolerance: computeFaultTolerance(overview).text,
+      backups: describeBackups(overview),
       diskPercentMax: findTarget(topology, 'diskPercentMax') ?? 100,
       autopilot: autopilot && {
         mode: autopilot.mode,

@@ -103,6 +103,8 @@ export interface Overview extends Gathered {
   readonly runningOperations: number;
   /** One sentence that says which failures the cluster survives now. */
   readonly faultTolerance: string;
+  /** One sentence that gives the time of the last good backup. */
+  readonly backups: string;
   /** The disk usage, in percent, above which the page highlights a disk. */
   readonly diskPercentMax: number;
   readonly autopilot: Autopilot | null;

@@ -224,6 +224,9 @@ export class ClientPort {
         client_requests_waiting: () => services.deadlines.size,
         migrations_driven: () => status.migrationsDriven,
         migration_failed_timestamp_seconds: () => status.lastMigrationFailureMs / 1000,
+        backup_last_good_timestamp_seconds: () =>
+          (status.backupHealth?.lastGood?.takenMs ?? 0) / 1000,
+        backups_damaged: () => status.backupHealth?.damaged ?? 0,
         key_index_builds: () => status.countKeyIndexes(({ phase }) => phase !== 'complete'),
         key_index_sweeps: () => status.countKeyIndexes(({ hasStaleEntries }) => hasStaleEntries),
         slots_in_migration: () => status.slotsInMigration,

@@ -6,6 +6,7 @@ import type { LocalShard } from '../cluster/local-shards.js';
 import { groupId, replicaId, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import { buildBackupStatus } from '../api/services/backup-metadata.js';
+import { decodeBackupHealth, type BackupHealth } from '../overview/backup-report.js';
 import type { KnownLeader } from '../api/services/topology-service.js';
 import type { MembershipReport } from '../cluster/decisions.js';
 import type { MigrationStats } from '../cluster/migration/spec.js';
@@ -130,6 +131,12 @@ export class NodeStatus {
       ({ state }) => state === 'failed',
     );
     return Math.max(0, ...failed.map(({ endedMs }) => endedMs));
+  }
+
+  /** What `quorate backup run` has last reported, or undefined if no backups are scheduled. */
+  get backupHealth(): BackupHealth | undefined {
+    const { backups } = this.components.view.topology;
+    return backups && decodeBackupHealth(backups);
   }
 
   countKeyIndexes(matches: (index: KeyIndex) => boolean): number {

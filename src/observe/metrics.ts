@@ -104,6 +104,9 @@ export const nodeGaugeHelp = {
   migrations_driven: 'Running migrations whose source shard this node leads',
   migration_failed_timestamp_seconds:
     'Unix time at which a migration in the cluster last failed, or 0',
+  backup_last_good_timestamp_seconds:
+    'Time of the newest scheduled backup without known damage, or 0 if there is none',
+  backups_damaged: 'Backups in the location of `backup run` that are known to be damaged',
   key_index_builds:
     'Replicas on this node whose key index is incomplete, which makes their ranges slow',
   key_index_sweeps: 'Replicas on this node whose key index has stale entries that wait for a sweep',

@@ -29,6 +29,7 @@ const severityByKind = {
   node_warning: 'warning',
   backup_failed: 'warning',
   backup_missed: 'warning',
+  backup_damaged: 'warning',
   replication_low: 'warning',
   zone_labels_missing: 'warning',
   zones_too_few: 'warning',

@@ -157,6 +157,7 @@ describe("the dashboard's pages", function () {
       await page.clock.install();
       await page.reload();
       await tab.see('The cluster is healthy');
+      await tab.see('No backups are scheduled');
       // A headless browser has no hidden tabs, so the test reports one to the page.
       const countRequestsAfter = (isHidden: boolean): Promise<unknown> =>
         page.evaluate(`{

@@ -6,6 +6,7 @@ import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { formatShardSlots, fetchClusterOverview } from './cluster-overview.js';
 import { describePlan, summarizeAutopilot } from '../../overview/autopilot.js';
+import { describeBackups, summarizeBackups } from '../../overview/backups.js';
 import { findLabel, hasZone } from '../../overview/failure-domains.js';
 import { computeFaultTolerance } from '../../overview/fault-tolerance.js';
 import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
@@ -92,6 +93,7 @@ function printStatus(overview: ClusterOverview, problems: readonly Problem[]): v
     console.log(
       `Add --expect-cluster ${topology.identity} to the servers' options, so that they create no new cluster if all seeds lose their disks.`,
     );
+  console.log(describeBackups(overview));
   console.log(computeFaultTolerance(overview).text);
   console.log(
     `cluster '${topology.clusterId}', map version ${topology.version}: ` +
@@ -252,6 +254,7 @@ function formatStatusJson(overview: ClusterOverview, problems: readonly Problem[
     problems: problems.filter(makesUnhealthy).map(({ text }) => text),
     warnings: problems.filter((each) => !makesUnhealthy(each)).map(({ text }) => text),
     survives: computeFaultTolerance(overview),
+    backups: summarizeBackups(overview),
     autopilot: summarizeAutopilot(overview),
     nodes: nodes.map(({ node, reply, error }) => ({
       node: node.nodeId,

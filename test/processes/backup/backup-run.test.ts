@@ -1,8 +1,9 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import type { ChildProcess } from 'node:child_process';
-import { existsSync, mkdirSync } from 'node:fs';
+import { existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { sumMetric } from '../../../scripts/bench/node-metrics.js';
 import { BackupRepository } from '../../../src/backup/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
@@ -19,6 +20,8 @@ interface Site {
   readonly quorate: QuorateCommand;
   readonly client: QuorateClient;
 }
+
+const lastGoodMetric = 'quorate_backup_last_good_timestamp_seconds';
 
 // These tests are the steps of one story.
 describe('quorate backup run, on a cluster with access control', function () {
@@ -93,9 +96,10 @@ describe('quorate backup run, on a cluster with access control', function () {
     const problem = /! backups are overdue \(none yet\): the directory .* mount or create it/;
     await prod.quorate.expect(argv`cluster status --tls ${admin}`, 0, problem);
     expect(existsSync(location)).to.equal(false);
+    expect(await sumMetric(prod.cluster, lastGoodMetric)).to.equal(0);
   });
 
-  it('takes and prunes backups once the location is there, and ends at SIGTERM', async () => {
+  it('takes and prunes backups once the location is there', async () => {
     mkdirSync(location);
     await waitForProblems('');
     const [first = ''] = await repository.listCompleteBackups();
@@ -104,6 +108,24 @@ describe('quorate backup run, on a cluster with access control', function () {
       60_000,
       async () => !(await repository.listCompleteBackups()).includes(first),
     );
+  });
+
+  it('shows the last good backup, and a damaged one until it is removed', async () => {
+    const path = join(location, 'backups/kept.json');
+    writeFileSync(path, '{');
+    await prod.cluster.waitFor(
+      'all nodes count the damage',
+      60_000,
+      async () => (await sumMetric(prod.cluster, 'quorate_backups_damaged')) === 3,
+    );
+    expect(await sumMetric(prod.cluster, lastGoodMetric)).to.be.above(0);
+    const lines = /! the backup location has 1 damaged backup[^]*the last good one is from 2/;
+    await prod.quorate.expect(argv`cluster status --tls ${admin}`, 0, lines);
+    rmSync(path);
+    await waitForProblems('');
+  });
+
+  it('ends at SIGTERM', async () => {
     runner?.kill('SIGTERM');
     const { code, out, err } = await ended;
     expect(code, err).to.equal(0);

@@ -68,11 +68,11 @@ const healthBySeverity = {
 } as const;
 
 function Health(): JSX.Element {
-  const { problems, faultTolerance } = useDashboard().overview;
+  const { problems, faultTolerance, backups } = useDashboard().overview;
   const [tone, title] = healthBySeverity[problems[0]?.severity ?? 'none'];
   return (
     <Notice tone={tone} title={title}>
-      <Sentence text={faultTolerance.replace(/^The cluster /, 'It ')} />
+      <Sentence text={faultTolerance.replace(/^The cluster /, 'It ')} /> {backups}
     </Notice>
   );
 }
