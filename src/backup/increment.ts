@@ -21,8 +21,8 @@ export class BaseMismatch extends Error {
 export class IncrementBuilder {
   /** The totals of the slot on the node. This field and the next two are set by `build`. */
   totals = emptyTotals;
-  /** True if no record of the base is left, so that the result is a whole copy of the slot. */
-  isWholeSlot = false;
+  /** True if the result neither keeps nor deletes a record of the base, and so is a whole copy. */
+  isWholeSlot = true;
   /** The size of the base's records that were replaced or deleted. */
   obsoleteBytes = 0;
   private readonly base: RecordStream;
@@ -40,8 +40,7 @@ export class IncrementBuilder {
     let isFirst = true;
     for await (const list of changeLists) {
       const { isWholeSlot, totals, entries } = decodeChangeList(list);
-      if (isFirst && isWholeSlot) this.isWholeSlot = true;
-      else if (isFirst) await base.loadBlock();
+      if (isFirst && !isWholeSlot) await base.loadBlock();
       isFirst = false;
       this.totals = addTotals(this.totals, totals);
       yield* this.applyEntries(new RecordCursor(entries));
@@ -80,6 +79,7 @@ export class IncrementBuilder {
   /** Keeps a record of the base and returns true if it has the fingerprint, or else deletes it. */
   private keepOrDelete(old: RecordCursor | undefined, fingerprint: number): boolean {
     if (old === undefined) throw new BaseMismatch();
+    this.isWholeSlot = false;
     const checksum = old.computeChecksum();
     const isKept = old.computeFingerprint(checksum) === fingerprint;
     if (isKept) this.merged.add(old, checksum);
@@ -88,6 +88,7 @@ export class IncrementBuilder {
   }
 
   private deleteRecord(old: RecordCursor): void {
+    this.isWholeSlot = false;
     old.writeTombstone(this.output);
     this.obsoleteBytes += old.bytes;
   }

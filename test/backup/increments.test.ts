@@ -255,6 +255,14 @@ describe('an incremental backup at cluster level 5', () => {
     expect((await expectLatest([model])).slots[0]?.increments).to.equal(undefined);
   });
 
+  it('starts a new chain if all records of a slot with several chunks were overwritten', async () => {
+    const model = createFilledSlot(1, 10);
+    await create([model], 3);
+    for (let n = 0; n < 10; n++) model.put(`user:1:${n}`, 'new value');
+    await create([model], 3);
+    expect((await expectLatest([model])).slots[0]?.increments).to.equal(undefined);
+  });
+
   it('adds no increment if only the metadata of a slot has changed', async () => {
     const model = createFilledSlot(1, 10);
     await create([model]);

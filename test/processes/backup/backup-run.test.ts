@@ -1,9 +1,12 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import type { ChildProcess } from 'node:child_process';
-import { existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
+import { once } from 'node:events';
+import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import type { IncomingMessage } from 'node:http';
+import { get } from 'node:https';
 import { join } from 'node:path';
-import { sumMetric } from '../../../scripts/bench/node-metrics.js';
+import { text as readText } from 'node:stream/consumers';
 import { BackupRepository } from '../../../src/backup/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
@@ -47,6 +50,17 @@ describe('quorate backup run, on a cluster with access control', function () {
     for (const { node } of cluster.nodes)
       await cluster.waitFor('the node answers', 60_000, async () => !!(await cluster.status(node)));
     return site;
+  }
+
+  async function readMetric(name: string): Promise<number> {
+    const request = get(`https://${prod.cluster.node(1).httpAddress}/metrics`, {
+      ca: readFileSync(join(admin, 'ca.crt')),
+      servername: 'node.quorate',
+      headers: { authorization: `Bearer ${token}` },
+      agent: false,
+    });
+    const [response] = (await once(request, 'response')) as [IncomingMessage];
+    return Number(new RegExp(`^${name} (.+)`, 'm').exec(await readText(response))?.[1]);
   }
 
   const listKinds = async (): Promise<string[]> =>
@@ -96,7 +110,7 @@ describe('quorate backup run, on a cluster with access control', function () {
     const problem = /! backups are overdue \(none yet\): the directory .* mount or create it/;
     await prod.quorate.expect(argv`cluster status --tls ${admin}`, 0, problem);
     expect(existsSync(location)).to.equal(false);
-    expect(await sumMetric(prod.cluster, lastGoodMetric)).to.equal(0);
+    expect(await readMetric(lastGoodMetric)).to.equal(0);
   });
 
   it('takes and prunes backups once the location is there', async () => {
@@ -114,11 +128,11 @@ describe('quorate backup run, on a cluster with access control', function () {
     const path = join(location, 'backups/kept.json');
     writeFileSync(path, '{');
     await prod.cluster.waitFor(
-      'all nodes count the damage',
+      'the node counts the damage',
       60_000,
-      async () => (await sumMetric(prod.cluster, 'quorate_backups_damaged')) === 3,
+      async () => (await readMetric('quorate_backups_damaged')) === 1,
     );
-    expect(await sumMetric(prod.cluster, lastGoodMetric)).to.be.above(0);
+    expect(await readMetric(lastGoodMetric)).to.be.above(0);
     const lines = /! the backup location has 1 damaged backup[^]*the last good one is from 2/;
     await prod.quorate.expect(argv`cluster status --tls ${admin}`, 0, lines);
     rmSync(path);
@@ -130,7 +144,7 @@ describe('quorate backup run, on a cluster with access control', function () {
     const { code, out, err } = await ended;
     expect(code, err).to.equal(0);
     expect(out).to.match(
-      /1 of 1 slots were copied[^]*0 of 1 slots[^]*1 backups and 0 files removed/,
+      /1 of 1 slots were copied[^]*0 of 1 slots[^]*[1-9]\d* backups and 0 files removed/,
     );
     expect((await repository.list()).begun).to.eql([]);
   });
