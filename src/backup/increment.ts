@@ -10,25 +10,8 @@
  */
 import { ByteWriter } from '../bytes.js';
 import { decodeChangeList, RecordCounter, RecordCursor } from '../shard/export/backup-records.js';
-import type { ManifestSlot } from './manifest.js';
 import { addTotals, areTotalsEqual, emptyTotals } from './records.js';
 import { mergedBlockBytes, RecordStream } from './slot-chain-reader.js';
-
-/** The slots with the shortest chains are copied whole after this many increments. */
-const shortestChainLimit = 16;
-/** The limit rises by one for each so many slots, from 16 to 31. */
-const slotsPerChainLimit = 1024;
-
-/**
- * Returns false if a slot must be copied whole, because its chain has become too long, or holds
- * more obsolete data than live data (D90). The limit differs between slots, so that one backup
- * renews only a sixteenth of the chains. Neighbours share a limit, because they share packs.
- */
-export function canExtendChain(base: ManifestSlot): boolean {
-  const { slot, bytes, increments = [], obsoleteBytes = 0 } = base;
-  const stagger = Math.floor(slot / slotsPerChainLimit) % shortestChainLimit;
-  return increments.length < shortestChainLimit + stagger && obsoleteBytes <= bytes;
-}
 
 /** Thrown if the base backup and the changes do not add up to the slot on the node. */
 export class BaseMismatch extends Error {
@@ -38,8 +21,8 @@ export class BaseMismatch extends Error {
 export class IncrementBuilder {
   /** The totals of the slot on the node. This field and the next two are set by `build`. */
   totals = emptyTotals;
-  /** True if no record of the base is left, so that the result is a whole copy of the slot. */
-  isWholeSlot = false;
+  /** True if the result neither keeps nor deletes a record of the base, and so is a whole copy. */
+  isWholeSlot = true;
   /** The size of the base's records that were replaced or deleted. */
   obsoleteBytes = 0;
   private readonly base: RecordStream;
@@ -57,8 +40,7 @@ export class IncrementBuilder {
     let isFirst = true;
     for await (const list of changeLists) {
       const { isWholeSlot, totals, entries } = decodeChangeList(list);
-      if (isFirst && isWholeSlot) this.isWholeSlot = true;
-      else if (isFirst) await base.loadBlock();
+      if (isFirst && !isWholeSlot) await base.loadBlock();
       isFirst = false;
       this.totals = addTotals(this.totals, totals);
       yield* this.applyEntries(new RecordCursor(entries));
@@ -97,6 +79,7 @@ export class IncrementBuilder {
   /** Keeps a record of the base and returns true if it has the fingerprint, or else deletes it. */
   private keepOrDelete(old: RecordCursor | undefined, fingerprint: number): boolean {
     if (old === undefined) throw new BaseMismatch();
+    this.isWholeSlot = false;
     const checksum = old.computeChecksum();
     const isKept = old.computeFingerprint(checksum) === fingerprint;
     if (isKept) this.merged.add(old, checksum);
@@ -105,6 +88,7 @@ export class IncrementBuilder {
   }
 
   private deleteRecord(old: RecordCursor): void {
+    this.isWholeSlot = false;
     old.writeTombstone(this.output);
     this.obsoleteBytes += old.bytes;
   }

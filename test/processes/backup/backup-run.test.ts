@@ -1,8 +1,12 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import type { ChildProcess } from 'node:child_process';
-import { existsSync, mkdirSync } from 'node:fs';
+import { once } from 'node:events';
+import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import type { IncomingMessage } from 'node:http';
+import { get } from 'node:https';
 import { join } from 'node:path';
+import { text as readText } from 'node:stream/consumers';
 import { BackupRepository } from '../../../src/backup/repository.js';
 import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
@@ -19,6 +23,8 @@ interface Site {
   readonly quorate: QuorateCommand;
   readonly client: QuorateClient;
 }
+
+const lastGoodMetric = 'quorate_backup_last_good_timestamp_seconds';
 
 // These tests are the steps of one story.
 describe('quorate backup run, on a cluster with access control', function () {
@@ -44,6 +50,17 @@ describe('quorate backup run, on a cluster with access control', function () {
     for (const { node } of cluster.nodes)
       await cluster.waitFor('the node answers', 60_000, async () => !!(await cluster.status(node)));
     return site;
+  }
+
+  async function readMetric(name: string): Promise<number> {
+    const request = get(`https://${prod.cluster.node(1).httpAddress}/metrics`, {
+      ca: readFileSync(join(admin, 'ca.crt')),
+      servername: 'node.quorate',
+      headers: { authorization: `Bearer ${token}` },
+      agent: false,
+    });
+    const [response] = (await once(request, 'response')) as [IncomingMessage];
+    return Number(new RegExp(`^${name} (.+)`, 'm').exec(await readText(response))?.[1]);
   }
 
   const listKinds = async (): Promise<string[]> =>
@@ -93,9 +110,10 @@ describe('quorate backup run, on a cluster with access control', function () {
     const problem = /! backups are overdue \(none yet\): the directory .* mount or create it/;
     await prod.quorate.expect(argv`cluster status --tls ${admin}`, 0, problem);
     expect(existsSync(location)).to.equal(false);
+    expect(await readMetric(lastGoodMetric)).to.equal(0);
   });
 
-  it('takes and prunes backups once the location is there, and ends at SIGTERM', async () => {
+  it('takes and prunes backups once the location is there', async () => {
     mkdirSync(location);
     await waitForProblems('');
     const [first = ''] = await repository.listCompleteBackups();
@@ -104,11 +122,29 @@ describe('quorate backup run, on a cluster with access control', function () {
       60_000,
       async () => !(await repository.listCompleteBackups()).includes(first),
     );
+  });
+
+  it('shows the last good backup, and a damaged one until it is removed', async () => {
+    const path = join(location, 'backups/kept.json');
+    writeFileSync(path, '{');
+    await prod.cluster.waitFor(
+      'the node counts the damage',
+      60_000,
+      async () => (await readMetric('quorate_backups_damaged')) === 1,
+    );
+    expect(await readMetric(lastGoodMetric)).to.be.above(0);
+    const lines = /! the backup location has 1 damaged backup[^]*the last good one is from 2/;
+    await prod.quorate.expect(argv`cluster status --tls ${admin}`, 0, lines);
+    rmSync(path);
+    await waitForProblems('');
+  });
+
+  it('ends at SIGTERM', async () => {
     runner?.kill('SIGTERM');
     const { code, out, err } = await ended;
     expect(code, err).to.equal(0);
     expect(out).to.match(
-      /1 of 1 slots were copied[^]*0 of 1 slots[^]*1 backups and 0 files removed/,
+      /1 of 1 slots were copied[^]*0 of 1 slots[^]*[1-9]\d* backups and 0 files removed/,
     );
     expect((await repository.list()).begun).to.eql([]);
   });
