@@ -6,6 +6,7 @@
 import { ReadLevel, type ScanReply, type ScanRequest } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
 import { isPin } from '../slots/pins.js';
+import { findOnlySlot } from '../slots/scan-slot.js';
 import { toSlotOrPin, slot as slotNumber, slotOf, type Slot } from '../slots/slot.js';
 import type { RequestContext } from './log-time.js';
 import { checkBytes, checkInteger, checkReadLevel, isForAnyReplica } from './requests.js';
@@ -21,8 +22,10 @@ export async function* scanPages(
   request: ScanRequest,
   createContext: () => RequestContext,
 ): AsyncGenerator<ScanReply> {
-  let next = request;
-  let startSlot = validateAndFindStartSlot(request);
+  checkScan(request);
+  const slot = request.slot ?? findOnlySlot(request);
+  let next = slot === undefined ? request : { ...request, slot };
+  let startSlot = findStartSlot(next);
   for (;;) {
     const page = await fetchPage(calls, next, startSlot, createContext());
     const { limit = 0, afterKey: _, ...rest } = next;
@@ -65,7 +68,7 @@ async function fetchPage(
   return page;
 }
 
-function validateAndFindStartSlot(request: ScanRequest): Slot | undefined {
+function checkScan(request: ScanRequest): void {
   const { slot, cursor, afterKey } = request;
   for (const field of ['limit', 'pageBytes', 'maxStalenessMs'] as const)
     checkInteger(field, request[field]);
@@ -74,6 +77,9 @@ function validateAndFindStartSlot(request: ScanRequest): Slot | undefined {
   checkInteger('slot', slot);
   if (cursor !== undefined) checkBytes('cursor', cursor);
   if (afterKey !== undefined) checkBytes('afterKey', afterKey);
+}
+
+function findStartSlot({ slot, cursor, afterKey }: ScanRequest): Slot | undefined {
   if (afterKey !== undefined && afterKey.byteLength > 0) return slotOf(afterKey);
   const isResumed = cursor !== undefined && cursor.byteLength > 0;
   return toOptionalSlot(slot) ?? (isResumed ? undefined : slotNumber(0));

@@ -131,6 +131,20 @@ describe("a client's paged scan over keys", () => {
       ).to.equal(true);
     }));
 
+  it('asks only the shard of a prefix with a whole hash tag, unless it starts in another slot', () =>
+    withShards(async (cluster) => {
+      const { client, shards, store } = cluster;
+      const prefix = bytes('{c}/');
+      const keys = Array.from({ length: 10 }, (_, n) => `{c}/${n}`);
+      store.values.clear();
+      for (const key of keys) store.values.set(key, 'v');
+      await informed(cluster);
+      expect(await scanned(client, { prefix })).to.deep.equal(keys);
+      expect(await scanned(client, { prefix, afterKey: bytes('{c}/8') })).to.deep.equal(['{c}/9']);
+      expect(shards.pagesAsked).to.deep.equal([0, 3, 0]);
+      expect(await scanned(client, { prefix, afterKey: bytes('b') })).to.deep.equal(keys);
+    }));
+
   it("rotates among the shard's replicas at weaker consistency levels", () =>
     withShards(async (cluster) => {
       const { client, shards, nodes } = cluster;

@@ -8,6 +8,7 @@ import { invalid } from '../../errors.js';
 import type { ScanReply, ScanRequest } from '../../../proto/messages.js';
 import type { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
+import { findOnlySlot } from '../../slots/scan-slot.js';
 import { slot, slotCount, type Slot } from '../../slots/slot.js';
 import { checkKey } from '../../router/convert.js';
 import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
@@ -95,7 +96,8 @@ export class ScanService {
     const reservation = this.options.memory?.reserve(2 * page.bytesMax);
     try {
       reservation?.requireRoom();
-      await this.streamPages(page, request, sink);
+      // ScanPage must not choose a slot like this, because its caller has routed it by its first slot.
+      await this.streamPages({ ...page, slot: page.slot ?? findOnlySlot(page) }, request, sink);
     } finally {
       reservation?.release();
     }

@@ -1,0 +1,43 @@
+import { expect } from 'chai';
+import type { ScanRequest } from '../../proto/messages.js';
+import { ScanService } from '../../src/api/services/scan-service.js';
+import { noBytes } from '../../src/bytes.js';
+import { defaultLimits as limits } from '../../src/config/limits.js';
+import { Deadlines } from '../../src/router/deadlines.js';
+import type { Dispatch } from '../../src/router/dispatch.js';
+import { encodeCursor } from '../../src/shard/reads/scan-cursor.js';
+import { slot, slotOf, type Slot } from '../../src/slots/slot.js';
+import { ManualClock } from '../support/manual-clock.js';
+
+/** Runs a Scan, and returns the slot to which the service has restricted its page. */
+async function findRequestedSlot(request: ScanRequest): Promise<Slot | undefined> {
+  let requested: Slot | undefined;
+  const scan: Dispatch['scan'] = ({ page }, done) => {
+    requested = page.slot;
+    done(undefined, { kvs: [], cursor: noBytes, done: true, positions: [], logTimeMs: 1 });
+  };
+  const dispatch = { scan, clusterId: 'test', mapVersion: () => 1 } as unknown as Dispatch;
+  const clock = new ManualClock();
+  const service = new ScanService({ dispatch, limits, clock, deadlines: new Deadlines(clock) });
+  await service.scan(request, {
+    ended: false,
+    access: () => undefined,
+    send: () => Promise.resolve(),
+  });
+  return requested;
+}
+
+describe('the Scan RPC', () => {
+  const prefix = Buffer.from('queue/{jobs}/');
+
+  it('reads only the slot of a prefix with a whole hash tag', async () => {
+    expect(await findRequestedSlot({ prefix })).to.equal(slotOf(prefix));
+    expect(await findRequestedSlot({ prefix: Buffer.from('queue/{jobs') })).to.equal(undefined);
+  });
+
+  it('keeps the slot or the cursor that its client has sent', async () => {
+    expect(await findRequestedSlot({ prefix, slot: 0 })).to.equal(0);
+    const cursor = encodeCursor({ slot: slot(2049), from: noBytes });
+    expect(await findRequestedSlot({ prefix, cursor })).to.equal(undefined);
+  });
+});
