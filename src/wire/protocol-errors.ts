@@ -1,13 +1,13 @@
 /** The errors of requests that break gRPC's own protocol. Its table of status codes gives their statuses. */
-import { KvError, messageOf } from '../errors.js';
+import { KvError, messageOf, type Outcome } from '../errors.js';
 
 /** A KV_INVALID whose gRPC status is not INVALID_ARGUMENT. */
 export class ProtocolError extends KvError {
   /** INTERNAL stands for a message that cannot be read, and UNIMPLEMENTED for a wrong number of messages. */
   readonly status: 'INTERNAL' | 'UNIMPLEMENTED';
 
-  constructor(status: ProtocolError['status'], message: string) {
-    super(message, { code: 'KV_INVALID', outcome: 'notApplied' });
+  constructor(status: ProtocolError['status'], message: string, outcome: Outcome = 'notApplied') {
+    super(message, { code: 'KV_INVALID', outcome });
     this.status = status;
   }
 }

@@ -78,7 +78,7 @@ for (const kind of endpointKinds)
     it('rejects a malformed request without opening a watch', async () => {
       const call = new RawCall(session, rpc.watch.path, framed(Buffer.of(0x12, 0x7f)));
       await call.closed;
-      expect(call.headers['grpc-status']).to.equal('3');
+      expect(call.headers['grpc-status']).to.equal('13');
       expect(sinks).to.deep.equal([]);
     });
 

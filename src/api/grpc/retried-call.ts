@@ -7,6 +7,7 @@
  */
 import type { OperationResultMessage } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
+import { ProtocolError } from '../../wire/protocol-errors.js';
 import { rpcsByPath } from '../../wire/rpc.js';
 import { detailToError, toErrorDetail } from '../../wire/status.js';
 
@@ -33,6 +34,8 @@ export function adaptErrorToAttempt(error: KvError, attempt: CallAttempt): KvErr
   if (attempt.previousAttempts === 0) return error;
   const isWrite = rpcsByPath.get(attempt.path)?.mayWrite === true;
   const { message, fields } = isWrite ? markOutcomeUnknown(error) : error;
+  if (error instanceof ProtocolError)
+    return new ProtocolError(error.status, message, fields.outcome);
   // A library that is given a delay skips its own exponential backoff. A constant delay of 50 ms
   // would use up all five attempts in 200 ms, so the delay doubles with each attempt.
   const { retryAfterMs = 0 } = fields;

@@ -5,7 +5,6 @@
  */
 import { type RpcMethod } from '../../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../../proto/messages.js';
-import {} from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { UnsafeRetryReporter } from '../../observe/unsafe-retries.js';
 import type { Write } from '../../shard/apply/command.js';

@@ -289,11 +289,13 @@ for (const kind of endpointKinds) {
       ['a unary call without a message', Buffer.alloc(0), 'UNIMPLEMENTED'],
       ['a unary call with two messages', Buffer.concat([getMessage, getMessage]), 'UNIMPLEMENTED'],
     ] as const)
-      it(`rejects ${what} with ${expected}`, async () => {
-        const session = connect(`http://127.0.0.1:${endpoint.port}`);
-        const { headers } = await rawPost(session, '/quorate.v1.KV/Get', body);
-        session.destroy();
-        expect(headers['grpc-status']).to.equal(String(status[expected]));
+      it(`rejects ${what} with ${expected}, also in a retry`, async () => {
+        for (const attempt of [{}, { 'grpc-previous-rpc-attempts': '1' }]) {
+          const session = connect(`http://127.0.0.1:${endpoint.port}`);
+          const { headers } = await rawPost(session, '/quorate.v1.KV/Get', body, attempt);
+          session.destroy();
+          expect(headers['grpc-status']).to.equal(String(status[expected]));
+        }
       });
 
     it('rejects a request over the size limit', async () => {
