@@ -75,7 +75,7 @@ const reusableBatchBytesMax = 1024 * 1024;
 
 /** This sentinel sorts before the keys of all replicas, whose prefixes have 8 bytes. */
 const firstSentinel = Buffer.alloc(7);
-/** This sentinel sorts after the keys of all replicas. */
+/** This sentinel sorts after 9 bytes of 0xFF, where every release ends its search for replicas. */
 const lastSentinel = Buffer.alloc(10, 0xff);
 
 export class RocksEngine implements Engine {
