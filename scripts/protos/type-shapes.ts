@@ -32,6 +32,8 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   CommandRequest: 'all',
   CommandSession: 'all',
   CommandWords: 'all',
+  CountRangeRequest: 'all',
+  DeleteRangeRequest: 'all',
   DeleteRequest: ['returnPrevious'],
   ErrorDetail: [
     'leaderNode',

@@ -135,6 +135,7 @@ export const features = {
     level: 6,
     summary: 'Large transactions run apart from small ones, and commit in several log entries',
   },
+  rangeRpcs: { level: 7, summary: 'The RPCs RangePage, CountRange and DeleteRange' },
 } as const;
 
 export type Feature = keyof typeof features;

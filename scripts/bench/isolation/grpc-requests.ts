@@ -357,6 +357,22 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
     ),
   ],
   range: rangeRequests,
+  rangePage: [defineCall(rpc.rangePage, 'of names', () => ({ prefix, keysOnly: true }), onKeys)],
+  countRange: [defineCall(rpc.countRange, 'of many keys', () => ({ prefix }), onKeys)],
+  deleteRange: ['d:', '{d}'].map((start) =>
+    defineCall(
+      rpc.deleteRange,
+      `of ${start}`,
+      async (client) => {
+        const keys = listKeys(start, client.sizes.operations);
+        await countItems(client, rpc.batch, {
+          operations: keys.map((key) => ({ put: { key, value } })),
+        });
+        return { prefix: Buffer.from(start) };
+      },
+      { key: `${start}0` },
+    ),
+  ),
   shardView: rangeRequests,
   watch: watchRequests,
   readEvents: watchRequests,
