@@ -2,6 +2,8 @@
  * Generates docs/reference/limits.md. Every value comes from the constant or the option that
  * enforces it, so only the descriptions are written here.
  */
+import { rangePageBytesMax } from '../../src/api/services/range-calls.js';
+import { deletionStepKeysMax } from '../../src/api/services/range-deletion.js';
 import { extraHealthWatchesMax } from '../../src/api/grpc/grpc-js/health-watches.js';
 import { KiB, MiB } from '../../src/bytes.js';
 import { keysPerPageMax, pageBytesMax } from '../../src/api/services/scan-service.js';
@@ -275,6 +277,12 @@ const coordination: readonly Row[] = [
     'open ranges per node',
     count(permitsMax),
     `Up to ${count(waitingCallsMax)} more wait, and the rest get ${overloaded}`,
+  ],
+  ['reply of RangePage', `${size(rangePageBytesMax)}, or one key`, 'The reply has `more`'],
+  [
+    'keys that DeleteRange deletes atomically',
+    `${count(deletionStepKeysMax)}, or a whole transaction within one hash tag`,
+    'The deletion takes several transactions',
   ],
   ['TTL of a lease', `${duration(leaseTtlMsMin)} to ${duration(leaseTtlMsMax)}`, '`KV_INVALID`'],
   ['keys of a lease', `${count(leaseKeysMax)}, with ${size(leaseKeyBytesMax)} of names`, tooLarge],

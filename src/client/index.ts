@@ -1,9 +1,8 @@
 /** The main entry point of the `quorate` and `quorate-client` packages. */
 export { connect, type ConnectOptions, type KvConnection } from './store/connect.js';
+export type { Entry, KeyEntry, ListEntry } from './store/entry.js';
 export type {
-  Entry,
   KvStore,
-  ListEntry,
   PutResult,
   StoreEvent,
   TolerantWatchOptions,
@@ -11,9 +10,12 @@ export type {
   WatchOptions,
 } from './store/kv-store.js';
 export type {
+  CountOptions,
   DeleteOptions,
+  DeleteRangeOptions,
   ExpiryOptions,
   IncrementOptions,
+  KeyListOptions,
   LeaseOptions,
   LifetimeOptions,
   ListOptions,
@@ -23,7 +25,7 @@ export type {
   UpdateOptions,
 } from './store/options.js';
 export type { RedisArgument, RedisReply } from './store/redis.js';
-export type { CommitResult, KvTransaction } from './store/transaction.js';
+export type { CommitResult, KvTransaction, TransactionResult } from './store/transaction.js';
 export type { ConnectionListeners, KeyWatch, KeyWatchEvent, Watch } from './coordination/watch.js';
 export type { Lease } from './coordination/lease.js';
 export { formatLeaseId, parseLeaseId, type LeaseRef } from './coordination/lease-id.js';
@@ -32,7 +34,8 @@ export type { Leader, ObserveOptions } from './coordination/election.js';
 export { QuorateClient } from './quorate-client.js';
 export type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
 export { QuorateLevel, type QuorateLevelOptions } from './level/quorate-level.js';
-export type { Range } from './range.js';
+export type { Range, RangeBounds } from './range.js';
+export type { RangeDeletion, RangeDeletionResult } from './range-calls.js';
 export { SessionToken } from './session-token.js';
 export { KvError, type ErrorCode, type FailedAttempt, type Outcome } from '../errors.js';
 export { ReadLevel } from '../../proto/messages.js';

@@ -15,6 +15,7 @@ import type {
   OperationResultMessage,
   PutReply,
   PutRequest,
+  RangePageReply,
   RangeReply,
   RenewReply,
   ReplyHeader,
@@ -59,7 +60,14 @@ import {
   withSession,
   withToken,
 } from './requests.js';
-import { rangePages, type Range } from './range.js';
+import {
+  countRange,
+  deleteRange,
+  readRangePage,
+  type RangeDeletion,
+  type RangeDeletionResult,
+} from './range-calls.js';
+import { rangePages, type Range, type RangeBounds } from './range.js';
 import { scanPages } from './scan.js';
 import { PipelineSender, UnarySender } from './batching/senders.js';
 import { SessionTracker } from './session-tracker.js';
@@ -254,6 +262,34 @@ export abstract class KvClient extends AdminClient {
     this.topologyCache.open();
     const { connections, routes } = this;
     yield* rangePages({ connections, routes }, request, () => this.createContext(options));
+  }
+
+  /** Returns the first keys of a range, up to 1 MiB, and whether there are `more`. Needs cluster level 7. */
+  async rangePage(request: Range, options: OperationOptions = {}): Promise<RangePageReply> {
+    this.topologyCache.open();
+    return readRangePage(this.calls, request, this.createContext(options));
+  }
+
+  /**
+   * Counts the keys that `deleteRange` would delete. A large range takes several requests, and the
+   * timeout applies to each. Needs cluster level 7.
+   */
+  async countRange(request: RangeBounds, options: OperationOptions = {}): Promise<number> {
+    this.topologyCache.open();
+    return countRange(this.calls, request, () => this.createContext(options));
+  }
+
+  /**
+   * Deletes the keys of a range, except leases and the keys of locks. It is atomic within one `{tag}`,
+   * up to the limits of a transaction. A large range takes several requests, and the timeout applies
+   * to each. A request whose reply is lost is not retried. Needs cluster level 7.
+   */
+  async deleteRange(
+    request: RangeDeletion,
+    options: OperationOptions = {},
+  ): Promise<RangeDeletionResult> {
+    this.topologyCache.open();
+    return deleteRange(this.calls, request, () => this.createContext(options));
   }
 
   /**

@@ -21,21 +21,34 @@ type Bound = 'prefix' | 'start' | 'end';
 /** A range request whose prefix and bounds may also be strings, which are encoded as UTF-8. */
 export type Range = Omit<RangeRequest, 'header' | Bound> & { [B in Bound]?: Uint8Array | string };
 
+/** Selects the keys that have the `prefix`, from `start` (inclusive) to `end` (exclusive). */
+export interface RangeBounds {
+  readonly prefix?: Uint8Array | string | undefined;
+  readonly start?: Uint8Array | string | undefined;
+  readonly end?: Uint8Array | string | undefined;
+}
+
+export type EncodedBounds = Record<Bound, Uint8Array>;
+
+export function encodeBounds(bounds: RangeBounds): EncodedBounds {
+  const encode = (field: Bound): Uint8Array => {
+    const { [field]: bound = '' } = bounds;
+    if (typeof bound !== 'string') checkBytes(field, bound);
+    return Buffer.from(bound);
+  };
+  return { prefix: encode('prefix'), start: encode('start'), end: encode('end') };
+}
+
 /** Yields the non-empty pages of a range. `createContext` supplies a new deadline for each page. */
 export async function* rangePages(
   { connections, routes }: { readonly connections: Connections; readonly routes: Routes },
   request: Range,
   createContext: () => RequestContext,
 ): AsyncGenerator<RangeReply, void> {
-  const [prefix, start, end] = (['prefix', 'start', 'end'] as const).map((field) => {
-    const { [field]: bound = '' } = request;
-    if (typeof bound !== 'string') checkBytes(field, bound);
-    return Buffer.from(bound);
-  });
   checkInteger('limit', request.limit);
   const { reverse = false, keysOnly = false, collections = false } = request;
   const { clock } = connections;
-  let range = toKeyInterval({ prefix, start, end });
+  let range = toKeyInterval(encodeBounds(request));
   let left = request.limit || Infinity;
   let [context, attempts] = [createContext(), new Attempts(true, clock)];
   const { signal } = context;

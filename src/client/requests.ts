@@ -89,6 +89,8 @@ const usageExamples = {
   revoke: 'revoke({ lease: id })',
   showLease: 'showLease({ lease: id })',
   range: "range({ prefix: 'user:' })",
+  rangePage: "rangePage({ prefix: 'user:', limit: 100 })",
+  countRange: "countRange({ prefix: 'user:' })",
   batch: "batch([{ get: { key: Buffer.from('name') } }])",
 } as const;
 

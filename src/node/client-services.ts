@@ -21,6 +21,7 @@ import { LeaseService } from '../api/services/lease-service.js';
 import { LockService } from '../api/services/lock-service.js';
 import { type ApiLimits, resolveValueLimits } from '../config/limits.js';
 import { streamRange } from '../api/services/range-service.js';
+import { createRangeMethods } from '../api/services/range-calls.js';
 import { createTransactionMethods } from '../router/transactions/service.js';
 import { RangeViews } from '../router/views/range-views.js';
 import { ScanService } from '../api/services/scan-service.js';
@@ -130,6 +131,7 @@ export class ClientServices {
       ...kv.unaryMethods,
       ...this.locks.unaryMethods,
       ...new LeaseService({ dispatch, limits, clock }).unaryMethods,
+      ...createRangeMethods({ ...ranges, dispatch, clock }),
       [rpc.batch.path, batches.handleUnaryBatch] as const,
       [rpc.scanPage.path, scans.handleScanPage] as const,
       [rpc.shardView.path, views.server.handle] as const,

@@ -22,6 +22,7 @@ const singleOperationMethods: ReadonlySet<string> = new Set([
   'Revoke',
   'ShowLease',
   'ScanPage',
+  'RangePage',
   'Command',
 ]);
 

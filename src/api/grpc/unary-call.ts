@@ -91,7 +91,9 @@ export interface UnaryCallHeaders extends CallAttempt {
 
 /** The RPCs whose replies contain values, and may therefore be large. */
 export const largeReplyPaths: ReadonlySet<string> = new Set(
-  ['Get', 'Txn', 'Batch', 'ScanPage', 'ShardView'].map((method) => `/quorate.v1.KV/${method}`),
+  ['Get', 'Txn', 'Batch', 'ScanPage', 'RangePage', 'ShardView'].map(
+    (method) => `/quorate.v1.KV/${method}`,
+  ),
 );
 
 /** The RPCs that wait for admission. All others, such as lease renewals, are never shed (D304). */
@@ -104,6 +106,9 @@ const admittedPaths: ReadonlySet<string> = new Set(
     rpc.txn,
     rpc.batch,
     rpc.scanPage,
+    rpc.rangePage,
+    rpc.countRange,
+    rpc.deleteRange,
     rpc.command,
     rpc.grant,
   ].map(({ path }) => path),

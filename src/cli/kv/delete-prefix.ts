@@ -1,7 +1,15 @@
-/** Implements `quorate del --prefix`: scans the matching keys and deletes them page by page. The deletion is not atomic. */
-import type { LeaseId } from '../../../proto/messages.js';
+/**
+ * Implements `quorate del --prefix`. The server deletes the range, and a scan then removes what that has
+ * left: leases and locks, or all keys if the cluster is below level 7 or a reply was lost.
+ */
+import type { KeyValueMessage, LeaseId } from '../../../proto/messages.js';
+import { isTransientError } from '../../client/attempts.js';
 import type { QuorateClient, SessionToken } from '../../client/index.js';
+import { isLeaseOrTicket } from '../../slots/lock-tickets.js';
 import { detailToError, toKvError } from '../../wire/status.js';
+
+type DeletingClient = Pick<QuorateClient, 'deleteRange' | 'scan' | 'batch' | 'revoke'>;
+type KeyFilter = (kv: KeyValueMessage) => boolean;
 
 export interface DeletePrefixOptions {
   /**
@@ -18,8 +26,34 @@ export interface DeletePrefixOptions {
  * which also deletes their other keys. Rejects at the first failed deletion.
  */
 export async function deletePrefix(
-  client: Pick<QuorateClient, 'scan' | 'batch' | 'revoke'>,
+  client: DeletingClient,
   prefix: Uint8Array,
+  { onProgress, ...session }: DeletePrefixOptions,
+): Promise<void> {
+  let deleted = 0;
+  let isLeft: KeyFilter = isLeaseOrTicket;
+  try {
+    const request = { prefix, onProgress: (count: number) => onProgress((deleted = count)) };
+    if ((await client.deleteRange(request, session)).skipped === 0) return;
+  } catch (thrown) {
+    const error = toKvError(thrown);
+    if (error.outcome === 'unknown' && isTransientError(error))
+      console.error(
+        `warning: deleting the rest key by key, and the count may be too low: ${error.message}`,
+      );
+    else if (error.code !== 'KV_UNIMPLEMENTED') throw error;
+    isLeft = () => true;
+  }
+  await deleteScannedKeys(client, prefix, isLeft, {
+    ...session,
+    onProgress: (count) => onProgress(deleted + count),
+  });
+}
+
+async function deleteScannedKeys(
+  client: DeletingClient,
+  prefix: Uint8Array,
+  matches: KeyFilter,
   { onProgress, ...session }: DeletePrefixOptions,
 ): Promise<void> {
   let deleted = 0;
@@ -27,7 +61,7 @@ export async function deletePrefix(
   // The scan gets no session token, so it is linearizable and misses no key that was written before it began.
   for await (const page of client.scan({ prefix, keysOnly: true, collections: true })) {
     const operations = [];
-    for (const { key, type, revision } of page.kvs ?? [])
+    for (const { key, type, revision } of page.kvs?.filter(matches) ?? [])
       if (type === 'lease') leases.push({ key: Buffer.from(key), revision });
       else operations.push({ delete: { key } });
     if (operations.length === 0) continue;

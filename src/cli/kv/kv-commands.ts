@@ -49,9 +49,13 @@ interface PutFlags extends SessionTokenFlags {
   readonly lease?: string;
 }
 
-interface DeleteFlags extends SessionTokenFlags {
-  /** If set, all keys with this prefix are deleted. */
+interface BoundFlags {
   readonly prefix?: string;
+  readonly start?: string;
+  readonly end?: string;
+}
+
+interface DeleteFlags extends SessionTokenFlags, BoundFlags {
   readonly ifRevision?: string;
   /** If true, the deleted value is printed. */
   readonly previous?: boolean;
@@ -239,18 +243,22 @@ function printWriteResult(
 
 export function deleteCommand(): Command {
   return withSessionTokenFlag(new Command('del').argument('[key]'))
-    .description('delete a key, or all keys with a prefix')
+    .description('delete a key, or all keys of a prefix or range')
     .option(
       '--prefix <text>',
-      'delete all keys with this non-empty prefix; not atomic; needs read permission too',
+      'delete all keys with this non-empty prefix; atomic only within one {tag}; needs read permission too',
     )
+    .option('--start <key>', 'only this key and greater ones; needs --prefix or --end')
+    .option('--end <key>', 'only keys less than this one; needs --prefix or --start')
     .option('--if-revision <n>', 'only if the key has this revision')
     .option('--previous', 'print the previous value')
     .action((key: string | undefined, flags: DeleteFlags) => {
-      if (key !== undefined && flags.prefix === undefined) return runDeleteKey(key, flags);
-      if (key === undefined && flags.prefix !== undefined)
-        return runDeletePrefix(flags.prefix, flags);
-      throw new UsageError('give a key or --prefix, and not both');
+      const isRange = (flags.prefix ?? flags.start ?? flags.end) !== undefined;
+      if (key !== undefined && !isRange) return runDeleteKey(key, flags);
+      if (key === undefined && isRange) return runDeleteRange(flags);
+      throw new UsageError(
+        'give a key or --prefix, and not both; --start and --end also exclude a key',
+      );
     });
 }
 
@@ -270,9 +278,18 @@ function runDeleteKey(key: string, flags: DeleteFlags): Promise<void> {
   });
 }
 
-async function runDeletePrefix(prefix: string, flags: DeleteFlags): Promise<void> {
-  // An empty prefix is probably a mistake, such as an unset shell variable.
-  if (prefix === '') throw new UsageError('--prefix must not be empty: it would delete every key');
+function parseDeletionBounds(flags: BoundFlags): BoundFlags {
+  const { prefix, start, end } = flags;
+  // An empty bound is probably a mistake, such as an unset shell variable.
+  for (const name of ['prefix', 'start', 'end'] as const)
+    if (flags[name] === '')
+      throw new UsageError(`--${name} must not be empty: it would not limit the deletion`);
+  if (!prefix && !(start && end)) throw new UsageError('give --prefix, or both --start and --end');
+  return { ...(prefix && { prefix }), ...(start && { start }), ...(end && { end }) };
+}
+
+async function runDeleteRange(flags: DeleteFlags): Promise<void> {
+  const bounds = parseDeletionBounds(flags);
   if (flags.ifRevision !== undefined || flags.previous === true)
     throw new UsageError('--if-revision and --previous apply to a single key, not to --prefix');
   const session = parseSessionFlags(flags);
@@ -281,9 +298,12 @@ async function runDeletePrefix(prefix: string, flags: DeleteFlags): Promise<void
     deleted = count;
   };
   try {
-    await withClient(flags, (client) =>
-      deletePrefix(client, toUtf8Bytes(prefix), { ...session, onProgress }),
-    );
+    await withClient(flags, async (client) => {
+      if (bounds.prefix && !bounds.start && !bounds.end)
+        return deletePrefix(client, toUtf8Bytes(bounds.prefix), { ...session, onProgress });
+      const { skipped } = await client.deleteRange({ ...bounds, onProgress }, session);
+      if (skipped > 0) console.error(`leases and keys of locks left in place: ${skipped}`);
+    });
   } catch (error) {
     if (deleted > 0)
       console.error(
@@ -296,6 +316,21 @@ async function runDeletePrefix(prefix: string, flags: DeleteFlags): Promise<void
     console.log(`ok, ${deleted} ${deleted === 1 ? 'key' : 'keys'} deleted`);
     printSessionToken(session);
   }
+}
+
+export function countCommand(): Command {
+  return withClientFlags(new Command('count'))
+    .description('count keys, except leases and the keys of locks; needs cluster level 7')
+    .option('--prefix <text>', 'only keys with this prefix')
+    .option('--start <key>', 'only this key and greater ones')
+    .option('--end <key>', 'only keys less than this one')
+    .action((flags: ClientFlags & BoundFlags) =>
+      withClient(flags, async (client) => {
+        const count = await client.countRange(flags);
+        if (flags.output === 'json') printJson({ count });
+        else console.log(String(count));
+      }),
+    );
 }
 
 export function incrementCommand(): Command {

@@ -2,6 +2,7 @@
 import { Command } from 'commander';
 import {
   casCommand,
+  countCommand,
   deleteCommand,
   getCommand,
   incrementCommand,
@@ -24,6 +25,7 @@ export function kvCommand(): Command {
     .addCommand(casCommand());
   addTxnCommand(kv);
   kv.addCommand(scanCommand());
+  kv.addCommand(countCommand());
   kv.addCommand(watchCommand());
   addLoadAndDumpCommands(kv);
   withClientFlags(

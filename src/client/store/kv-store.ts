@@ -1,5 +1,5 @@
 /** The key-value operations of `connect()`: string keys and typed values on top of `QuorateClient`. */
-import type { GetReply, KeyValueMessage, LeaseId } from '../../../proto/messages.js';
+import type { GetReply, KeyValueMessage } from '../../../proto/messages.js';
 import { invalid, KvError } from '../../errors.js';
 import { detailToError } from '../../wire/status.js';
 import {
@@ -22,6 +22,7 @@ import {
   type WatchStart,
 } from '../coordination/watch.js';
 import { asBuffer, bytesCodec, createJsonCodec, decodeKey } from './codecs.js';
+import { decodeEntry, decodeMetadata, type Entry, type KeyEntry, type ListEntry } from './entry.js';
 import { listEntries } from './list.js';
 import { isHiddenLockKey } from './lock-keys.js';
 import {
@@ -40,8 +41,11 @@ import {
   requestRules,
   stringRule,
   updateRules,
+  type CountOptions,
   type DeleteOptions,
+  type DeleteRangeOptions,
   type IncrementOptions,
+  type KeyListOptions,
   type LeaseOptions,
   type ListOptions,
   type OptionRules,
@@ -51,6 +55,7 @@ import {
   type ValidationRule,
   type UpdateOptions,
 } from './options.js';
+import { countKeys, deleteKeys } from './ranges.js';
 import {
   encodeKey,
   recoverWriteResult,
@@ -61,21 +66,6 @@ import {
 import { KvTransaction } from './transaction.js';
 import { findClock } from '../clock.js';
 import { sleepUnlessAborted } from '../retried-calls.js';
-
-export interface Entry<V> {
-  readonly value: V;
-  /** The number of the key's last write. Pass it to `ifRevision` or `check` for a compare-and-swap. */
-  readonly revision: number;
-  /** The expiry in milliseconds since 1970, by the shard's log time. Undefined if the key does not expire. */
-  readonly expiresAtMs: number | undefined;
-  /** The lease to which the key is attached. `entry` and `list` report it from cluster level 6. */
-  readonly lease?: LeaseId;
-}
-
-export interface ListEntry<V> extends Entry<V> {
-  /** The key without the namespace. */
-  readonly key: string;
-}
 
 export interface PutResult {
   /** False if `ifAbsent` or `ifRevision` did not hold. Nothing was written in that case. */
@@ -161,13 +151,13 @@ export class KvStore<V> {
   /** Returns the value, or undefined if the key does not exist. */
   async get(key: string, options: ReadOptions = {}): Promise<V | undefined> {
     const { kv } = await this.read(key, options, "get('key', { level: 'stale' })");
-    return kv ? this.decodeEntry(key, kv).value : undefined;
+    return kv ? decodeEntry(this.scope, key, kv).value : undefined;
   }
 
   /** Returns the value with its revision and expiry, or undefined if the key does not exist. */
   async entry(key: string, options: ReadOptions = {}): Promise<Entry<V> | undefined> {
     const { kv } = await this.read(key, options, "entry('key', { level: 'stale' })");
-    return kv ? this.decodeEntry(key, kv) : undefined;
+    return kv ? decodeEntry(this.scope, key, kv) : undefined;
   }
 
   /** Returns the values in the order of `keys`. Each key is read separately, so the result is not a snapshot. */
@@ -184,7 +174,7 @@ export class KvStore<V> {
     );
     return requested.map((key, index) => {
       const { get, error } = results[index] ?? {};
-      if (!error) return get?.kv ? this.decodeEntry(key, get.kv).value : undefined;
+      if (!error) return get?.kv ? decodeEntry(this.scope, key, get.kv).value : undefined;
       const { message, fields } = detailToError(error);
       throw new KvError(`key '${scope.prefix}${key}': ${message}`, { ...fields, isRead: true });
     });
@@ -260,7 +250,7 @@ export class KvStore<V> {
       const backoffMs = Math.random() * Math.min(2 ** attempt, updateBackoffMsMax);
       if (attempt > 1) await sleepUnlessAborted(findClock(this.scope.client), backoffMs, []);
       const { kv } = await this.read(key, { ...requestOptions, level: 'linearizable' }, usage);
-      const value = await compute(kv ? this.decodeEntry(key, kv).value : undefined);
+      const value = await compute(kv ? decodeEntry(this.scope, key, kv).value : undefined);
       const ifRevision = kv?.revision ?? 0;
       // If the key vanishes with its lease after a conflict, the next attempt must not make it permanent.
       if (kv && keepsLifetime) keptLease = kv.lease ?? undefined;
@@ -280,7 +270,10 @@ export class KvStore<V> {
    * Iterates over the entries of the namespace, fetching them page by page. Without `sorted`, keys are in order
    * only within a slot. Redis collections and the keys of locks are skipped. The timeout applies to each page.
    */
-  async *list(options: ListOptions = {}): AsyncGenerator<ListEntry<V>, void> {
+  list(options: KeyListOptions & { readonly keysOnly: false }): AsyncGenerator<ListEntry<V>, void>;
+  list(options: KeyListOptions): AsyncGenerator<KeyEntry, void>;
+  list(options?: ListOptions): AsyncGenerator<ListEntry<V>, void>;
+  async *list(options: Partial<KeyListOptions> = {}): AsyncGenerator<KeyEntry, void> {
     const usage = "list({ prefix: 'user:', limit: 100 })";
     const { scope } = this;
     checkOptions(options, listRules, usage);
@@ -288,13 +281,34 @@ export class KvStore<V> {
       if (isHiddenLockKey(kv.key, scope.prefix, options.prefix ?? '')) return undefined;
       try {
         const key = decodeKey(kv.key).slice(scope.prefix.length);
-        return { key, ...this.decodeEntry(key, kv) };
+        return { key, ...(options.keysOnly ? decodeMetadata(kv) : decodeEntry(scope, key, kv)) };
       } catch (error) {
         if (options.onUndecodable === undefined || !(error instanceof KvError)) throw error;
         options.onUndecodable(error, this.formatKey(kv));
         return undefined;
       }
     });
+  }
+
+  /**
+   * Counts the keys of the namespace, or of a range in it, including Redis collections. Leases and the keys of locks
+   * do not count. Needs cluster level 7.
+   *
+   *     const waiting = await kv.count({ prefix: 'jobs/' });
+   */
+  count(options: CountOptions = {}): Promise<number> {
+    return countKeys(this.scope, options);
+  }
+
+  /**
+   * Deletes the keys that `count` counts, and returns their number. It is atomic within one `{tag}`, up to the limits
+   * of a transaction. The timeout applies to each request. After an error with the outcome `unknown`, some or all of
+   * the keys may be deleted. Needs cluster level 7.
+   *
+   *     const deleted = await kv.deleteRange({ prefix: 'log/', end: 'log/2026' });
+   */
+  deleteRange(options: DeleteRangeOptions): Promise<number> {
+    return deleteKeys(this.scope, options);
   }
 
   /** Starts building a transaction in this namespace. */
@@ -400,7 +414,7 @@ export class KvStore<V> {
       const change = { key, revision, resumeToken };
       if (kind !== 'put') return { kind, ...change };
       if (kv.type) return { kind: 'collection', type: kv.type, ...change };
-      return { kind, ...change, ...this.decodeEntry(key, kv) };
+      return { kind, ...change, ...decodeEntry(this.scope, key, kv) };
     } catch (error) {
       if (!yieldUndecodable || !(error instanceof KvError)) throw error;
       return { kind: 'undecodable', key: this.formatKey(kv), revision, resumeToken, error };
@@ -450,17 +464,5 @@ export class KvStore<V> {
     const { scope } = this;
     const logTimeMs = await scope.client.readLogTime(kv.key, toOperationOptions(scope, options));
     return Math.max(1, kv.expiresAtMs - logTimeMs);
-  }
-
-  private decodeEntry(
-    key: string,
-    { value, revision, expiresAtMs, lease }: KeyValueMessage,
-  ): Entry<V> {
-    return {
-      value: this.scope.codec.decode(value, this.scope.prefix + key),
-      revision,
-      expiresAtMs: expiresAtMs === 0 ? undefined : expiresAtMs,
-      ...(lease && { lease }),
-    };
   }
 }

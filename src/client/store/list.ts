@@ -7,13 +7,13 @@ import { invalid } from '../../errors.js';
 import { intersectIntervals, toKeyInterval } from '../../slots/key-interval.js';
 import { keySuccessor } from '../../slots/pins.js';
 import { noKey } from '../../slots/slot.js';
-import type { ListOptions } from './options.js';
+import type { KeyListOptions } from './options.js';
 import { encodeKey, toConsistencyFields, toOperationOptions, type Scope } from './scope.js';
 
 /** Yields the converted entries. One that `convert` turns into undefined is skipped, and does not count for the limit. */
 export async function* listEntries<Entry>(
   scope: Scope<unknown>,
-  options: ListOptions,
+  options: Partial<KeyListOptions>,
   usage: string,
   convert: (kv: KeyValueMessage) => Entry | undefined,
 ): AsyncGenerator<Entry, void> {
@@ -46,11 +46,11 @@ interface ListingPart {
 
 async function* listPages(
   scope: Scope<unknown>,
-  options: ListOptions,
+  options: Partial<KeyListOptions>,
   usage: string,
   { after, limit }: ListingPart,
 ): AsyncGenerator<{ readonly kvs?: readonly KeyValueMessage[] }, void> {
-  const { reverse = false, level = 'linearizable' } = options;
+  const { reverse = false, keysOnly = false, level = 'linearizable' } = options;
   const prefix = encodeKey(scope, options.prefix ?? '', usage);
   const [start, end] = [options.start, options.end].map((key) =>
     key === undefined ? undefined : encodeKey(scope, key, usage),
@@ -60,7 +60,7 @@ async function* listPages(
   if (needsOrder && options.sorted === false)
     throw invalid('reverse, start and end need a sorted listing: omit sorted: false');
   if (!needsOrder && options.sorted !== true) {
-    const request = { prefix, limit, ...(after && { afterKey: after }) };
+    const request = { prefix, limit, keysOnly, ...(after && { afterKey: after }) };
     yield* scope.client.scan({ ...request, ...toConsistencyFields(scope, options) }, operation);
     return;
   }
@@ -74,5 +74,5 @@ async function* listPages(
     start: after && !reverse ? keySuccessor(after) : noKey,
     end: upperBound ?? noKey,
   });
-  yield* scope.client.range({ ...rest, limit, reverse }, operation);
+  yield* scope.client.range({ ...rest, limit, reverse, keysOnly }, operation);
 }

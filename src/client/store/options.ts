@@ -54,6 +54,27 @@ export interface ListOptions extends ReadOptions {
   readonly onUndecodable?: ((error: KvError, key: string) => void) | undefined;
 }
 
+export interface KeyListOptions extends ListOptions {
+  /** Omits the values, which are then neither transferred nor decoded. */
+  readonly keysOnly: boolean;
+}
+
+export interface CountOptions extends RequestOptions {
+  /** Selects only the keys that start with this prefix, within the namespace. */
+  readonly prefix?: string | undefined;
+  /** Selects only this key and greater ones. */
+  readonly start?: string | undefined;
+  /** Selects only keys that are less than this one. */
+  readonly end?: string | undefined;
+}
+
+export interface DeleteRangeOptions extends CountOptions {
+  /** Allows deleting the whole namespace. Without a namespace or prefix, a single bound needs it too. */
+  readonly all?: boolean | undefined;
+  /** The client calls this after each reply, with the number of keys deleted so far. */
+  readonly onProgress?: ((deleted: number) => void) | undefined;
+}
+
 export interface ExpiryOptions {
   /** The key expires this many milliseconds after the write. */
   readonly ttlMs?: number | undefined;
@@ -141,16 +162,28 @@ export const readRules: OptionRules<ReadOptions> = {
   maxStalenessMs: positiveIntegerRule,
   ...requestRules,
 };
-export const listRules: OptionRules<ListOptions> = {
+export const listRules: OptionRules<KeyListOptions> = {
   prefix: stringRule,
   after: stringRule,
   sorted: booleanRule,
   reverse: booleanRule,
   start: stringRule,
   end: stringRule,
+  keysOnly: booleanRule,
   onUndecodable: functionRule,
   limit: positiveIntegerRule,
   ...readRules,
+};
+export const countRules: OptionRules<CountOptions> = {
+  prefix: stringRule,
+  start: stringRule,
+  end: stringRule,
+  ...requestRules,
+};
+export const deleteRangeRules: OptionRules<DeleteRangeOptions> = {
+  ...countRules,
+  all: booleanRule,
+  onProgress: functionRule,
 };
 export const expiryRules: OptionRules<ExpiryOptions> = { ttlMs: positiveIntegerRule };
 export const lifetimeRules: OptionRules<LifetimeOptions> = {

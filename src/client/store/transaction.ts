@@ -4,8 +4,17 @@
  *
  *     await kv.txn().check('x', revision).put('y', '2').commit();
  */
-import type { CompareMessage, OperationMessage, TxnReply } from '../../../proto/messages.js';
+import type {
+  CompareMessage,
+  OperationMessage,
+  OperationResultMessage,
+  TxnReply,
+} from '../../../proto/messages.js';
+import { KvError } from '../../errors.js';
+import { detailToError } from '../../wire/status.js';
 import { decodeLeaseId } from '../coordination/lease-id.js';
+import { asKvError } from '../unary-call.js';
+import { decodeEntry, type Entry } from './entry.js';
 import {
   checkArgument,
   checkNoArguments,
@@ -25,7 +34,7 @@ export interface CommitResult {
   /** False if a check failed. Nothing was written in that case. */
   readonly succeeded: boolean;
   /**
-   * The new revision of the slot of the first check or write, or 0 if the transaction wrote nothing there.
+   * The new revision of the slot of the first check or operation, or 0 if the transaction wrote nothing there.
    */
   readonly revision: number;
   /**
@@ -35,13 +44,25 @@ export interface CommitResult {
   readonly revisions: ReadonlyMap<string, number>;
 }
 
-/** Collects checks and writes, and sends nothing until `commit`. The builder methods throw KV_INVALID synchronously. */
+/** The result of a commit, with what the transaction has read. */
+export interface TransactionResult<V> extends CommitResult {
+  /** The entry of each key that `get` has found, also if a check failed. */
+  readonly entries: ReadonlyMap<string, Entry<V>>;
+  /** The value of each counter after its last `increment`. Like `revisions`, it can be empty after a retry. */
+  readonly counters: ReadonlyMap<string, number>;
+}
+
+interface NamedOperation {
+  /** The key as the caller named it. */
+  readonly key: string;
+  readonly message: OperationMessage;
+}
+
+/** Collects checks, reads and writes, and sends nothing until `commit`. The builder methods throw KV_INVALID synchronously. */
 export class KvTransaction<V> {
   private readonly scope: Scope<V>;
   private readonly checks: CompareMessage[];
-  private readonly writes: OperationMessage[] = [];
-  /** The key of each write, as the caller named it. */
-  private readonly keys: string[] = [];
+  private readonly operations: NamedOperation[] = [];
 
   constructor(scope: Scope<V>, checks: readonly CompareMessage[] = []) {
     this.checks = [...checks];
@@ -56,6 +77,17 @@ export class KvTransaction<V> {
     return this;
   }
 
+  /**
+   * Reads a key into the result's `entries`. It sees the writes that precede it in this transaction.
+   *
+   *     const { entries } = await kv.txn().get('a').get('b').commit();
+   */
+  get(key: string, ...extra: readonly never[]): this {
+    const usage = "txn().get('a').get('b')";
+    checkNoArguments(extra, usage);
+    return this.addOperation(key, { get: { key: encodeKey(this.scope, key, usage) } });
+  }
+
   put(key: string, value: V, options: LifetimeOptions = {}): this {
     const usage = "txn().put('key', value, { ttlMs: 60_000 })";
     const { prefix, codec } = this.scope;
@@ -66,13 +98,13 @@ export class KvTransaction<V> {
       ttlMs: options.ttlMs ?? 0,
       lease: decodeLeaseId(options.lease),
     };
-    return this.addWrite(key, { put });
+    return this.addOperation(key, { put });
   }
 
   delete(key: string, ...extra: readonly never[]): this {
     const usage = "txn().check('key', revision).delete('key')";
     checkNoArguments(extra, usage);
-    return this.addWrite(key, { delete: { key: encodeKey(this.scope, key, usage) } });
+    return this.addOperation(key, { delete: { key: encodeKey(this.scope, key, usage) } });
   }
 
   /** Adds to a counter. If the key holds something other than an integer, the whole transaction fails. */
@@ -81,30 +113,83 @@ export class KvTransaction<V> {
     checkArgument('delta', delta, integerRule, usage);
     checkOptions(options, expiryRules, usage);
     const ttlMs = options.ttlMs ?? 0;
-    return this.addWrite(key, {
+    return this.addOperation(key, {
       increment: { key: encodeKey(this.scope, key, usage), delta, ttlMs },
     });
   }
 
-  async commit(options: RequestOptions = {}): Promise<CommitResult> {
+  /**
+   * Executes the transaction. If a value cannot be returned or decoded, it rejects although the transaction has
+   * run. The error's `fields.succeeded` then says whether the checks held.
+   */
+  async commit(options: RequestOptions = {}): Promise<TransactionResult<V>> {
     checkOptions(options, requestRules, 'commit({ timeoutMs: 1000 })');
-    const request = { compare: [...this.checks], then: [...this.writes] };
+    const all = [...this.operations];
+    const reads = all.filter(({ message }) => message.get);
+    const request = {
+      compare: [...this.checks],
+      then: all.map(({ message }) => message),
+      else: this.checks.length > 0 ? reads.map(({ message }) => message) : [],
+    };
     const reply: Pick<TxnReply, 'succeeded' | 'revision' | 'results'> = await this.scope.client
       .txn(request, toOperationOptions(this.scope, options))
       .catch(recoverWriteResult);
     const { succeeded, revision, results = [] } = reply;
-    const revisions = new Map<string, number>();
-    for (const [n, key] of this.keys.entries()) {
-      const written = results[n]?.put ?? results[n]?.increment;
-      if (written) revisions.set(key, written.revision);
-      else if (results[n]?.delete) revisions.delete(key);
+    try {
+      return { succeeded, revision, ...this.collectResults(succeeded ? all : reads, results) };
+    } catch (cause) {
+      // The outcome `notApplied` would invite the caller to apply the writes again (D558).
+      const hasWritten = succeeded && all.length > reads.length;
+      const { message, code } = asKvError(cause);
+      const text = hasWritten ? `the transaction was applied, but ${message}` : message;
+      const outcome = hasWritten ? 'unknown' : 'notApplied';
+      throw new KvError(text, { code, outcome, succeeded, revision, cause });
     }
-    return { succeeded, revision, revisions };
   }
 
-  private addWrite(key: string, write: OperationMessage): this {
-    this.keys.push(key);
-    this.writes.push(write);
+  private collectResults(
+    executed: readonly NamedOperation[],
+    results: readonly OperationResultMessage[],
+  ): Pick<TransactionResult<V>, 'revisions' | 'entries' | 'counters'> {
+    const revisions = new Map<string, number>();
+    const entries = new Map<string, Entry<V>>();
+    const counters = new Map<string, number>();
+    for (const [n, { key, message }] of executed.entries()) {
+      const result = results[n] ?? {};
+      const written = result.put ?? result.increment;
+      if (written) revisions.set(key, written.revision);
+      else if (result.delete) revisions.delete(key);
+      if (result.increment) counters.set(key, result.increment.value);
+      if (!message.get) continue;
+      const entry = this.decodeRead(key, result);
+      if (entry === undefined) entries.delete(key);
+      else entries.set(key, entry);
+    }
+    return { revisions, entries, counters };
+  }
+
+  /** Throws KvError unless the result has a string or proves that the key is missing. */
+  private decodeRead(key: string, { get, error }: OperationResultMessage): Entry<V> | undefined {
+    const subject = `key '${this.scope.prefix}${key}'`;
+    if (error) throw new KvError(`${subject}: ${error.message}`, detailToError(error).fields);
+    if (!get)
+      throw new KvError(
+        `the reply with ${subject} was lost, and was too large to store for a retry`,
+        {
+          code: 'KV_SESSION_FORGOTTEN',
+          outcome: 'unknown',
+        },
+      );
+    if (!get.kv) return undefined;
+    if (!get.kv.type) return decodeEntry(this.scope, key, get.kv);
+    throw new KvError(`${subject} holds a ${get.kv.type}, and only strings can be read`, {
+      code: 'KV_WRONG_TYPE',
+      outcome: 'notApplied',
+    });
+  }
+
+  private addOperation(key: string, message: OperationMessage): this {
+    this.operations.push({ key, message });
     return this;
   }
 }

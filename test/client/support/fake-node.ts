@@ -255,6 +255,7 @@ export class FakeNode {
       'Batch',
       'Txn',
       'ScanPage',
+      'DeleteRange',
       'Command',
       'Renew',
       'Lock',

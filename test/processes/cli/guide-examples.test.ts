@@ -43,7 +43,7 @@ describe('the examples of the guides', function () {
   });
 
   // The blocks of a page form one program, and the comment after each `console.log` is its output.
-  for (const page of ['develop/client.md', 'develop/transactions.md'])
+  for (const page of ['develop/client.md', 'develop/transactions.md', 'develop/delete-range.md'])
     it(`compile, and print what the comments of ${page} say`, async () => {
       const code = readCode(page, 'ts');
       writeFileSync(join(reader.directory, 'guide.mts'), code);

@@ -60,6 +60,15 @@ describe('the CLI commands get, put and del', function () {
     expect(remaining).to.deep.equal(['user']);
   });
 
+  it('count and delete the keys between two bounds, but reject an open or empty bound', async () => {
+    for (const key of ['day1', 'day2', 'day3'])
+      await running.client.put({ key: bytes(key), value: bytes('x') });
+    await quorate.expect('del --end day3', 2, /both --start and --end/);
+    await quorate.expect(['del', '--prefix', 'day', '--end', ''], 2, /--end must not be empty/);
+    await quorate.expect('del --prefix day --end day3', 0, /^ok, 2 keys deleted\n$/);
+    await quorate.expect('kv count --prefix day', 0, /^1\n$/);
+  });
+
   it('delete or overwrite a collection with the first write of a new client', async () => {
     for (const command of ['del list', 'del --prefix list', 'put list x']) {
       await running.client.command(bytes('list'), ['RPUSH', 'list', 'a']);

@@ -1,0 +1,182 @@
+/**
+ * Implements the unary RPCs RangePage, CountRange and DeleteRange. Each consumes the pages of a Range
+ * on the node that received it. A call that has done enough stops early, and tells its client where
+ * to continue, so a range of any size fits any deadline.
+ */
+import type { RpcMethod } from '../../../proto/definitions.js';
+import type {
+  CountRangeReply,
+  CountRangeRequest,
+  DeleteRangeReply,
+  DeleteRangeRequest,
+  KeyValueMessage,
+  RangePageReply,
+  RangeRequest,
+} from '../../../proto/messages.js';
+import { MiB } from '../../bytes.js';
+import type { ApiLimits } from '../../config/limits.js';
+import { invalid, KvError } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
+import { timeSlice } from '../../observe/time-slice.js';
+import type { Dispatch } from '../../router/dispatch.js';
+import { buildReplyToken, decodeToken } from '../../router/session-token.js';
+import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import { isLeaseOrTicket } from '../../slots/lock-tickets.js';
+import { noKey } from '../../slots/slot.js';
+import { rpc } from '../../wire/rpc.js';
+import { toKvError } from '../../wire/status.js';
+import { deadlineError } from '../grpc/unary-call.js';
+import { catchErrors, decodeRequest } from './kv-service.js';
+import { RangeDeletion } from './range-deletion.js';
+import { streamRange, type RangeServiceOptions } from './range-service.js';
+
+export const rangePageBytesMax = MiB;
+/** A key counts this much toward a page for its metadata. */
+const keyOverheadBytes = 64;
+/** A call starts no further work after this time, so that a stopping node can finish it. */
+const workMsMax = 1000;
+/** A call also stops after this part of its timeout, which leaves its last step time for an election. */
+const workFractionMax = 1 / 4;
+
+export interface RangeCallOptions extends RangeServiceOptions {
+  readonly dispatch: Dispatch;
+  readonly limits: ApiLimits;
+  readonly clock: Clock;
+}
+
+export function createRangeMethods(options: RangeCallOptions): UnaryMethods {
+  const define = <Q extends object, R extends object>(
+    method: RpcMethod<Q, R> & { readonly name: string },
+    serve: (options: RangeCallOptions, request: Q, call: CallContext) => Promise<R>,
+  ): [string, UnaryMethod] => [
+    method.path,
+    catchErrors((bytes, call, done) => {
+      options.dispatch.requireFeature('rangeRpcs', method.name);
+      serve(options, decodeRequest(method, bytes), call).then(
+        (reply) => done(undefined, method.reply.encode(reply)),
+        (error: unknown) => done(toKvError(error), undefined),
+      );
+    }),
+  ];
+  return new Map([
+    define(rpc.rangePage, readRangePage),
+    define(rpc.countRange, countRange),
+    define(rpc.deleteRange, deleteRange),
+  ]);
+}
+
+async function readRangePage(
+  options: RangeCallOptions,
+  request: RangeRequest,
+  call: CallContext,
+): Promise<RangePageReply> {
+  const { limit = 0 } = request;
+  const kvs: KeyValueMessage[] = [];
+  let bytes = 0;
+  // One key beyond the limit shows whether there are more.
+  const query = Object.assign(request, { limit: limit && Math.min(limit, rangePageBytesMax) + 1 });
+  const next = await visitKeys(options, query, call, (kv) => {
+    const size = kv.key.length + kv.value.length + (kv.lease?.key.length ?? 0) + keyOverheadBytes;
+    bytes += size;
+    if (kvs.length > 0 && (kvs.length === limit || bytes > rangePageBytesMax)) return false;
+    call.reservation?.grow(size);
+    if (call.reservation?.isRefused === true) throw call.reservation.createError();
+    kvs.push(kv);
+    return true;
+  });
+  return { header: { mapVersion: options.mapVersion() }, kvs, more: next !== undefined };
+}
+
+async function countRange(
+  options: RangeCallOptions,
+  request: CountRangeRequest,
+  call: CallContext,
+): Promise<CountRangeReply> {
+  const hasTime = createTimeBudget(options.clock, call);
+  let count = 0;
+  const next = await visitKeys(options, toKeyListing(request), call, (kv) => {
+    if (!hasTime()) return false;
+    if (!isLeaseOrTicket(kv)) count++;
+    return true;
+  });
+  const header = { mapVersion: options.mapVersion() };
+  return { header, count, more: next !== undefined, nextStart: next ?? noKey };
+}
+
+async function deleteRange(
+  options: RangeCallOptions,
+  request: DeleteRangeRequest,
+  call: CallContext,
+): Promise<DeleteRangeReply> {
+  const { clusterId } = options.dispatch;
+  checkDeletion(request, call);
+  // The token is decoded only to reject one from another cluster.
+  decodeToken(request.header, clusterId);
+  const hasTime = createTimeBudget(options.clock, call);
+  const deletion = new RangeDeletion({ ...options, request, call, hasTime });
+  const { positions, ...result } = await deletion.run((visit) =>
+    visitKeys(options, toKeyListing(request), call, visit),
+  );
+  const token = buildReplyToken(request.header, clusterId, () => positions);
+  return { header: { mapVersion: options.mapVersion(), ...token }, ...result };
+}
+
+function checkDeletion({ prefix, start, end, all }: DeleteRangeRequest, call: CallContext): void {
+  if (all !== true && !prefix?.length && !(start?.length && end?.length))
+    throw invalid('a deletion needs a prefix, or both start and end: set `all` for an open range');
+  // A retry would also delete the keys that were written after the first attempt (D556).
+  if (call.previousAttempts)
+    throw new KvError(
+      'DeleteRange was retried automatically, and an earlier attempt may have deleted keys: remove its retry policy',
+      { code: 'KV_INVALID', outcome: 'unknown' },
+    );
+}
+
+function toKeyListing({
+  prefix = noKey,
+  start = noKey,
+  end = noKey,
+}: CountRangeRequest): RangeRequest {
+  return { prefix, start, end, keysOnly: true, collections: true };
+}
+
+/**
+ * Returns a function that says whether a call may start more work. The time counts from its first
+ * use, which always returns true, so that every call makes progress.
+ */
+function createTimeBudget(clock: Clock, { deadlineMs }: CallContext): () => boolean {
+  let untilMs: number | undefined;
+  return () => {
+    const nowMs = clock.monotonicMs();
+    if (untilMs !== undefined) return nowMs < untilMs;
+    untilMs = nowMs + Math.min(workMsMax, (deadlineMs - nowMs) * workFractionMax);
+    return true;
+  };
+}
+
+/** Passes the keys of a range to `visit`, and returns the key for which that has returned false, if any. */
+async function visitKeys(
+  options: RangeCallOptions,
+  request: RangeRequest,
+  call: CallContext,
+  visit: (kv: KeyValueMessage) => boolean | Promise<boolean>,
+): Promise<Uint8Array | undefined> {
+  const pause = timeSlice(options.clock);
+  let refused: Uint8Array | undefined;
+  await streamRange(options, request, {
+    access: call.reauthorize ?? (() => call.access),
+    get ended() {
+      return call.ended || refused !== undefined;
+    },
+    async send({ kvs = [] }) {
+      for (const kv of kvs) {
+        if (await visit(kv)) continue;
+        refused = kv.key;
+        return;
+      }
+      await pause();
+    },
+  });
+  if (call.ended) throw deadlineError(call.mayHaveApplied);
+  return refused;
+}

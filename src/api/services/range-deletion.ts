@@ -1,0 +1,255 @@
+/**
+ * Deletes the keys of a range while they are listed, in steps of one ordinary transaction each. So
+ * watches, migrations, collections and full disks need no code here.
+ *
+ * Invariant (D555): the keys of a range within one hash tag are deleted in one step, if they fit into
+ * a transaction. For example, a reader sees all 3,000 keys below `{cart}/`, or none of them.
+ *
+ * Invariant (D556): each step takes effect at most once, and a call that may have deleted a key never
+ * fails with the outcome `notApplied`.
+ */
+import { randomBytes } from 'node:crypto';
+import type {
+  DeleteRangeReply,
+  DeleteRangeRequest,
+  KeyValueMessage,
+} from '../../../proto/messages.js';
+import { KiB } from '../../bytes.js';
+import { requestOverheadBytes, type ApiLimits } from '../../config/limits.js';
+import { KvError } from '../../errors.js';
+import { missingResultError } from '../../router/convert.js';
+import { isReplyLost } from '../../router/dispatch-errors.js';
+import type { Dispatch, Done, ReadResult, RoutedRequest } from '../../router/dispatch.js';
+import { expectKind, type WriteOutcome } from '../../router/outcomes.js';
+import { routeWrite } from '../../router/round-writes.js';
+import type { CallContext } from '../../router/unary.js';
+import type { Operation, Write } from '../../shard/apply/command.js';
+import { mergePosition, type SlotPosition } from '../../shard/reads/slot-position.js';
+import { findCommonPrefix, findIntervalSlot, toKeyInterval } from '../../slots/key-interval.js';
+import { isLeaseOrTicket } from '../../slots/lock-tickets.js';
+import { keySuccessor } from '../../slots/pins.js';
+import { noKey, type Slot } from '../../slots/slot.js';
+import { toKvError } from '../../wire/status.js';
+import { deadlineError } from '../grpc/unary-call.js';
+import { operationOverheadBytes } from './batch-pipeline.js';
+
+/** A step of this many keys runs in the light lane of its coordinator, and locks its slots only briefly. */
+export const deletionStepKeysMax = 500;
+/** A step with long keys ends at this size. */
+const stepBytesMax = 256 * KiB;
+/** A delete takes at most this many bytes of a Txn request, besides its key. */
+const deleteOverheadBytes = 16;
+/** A step is sent at most this often while its replies are lost. */
+const attemptsMax = 4;
+/** A shard refuses a step that reaches it later than this. */
+const stepLifetimeMs = 45_000;
+const clientIdBytes = 16;
+
+export interface RangeDeletionOptions {
+  readonly dispatch: Dispatch;
+  readonly limits: ApiLimits;
+  readonly request: DeleteRangeRequest;
+  readonly call: CallContext;
+  /** Called before each step. The deletion stops early if it returns false. */
+  readonly hasTime: () => boolean;
+}
+
+export interface DeletionResult extends Omit<DeleteRangeReply, 'header'> {
+  /** The positions of the changed slots, if the request asks for a session token. */
+  readonly positions: Iterable<SlotPosition>;
+}
+
+/** Passes the keys of the range to `visit` in ascending order, until that returns false. */
+type ListKeys = (visit: (kv: KeyValueMessage) => Promise<boolean>) => Promise<unknown>;
+
+/** The listed keys that wait for their transaction. */
+interface Step {
+  readonly keys: Uint8Array[];
+  bytes: number;
+  skipped: number;
+  /** The last key that was added or skipped. */
+  lastKey: Uint8Array;
+}
+
+export class RangeDeletion {
+  private readonly options: RangeDeletionOptions;
+  private readonly commonPrefix: Uint8Array;
+  private readonly positions = new Map<Slot, SlotPosition>();
+  private readonly result: Omit<DeleteRangeReply, 'header'>;
+  private readonly isInOneSlot: boolean;
+  private step = createStep();
+  private finishedSteps = 0;
+  /** True from a lost reply until a retry has revealed the step's result. */
+  private isInDoubt = false;
+
+  constructor(options: RangeDeletionOptions) {
+    const range = toKeyInterval(options.request);
+    this.options = options;
+    this.commonPrefix = findCommonPrefix(range);
+    this.isInOneSlot = findIntervalSlot(range) !== undefined;
+    this.result = { deleted: 0, skipped: 0, more: false, nextStart: range.start };
+  }
+
+  /** Deletes keys until the range or the time is used up. Rejects with KvError. */
+  async run(listKeys: ListKeys): Promise<DeletionResult> {
+    const { result } = this;
+    try {
+      this.authorize();
+      await listKeys((kv) => this.addKey(kv));
+      if (!result.more) await this.finishStep();
+    } catch (thrown) {
+      const error = toKvError(thrown);
+      if (this.isInDoubt) throw unknownStepError(error, result.deleted);
+      // KV_WRONG_TYPE means that a listed key has become a lease, which the next call skips. Any
+      // other error after a finished step is left to the next call, so that this one reports its count.
+      if (this.finishedSteps === 0 && error.code !== 'KV_WRONG_TYPE')
+        throw new KvError(error.message, { ...error.fields, outcome: 'notApplied' });
+      result.more = true;
+    }
+    const nextStart = result.more ? result.nextStart : noKey;
+    return { ...result, nextStart, positions: this.positions.values() };
+  }
+
+  /** Checks the caller's current write permission. The listing checks the read permission. */
+  private authorize(): void {
+    const { reauthorize, access } = this.options.call;
+    (reauthorize === undefined ? access : reauthorize())?.requireKey('write', this.commonPrefix);
+  }
+
+  private async addKey(kv: KeyValueMessage): Promise<boolean> {
+    const { reservation } = this.options.call;
+    const bytes = kv.key.length + deleteOverheadBytes;
+    if (this.isStepFull(bytes)) await this.finishStep();
+    if (this.result.more) return false;
+    const { step } = this;
+    step.lastKey = kv.key;
+    if (isLeaseOrTicket(kv)) step.skipped++;
+    else {
+      // The copy keeps a key from holding on to the page in which it was read.
+      step.keys.push(Buffer.from(kv.key));
+      step.bytes += bytes;
+      reservation?.grow(bytes + operationOverheadBytes);
+      if (reservation?.isRefused === true) throw reservation.createError();
+    }
+    return true;
+  }
+
+  private isStepFull(addedBytes: number): boolean {
+    const { batchLengthMax, requestBytesMax } = this.options.limits;
+    // Skipped keys count too, so that a long run of them also ends in time.
+    const length = this.step.keys.length + this.step.skipped;
+    const bytes = this.step.bytes + addedBytes;
+    if (length === 0) return false;
+    if (length >= batchLengthMax || bytes > requestBytesMax - requestOverheadBytes) return true;
+    const mayBeAtomic = this.isInOneSlot && this.finishedSteps === 0;
+    return !mayBeAtomic && (length >= deletionStepKeysMax || bytes > stepBytesMax);
+  }
+
+  /** Deletes the keys that wait, or sets `more` if the time is used up. */
+  private async finishStep(): Promise<void> {
+    const { result, step } = this;
+    result.more = !this.options.hasTime();
+    if (result.more) return;
+    if (step.keys.length > 0) result.deleted += await this.deleteKeys(step.keys);
+    result.skipped += step.skipped;
+    result.nextStart = keySuccessor(step.lastKey);
+    this.options.call.reservation?.grow(-step.bytes - step.keys.length * operationOverheadBytes);
+    this.step = createStep();
+    this.finishedSteps++;
+  }
+
+  /** Deletes the keys in one transaction, and returns how many of them still existed. */
+  private async deleteKeys(keys: readonly Uint8Array[]): Promise<number> {
+    const [firstKey = noKey] = keys;
+    const notAfterMs = (await this.readLogTime(firstKey)) + stepLifetimeMs;
+    const clientId = randomBytes(clientIdBytes);
+    const write: Write = {
+      operation: { kind: 'transaction', compare: [], then: keys.map(toDelete), else: [] },
+      session: { clientId, sequence: 1, firstUnacknowledged: 0, notAfterMs },
+    };
+    this.authorize();
+    this.options.call.mayHaveApplied = true;
+    for (let attempt = 1; ; attempt++)
+      try {
+        const { results } = expectKind(await this.sendWrite(firstKey, write), 'transaction');
+        this.isInDoubt = false;
+        return results.filter((each) => each.kind === 'delete' && each.existed).length;
+      } catch (error) {
+        this.isInDoubt ||= toKvError(error).outcome === 'unknown';
+        if (!isReplyLost(error) || attempt === attemptsMax) throw error;
+      }
+  }
+
+  private async readLogTime(key: Uint8Array): Promise<number> {
+    const level = { kind: 'linearizable' } as const;
+    const read = { keys: [key], level, wantLogTime: true, withoutValue: true };
+    const { logTimeMs } = await this.route<ReadResult>(key, (request, done) => {
+      this.options.dispatch.read({ ...request, ...read }, done);
+    });
+    return logTimeMs;
+  }
+
+  private sendWrite(key: Uint8Array, write: Write): Promise<WriteOutcome> {
+    return this.route(key, (request, done) => {
+      routeWrite(this.options.dispatch, { ...request, writes: [write] }, write, (error, reply) => {
+        const outcome = reply?.results[0];
+        if (outcome?.kind === 'transaction' && request.wantPositions)
+          for (const each of reply?.getPositions(key) ?? []) mergePosition(this.positions, each);
+        done(outcome?.kind === 'failed' ? outcome.error : error, outcome);
+      });
+    });
+  }
+
+  /**
+   * Sends one request to the shard of a key. It has its own context, because a refused step would
+   * otherwise reset the `mayHaveApplied` of the earlier ones.
+   */
+  private route<T>(
+    key: Uint8Array,
+    send: (request: RoutedRequest, done: Done<T>) => void,
+  ): Promise<T> {
+    const { call: caller, dispatch, request } = this.options;
+    const call: CallContext = {
+      deadlineMs: caller.deadlineMs,
+      forwarded: false,
+      mayHaveApplied: false,
+      ignoresValues: true,
+      get ended() {
+        return caller.ended;
+      },
+    };
+    const routed: RoutedRequest = {
+      call,
+      destination: dispatch.findDestination(key),
+      redirect: false,
+      mapVersion: 0,
+      wantPositions: request.header?.returnToken === true,
+      waitsForRoom: true,
+    };
+    return new Promise((resolve, reject) => {
+      // `Dispatch` may never answer a call that has ended, but the listing must close its views.
+      caller.onEnded = () => reject(deadlineError(caller.mayHaveApplied));
+      if (caller.ended) caller.onEnded();
+      else
+        send(routed, (error, result) => {
+          if (error === undefined && result !== undefined) resolve(result);
+          else reject(error ?? missingResultError());
+        });
+    });
+  }
+}
+
+function createStep(): Step {
+  return { keys: [], bytes: 0, skipped: 0, lastKey: noKey };
+}
+
+function toDelete(key: Uint8Array): Operation {
+  return { kind: 'delete', key, condition: { kind: 'none' }, returnPrevious: false };
+}
+
+function unknownStepError(cause: KvError, deleted: number): KvError {
+  return new KvError(
+    `this call has deleted ${deleted} keys, and perhaps more, because a reply was lost: ${cause.message}`,
+    { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause },
+  );
+}
