@@ -146,6 +146,7 @@ const releaseOnlyFiles: readonly string[] = [
   'processes/redis/redis-flush-space',
   'processes/redis/redis-import',
   'processes/security/security-page',
+  'sim/watch/range-deletions',
 ];
 
 const tierPatterns = tierAssignments.flatMap(([tier, names]) =>
