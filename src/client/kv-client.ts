@@ -70,6 +70,7 @@ import {
 import { rangePages, type Range, type RangeBounds } from './range.js';
 import { scanPages } from './scan.js';
 import { PipelineSender, UnarySender } from './batching/senders.js';
+import { slotOf } from '../slots/slot.js';
 import { SessionTracker } from './session-tracker.js';
 import { TopologyCache } from './routing/topology-cache.js';
 import { asKvError, cancelledError } from './unary-call.js';
@@ -125,6 +126,7 @@ export abstract class KvClient extends AdminClient {
     this.batcher = new Batcher({
       clock,
       routes,
+      sessions: this.sessions,
       batchSender: together,
       unarySender: alone,
       lingerMs: batching ? lingerMs : 0,
@@ -441,7 +443,7 @@ export abstract class KvClient extends AdminClient {
   }
 
   /** Sends a write as a unary RPC instead of in a batch. */
-  private writeUnary<Q extends object, R extends object>(
+  private writeUnary<Q extends { session?: SessionMessage | null }, R extends object>(
     method: RpcMethod<Q, R>,
     request: Q,
     key: Uint8Array,
@@ -449,7 +451,10 @@ export abstract class KvClient extends AdminClient {
     attemptMsMin = 0,
   ): Promise<R> {
     const header = context.token?.headerOf('none');
-    return this.calls.call(method, request, { header, key, attemptMsMin, ...context });
+    return this.batcher.sendInWindow(slotOf(key), context, () => {
+      if (request.session) this.sessions.refresh(request.session);
+      return this.calls.call(method, request, { header, key, attemptMsMin, ...context });
+    });
   }
 
   /**
