@@ -64,6 +64,8 @@ export class WatchStarts {
       keysOnly,
       collections: true,
       everyShard: true,
+      // The keys that are created after the position reach the watch as events.
+      shardSnapshots: true,
     };
     const view = await this.views.open(query, call);
     return {
@@ -81,7 +83,7 @@ export class WatchStarts {
 
   /** Reads the latest version of an expanded string, as `ViewQuery.stringId` describes. */
   async readWithMetadata(key: Uint8Array, stringId: Uint8Array): Promise<KeyValue | undefined> {
-    const query = { range: singleKeyInterval(key), stringId };
+    const query = { range: singleKeyInterval(key), stringId, shardSnapshots: true };
     const view = await this.views.open(query, { ended: false });
     return view.readFirstAndClose();
   }

@@ -12,6 +12,7 @@ import {
   isAnnouncement,
 } from '../../shard/reads/views/shard-view.js';
 import type { ViewPosition } from '../../shard/reads/views/view-position.js';
+import type { PageGuard } from './page-guard.js';
 import type { Permit, ViewPermits } from './view-permits.js';
 
 export const pageBytesMax = 256 * KiB;
@@ -24,22 +25,35 @@ interface ShardSource {
   /** The buffered keys in reverse order, so that the next key is the last element. */
   buffer: KeyValue[];
   isDone: boolean;
+  /** Limits the next read, and doubles with each. It starts low if the view may not be read far. */
+  readAheadBytes: number;
 }
 
 export class RangeView {
+  /** The positions of the first views. They describe the keys only if there is no guard. */
   readonly positions: readonly ViewPosition[];
-  private readonly sources: readonly ShardSource[];
-  private readonly heap: MergeHeap<ShardSource>;
+  /**
+   * True if the next page comes from new views. A caller that joins pages into one reply must end
+   * that reply here, unless it is still empty.
+   */
+  needsNewViews = false;
+  private sources: readonly ShardSource[];
+  private heap: MergeHeap<ShardSource>;
+  private readonly reverse: boolean;
+  private readonly guard: PageGuard | undefined;
   private readonly clock: Clock;
   private keysLeft: number;
   private isClosed = false;
   private permit: Permit | undefined;
   private releasePermit = (): void => undefined;
 
-  constructor(views: readonly ShardView[], query: ViewQuery, clock: Clock) {
+  /** Without a guard, the pages hold exactly the keys of `views`. */
+  constructor(views: readonly ShardView[], query: ViewQuery, clock: Clock, guard?: PageGuard) {
     this.positions = views.map(({ position }) => position);
-    this.sources = views.map((view) => ({ view, buffer: [], isDone: false }));
-    this.heap = new MergeHeap(query.reverse ?? false);
+    this.sources = toSources(views, guard?.mayReopen === true ? shardPageBytesMin : pageBytesMax);
+    this.reverse = query.reverse ?? false;
+    this.heap = new MergeHeap(this.reverse);
+    this.guard = guard;
     this.keysLeft = query.limit ?? Infinity;
     this.clock = clock;
   }
@@ -64,12 +78,14 @@ export class RangeView {
     const share = Math.floor(bufferBytes / this.sources.length);
     const bytesMax = Math.min(pageBytesMax, Math.max(shardPageBytesMin, share));
     const fillSource = async (source: ShardSource): Promise<void> => {
-      const { kvs, done } = await source.view.read(bytesMax);
+      const { kvs, done } = await source.view.read(Math.min(bytesMax, source.readAheadBytes));
+      source.readAheadBytes *= 2;
       source.buffer = kvs.toReversed();
       source.isDone = done;
       this.enqueue(source);
     };
     try {
+      if (this.needsNewViews && this.guard !== undefined) await this.reopen(this.guard);
       await Promise.all(this.sources.filter(needsPage).map(fillSource));
     } catch (error) {
       this.close();
@@ -93,15 +109,15 @@ export class RangeView {
   /** Returns the next page. Rejects with KV_UNAVAILABLE if the view was lost or revoked. */
   async read(): Promise<ViewPage> {
     if (this.isClosed) throw viewLostError('it was not read for too long');
-    const { permit, sources } = this;
+    const { permit } = this;
     if (permit !== undefined) permit.idleSinceMs = undefined;
     const hasAllKeys = await this.fill();
-    const kvs = sources.some(needsPage) ? [] : this.mergeBuffers();
+    const kvs = this.sources.some(needsPage) ? [] : this.mergeBuffers();
     if (permit !== undefined) {
       permit.idleSinceMs = this.clock.monotonicMs();
       permit.pageFactor = Math.max(1, Math.round(countBytes(kvs) / pageBytesMax));
     }
-    const done = this.keysLeft === 0 || (hasAllKeys && this.heap.isEmpty);
+    const done = this.keysLeft === 0 || (hasAllKeys && this.heap.isEmpty && !this.needsNewViews);
     return { kvs, done };
   }
 
@@ -112,20 +128,40 @@ export class RangeView {
   close(): void {
     if (this.isClosed) return;
     this.isClosed = true;
+    this.closeSources();
+    this.releasePermit();
+  }
+
+  private closeSources(): void {
     for (const source of this.sources) {
       source.view.close();
       source.buffer = [];
     }
-    this.releasePermit();
+  }
+
+  private async reopen(guard: PageGuard): Promise<void> {
+    this.closeSources();
+    this.sources = toSources(await guard.reopen(), shardPageBytesMin);
+    this.heap = new MergeHeap(this.reverse);
+    this.needsNewViews = false;
+    if (!this.isClosed) return;
+    this.closeSources();
+    throw viewLostError('it was closed');
   }
 
   private mergeBuffers(): readonly KeyValue[] {
     const kvs: KeyValue[] = [];
-    for (let bytes = 0; bytes < pageBytesMax && this.keysLeft > 0; this.keysLeft--) {
+    for (let bytes = 0; bytes < pageBytesMax && this.keysLeft > 0;) {
       const source = this.heap.pop();
       const kv = source?.buffer.pop();
       if (source === undefined || kv === undefined || isAnnouncement(kv)) break;
-      kvs.push(kv);
+      const verdict = this.guard?.judge(kv.key) ?? 'return';
+      this.needsNewViews = verdict === 'reopen';
+      if (this.needsNewViews) break;
+      if (verdict === 'return') {
+        kvs.push(kv);
+        this.keysLeft--;
+      }
       // Stop if this shard's buffer is empty, because its next key is unknown and may precede all others.
       bytes = needsPage(source) ? Infinity : bytes + countPageBytes(kv);
       this.enqueue(source);
@@ -137,6 +173,10 @@ export class RangeView {
     const next = source.buffer.at(-1);
     if (next !== undefined) this.heap.push(source, next.key);
   }
+}
+
+function toSources(views: readonly ShardView[], readAheadBytes: number): readonly ShardSource[] {
+  return views.map((view) => ({ view, buffer: [], isDone: false, readAheadBytes }));
 }
 
 function countBytes(kvs: readonly KeyValue[]): number {

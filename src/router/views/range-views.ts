@@ -2,6 +2,7 @@
  * Opens views of all shards that hold an interval of keys, for ranges and watches. Each shard is read
  * at one moment, but the cluster is not. The routing table is only a hint: each shard's own log says
  * which slots it owns, and the views are reopened until each slot has exactly one owner (D155).
+ * page-guard.ts keeps a range from skipping the keys that were created between these moments.
  */
 import { heavyRoundWaitMsMax } from '../../config/job-budget.js';
 import { KiB } from '../../bytes.js';
@@ -23,6 +24,7 @@ import {
 import { countSlots } from '../../slots/slot-spans.js';
 import { toKvError } from '../../wire/status.js';
 import type { NodeLink } from '../node-link.js';
+import { PageGuard, type ViewOpener } from './page-guard.js';
 import { RangeView } from './range-view.js';
 import { openRemoteView, servedViewsMax, ViewServer } from './remote-views.js';
 import {
@@ -43,6 +45,11 @@ const localOpenMsMax = 2000;
 export interface RangeQuery extends ViewQuery {
   /** True if an interval that spans several slots needs the positions of all shards. */
   readonly everyShard?: boolean;
+  /**
+   * True to read exactly the keys at the view's `positions`. A page may then return a key, and lack an
+   * older one of another shard.
+   */
+  readonly shardSnapshots?: boolean;
 }
 
 export interface RangeViewsOptions {
@@ -80,7 +87,8 @@ export class RangeViews {
 
   /** Returns the positions that `open` would have with `everyShard`. Never waits for a permit. */
   async locate(range: KeyInterval, call: ViewCall): Promise<readonly ViewPosition[]> {
-    const view = await this.openConsistent({ range, limit: 0, everyShard: true }, call);
+    const query = { range, limit: 0, everyShard: true, shardSnapshots: true };
+    const view = await this.openMerged(query, call);
     view.close();
     return view.positions;
   }
@@ -89,7 +97,7 @@ export class RangeViews {
   async open(query: RangeQuery, call: ViewCall): Promise<RangeView> {
     const { permits } = this;
     if (findIntervalSlot(query.range) !== undefined) {
-      const view = await this.openConsistent(query, call);
+      const view = await this.openMerged(query, call);
       if (await this.isSmall(view, call)) return view;
       const permit = permits.tryAcquire();
       if (permit !== undefined) {
@@ -100,7 +108,7 @@ export class RangeViews {
     }
     const permit = await permits.acquire(call);
     try {
-      const view = await this.openConsistent(query, call);
+      const view = await this.openMerged(query, call);
       view.hold(permit, permits);
       return view;
     } catch (error) {
@@ -131,21 +139,40 @@ export class RangeViews {
     }
   }
 
-  private async openConsistent(query: RangeQuery, call: ViewCall): Promise<RangeView> {
+  private async openMerged(query: RangeQuery, call: ViewCall): Promise<RangeView> {
+    const { clock } = this.options;
+    if (query.shardSnapshots === true)
+      return new RangeView(await this.openConsistent(query, call, []), query, clock);
+    const opener: ViewOpener = {
+      open: (next, since) => this.openConsistent(next, call, since),
+      findFirstKey: async (next) => {
+        const view = await this.openMerged({ ...next, shardSnapshots: true }, call);
+        return (await view.readFirstAndClose())?.key;
+      },
+    };
+    const guard = new PageGuard(opener, query);
+    return new RangeView(await guard.open(), query, clock, guard);
+  }
+
+  private async openConsistent(
+    query: RangeQuery,
+    call: ViewCall,
+    since: readonly ViewPosition[],
+  ): Promise<readonly ShardView[]> {
     const { clock } = this.options;
     let untilMs = clock.monotonicMs() + retryTimeoutMs;
     const latestMs = clock.monotonicMs() + heavyRoundWaitMsMax;
     const hints: Hints = {
       isRetry: false,
       spansSlots: findIntervalSlot(query.range) === undefined,
-      successors: new Set(),
+      successors: new Set(since.map(({ shard }) => shard)),
       failedLocally: new Set(),
     };
     for (;;) {
       if (call.ended) throw callEndedError();
       const startMs = clock.monotonicMs();
-      const result = await this.attempt(query, hints);
-      if (!(result instanceof KvError)) return new RangeView(result, query, clock);
+      const result = await this.attempt(query, hints, since);
+      if (!(result instanceof KvError)) return result;
       if (isSlotInUse(result)) untilMs = Math.min(latestMs, clock.monotonicMs() + retryTimeoutMs);
       // A node that is cut off must leave the client time for another, so no slow attempt starts late.
       const attemptMs = clock.monotonicMs() - startMs;
@@ -154,13 +181,24 @@ export class RangeViews {
     }
   }
 
-  private async attempt(query: RangeQuery, hints: Hints): Promise<readonly ShardView[] | KvError> {
+  private async attempt(
+    query: RangeQuery,
+    hints: Hints,
+    since: readonly ViewPosition[],
+  ): Promise<readonly ShardView[] | KvError> {
     const { range, everyShard = false } = query;
     const needsAll = everyShard && hints.spansSlots;
     const { shards: all } = this.options.cluster.topology;
     const shards = needsAll ? all : this.listLikelyOwners(range, hints);
     const results = await Promise.allSettled(
-      shards.map((shard) => this.openShard(shard, query, hints)),
+      shards.map((shard) => {
+        const earlier = since.find((position) => position.shard === shard.id);
+        return this.openShard(
+          shard,
+          earlier ? { ...query, insertsAfter: earlier.index } : query,
+          hints,
+        );
+      }),
     );
     const opened = results.flatMap((each) => (each.status === 'fulfilled' ? [each.value] : []));
     const failure = results.find((each) => each.status === 'rejected');

@@ -66,9 +66,10 @@ export async function openRemoteView(
     cancelKeepAlive?.();
     cancelKeepAlive = undefined;
   };
-  const { generation, index, slots, pins, isComplete, successors } = position;
+  const { generation, index, hasLocks, slots, pins, isComplete, successors } = position;
   return {
-    position: { shard, generation, index, slots, pins, isComplete, successors },
+    position: { shard, generation, index, hasLocks, slots, pins, isComplete, successors },
+    inserts: first.inserts ?? undefined,
     read: async (pageBytes) => {
       const { kvs, done } =
         unread ??
@@ -131,32 +132,34 @@ export class ViewServer {
     const opened = open ? await this.open(viewId, open) : undefined;
     const page = open?.limit === 0 ? { kvs: [], done: true } : await this.read(viewId, pageBytes);
     const position = opened && {
-      ...opened,
-      slots: [...opened.slots],
-      pins: [...opened.pins],
-      successors: [...opened.successors],
+      ...opened.position,
+      slots: [...opened.position.slots],
+      pins: [...opened.position.pins],
+      successors: [...opened.position.successors],
     };
-    return { position, kvs: [...page.kvs], done: page.done };
+    const inserts = opened?.inserts && { ...opened.inserts, keys: [...opened.inserts.keys] };
+    return { position, inserts, kvs: [...page.kvs], done: page.done };
   }
 
   private async open(
     id: string,
     request: NonNullable<ShardViewRequest['open']>,
-  ): Promise<ShardView['position']> {
+  ): Promise<ShardView> {
     const { shardId, start, end, reverse = false, keysOnly = false, collections = false } = request;
     const range = { start, end };
     if (isEmptyInterval(range)) throw invalid('a view needs a start below its end');
     const limit = request.limit ?? Infinity;
-    const { stringId } = request;
+    const { stringId, insertsAfter } = request;
     const view = await this.openLocal(shardId, {
       range,
       reverse,
       keysOnly,
       collections,
       limit,
+      ...(typeof insertsAfter === 'number' && { insertsAfter }),
       ...(stringId !== undefined && stringId.length > 0 && { stringId: Buffer.from(stringId) }),
     });
-    if (limit === 0) return view.position;
+    if (limit === 0) return view;
     this.close(id);
     if (this.views.size >= servedViewsMax) {
       view.close();
@@ -166,7 +169,7 @@ export class ViewServer {
       });
     }
     this.views.set(id, { view, cancelIdleTimer: () => undefined, isReading: false });
-    return view.position;
+    return view;
   }
 
   private async read(id: string, pageBytes: number): Promise<ViewPage> {

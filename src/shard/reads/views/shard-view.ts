@@ -29,6 +29,7 @@ import {
 } from './view-position.js';
 import { joinKeyValue, joinWithMetadata } from '../joined-reads.js';
 import { MovingChunks } from './moving-chunks.js';
+import { listInserts, type Inserts } from './recent-inserts.js';
 import { openStringCursor } from './string-cursor.js';
 
 /** The bytes that a key counts toward a page besides itself and its value. */
@@ -47,6 +48,8 @@ export interface ViewQuery {
   readonly stringId?: Uint8Array;
   /** The maximum number of keys. With 0 the view has only its position, and holds nothing. */
   readonly limit?: number;
+  /** Asks for the keys of the range that were created after this log index, up to the view's position. */
+  readonly insertsAfter?: number;
 }
 
 export interface ViewPage {
@@ -58,6 +61,8 @@ export interface ViewPage {
 /** A view of one shard, on this node or another. */
 export interface ShardView {
   readonly position: ViewPosition;
+  /** The answer to `insertsAfter`. A node of release 0.4.0, or one without a history, gives none. */
+  readonly inserts?: Inserts | undefined;
   /** Reads about `bytesMax`, one call at a time. Rejects with KvError, which ends the view. */
   read(bytesMax: number): Promise<ViewPage>;
   /** Releases the view, which also happens with its last page. */
@@ -99,6 +104,16 @@ export class ShardViews {
 
   /** Opens a linearizable view of a non-empty interval. Rejects with KvError. */
   async open(query: ViewQuery): Promise<ShardView> {
+    const { history } = this.options.machine;
+    const { range, insertsAfter: after } = query;
+    const view = await this.captureWhenReadable(query);
+    const through = view.position.index;
+    if (after !== undefined && history.isEnabled)
+      view.inserts = await listInserts(history, range, { after, through }, this.pause);
+    return view;
+  }
+
+  private async captureWhenReadable(query: ViewQuery): Promise<LocalView> {
     const { group, machine, gate } = this.options;
     await gate.waitForReadIndex();
     const { loadCount } = machine;
@@ -121,7 +136,7 @@ export class ShardViews {
     });
   }
 
-  private capture(query: ViewQuery): ShardView {
+  private capture(query: ViewQuery): LocalView {
     const { group, machine } = this.options;
     const { range } = query;
     const only = findIntervalSlot(range);
@@ -130,6 +145,7 @@ export class ShardViews {
       shard: group.id,
       generation: group.generation,
       index: group.appliedIndex,
+      hasLocks: machine.locks.size > 0,
       ...describeOwnership(machine.live, survey, range),
     };
     const records = this.openRecords(query, position, survey);
@@ -171,6 +187,7 @@ interface LocalViewOptions extends ShardViewsOptions {
 
 class LocalView implements ShardView {
   readonly position: ViewPosition;
+  inserts: Inserts | undefined;
   private readonly options: LocalViewOptions;
   private keysLeft: number;
   /** The record of the expanded string that the previous page has announced. */

@@ -41,6 +41,8 @@ export interface ViewPosition extends ViewOwnership {
   readonly generation: number;
   /** The view holds the effects of exactly the log entries up to this index. */
   readonly index: number;
+  /** True if a prepared transaction holds a slot of the shard at that index. */
+  readonly hasLocks: boolean;
 }
 
 /** The ownership of some hash slots and their pins, whatever the interval. */
