@@ -245,7 +245,7 @@ export abstract class KvClient extends AdminClient {
 
   /**
    * Yields pages of keys in key order, from `start` (inclusive) to `end` (exclusive) and with the
-   * `prefix`. Each shard is read linearizably at one moment, but the cluster is not. After a node
+   * `prefix`. Paging skips nothing if keys are created in the order of the range. After a node
    * failure the range continues behind its last key. The timeout applies to each page. A prefix with
    * a whole `{tag}` reads only that slot. Needs cluster level 5.
    */

@@ -33,7 +33,13 @@ export async function* rangePages(
     return Buffer.from(bound);
   });
   checkInteger('limit', request.limit);
-  const { reverse = false, keysOnly = false, collections = false } = request;
+  const {
+    reverse = false,
+    keysOnly = false,
+    collections = false,
+    shardSnapshots = false,
+  } = request;
+  const flags = { reverse, keysOnly, collections, shardSnapshots };
   const { clock } = connections;
   let range = toKeyInterval({ prefix, start, end });
   let left = request.limit || Infinity;
@@ -44,7 +50,7 @@ export async function* rangePages(
     // The leader of a tagged range needs the fewest messages for its read index.
     const slot = findIntervalSlot(range) === undefined ? undefined : routes.findSlot(range.start);
     const endpoint = routes.pickLeaderEndpoint(slot);
-    const message = { ...range, reverse, keysOnly, collections, limit: left < Infinity ? left : 0 };
+    const message = { ...range, ...flags, limit: left < Infinity ? left : 0 };
     const firstReplyMsMax = Math.max(1, context.deadline - clock.wallMs());
     const options = { endpoint, signal, silenceMsMax, firstReplyMsMax };
     try {

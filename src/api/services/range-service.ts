@@ -32,13 +32,19 @@ export async function streamRange(
   sink: ReplySink<RangeReply>,
 ): Promise<void> {
   checkRequest(options, request);
-  const { reverse = false, keysOnly = false, collections = false } = request;
+  const {
+    reverse = false,
+    keysOnly = false,
+    collections = false,
+    shardSnapshots = false,
+  } = request;
   let range = toKeyInterval(request);
   let limit = request.limit || Infinity;
   const prefix = findCommonPrefix(range);
   for (let lostViews = 0; !sink.ended && !isEmptyInterval(range);) {
     sink.access()?.requireKey('read', prefix);
-    const view = await options.views.open({ range, reverse, keysOnly, collections, limit }, sink);
+    const query = { range, reverse, keysOnly, collections, shardSnapshots, limit };
+    const view = await options.views.open(query, sink);
     try {
       while (!sink.ended) {
         const page = await view.read().catch((error: unknown) => {
