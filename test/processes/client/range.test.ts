@@ -113,6 +113,29 @@ describe('ranges on a real cluster with access control', function () {
     });
   });
 
+  it('D550: lets consumers page through a queue over all shards without skipping a job', async () => {
+    const jobs = Array.from({ length: 300 }, (_, n) => `jobs/${1000 + n}`);
+    const producer = { isDone: false };
+    const produce = async (): Promise<void> => {
+      const writes = jobs.map((key) => ({ put: { key: bytes(key), value: bytes('v') } }));
+      while (writes.length > 0) await client.txn({ then: writes.splice(0, 5) });
+    };
+    const consume = async (limit: number): Promise<void> => {
+      const seen: string[] = [];
+      for (let isDrained = false; !isDrained;) {
+        const { isDone } = producer;
+        const page = await readKeys({ prefix: 'jobs/', start: `${seen.at(-1) ?? ''}\0`, limit });
+        seen.push(...page);
+        isDrained = isDone && page.length === 0;
+      }
+      expect(seen).to.eql(jobs);
+    };
+    await Promise.all([
+      produce().finally(() => (producer.isDone = true)),
+      ...[0, 0, 12].map(consume),
+    ]);
+  });
+
   it('closes the views of a client that stops reading and then disconnects', async () => {
     const stalled = new QuorateClient(options);
     try {

@@ -3,11 +3,13 @@ import { groupId, nodeId } from '../../../raft/index.js';
 import type { RangeRequest } from '../../../proto/messages.js';
 import { streamRange } from '../../../src/api/services/range-service.js';
 import type { UserPermissions } from '../../../src/auth/access.js';
+import { MiB } from '../../../src/bytes.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { emptyTopology, type ShardRecord } from '../../../src/meta/topology/topology.js';
 import { NodeLink } from '../../../src/router/node-link.js';
 import { RangeViews } from '../../../src/router/views/range-views.js';
+import { HistoryRing } from '../../../src/shard/watch/history-ring.js';
 import type { Slot } from '../../../src/slots/slot.js';
 import { text } from '../../shard/support/command-texts.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
@@ -28,12 +30,20 @@ export class TwoNodes {
   readonly clock = new ManualClock();
   /** The slots of the next migration. */
   readonly moving: Slot[] = [];
-  readonly shards = new TwoShards(this.moving);
-  readonly local = new ServedShard(this.shards.source, this.clock);
-  readonly remote = new ServedShard(this.shards.target, this.clock);
-  readonly entry = this.createViews(1, this.local);
-  readonly peer = this.createViews(2, this.remote);
+  readonly shards: TwoShards;
+  readonly local: ServedShard;
+  readonly remote: ServedShard;
+  readonly entry: RangeViews;
+  readonly peer: RangeViews;
   level = 5;
+
+  constructor(historyBytes = MiB) {
+    this.shards = new TwoShards(this.moving, undefined, undefined, new HistoryRing(historyBytes));
+    this.local = new ServedShard(this.shards.source, this.clock);
+    this.remote = new ServedShard(this.shards.target, this.clock);
+    this.entry = this.createViews(1, this.local);
+    this.peer = this.createViews(2, this.remote);
+  }
 
   async range(request: RangeRequest, reader = new Reader()): Promise<readonly string[]> {
     const node = { clusterLevel: () => this.level, mapVersion: () => 1 };

@@ -1,0 +1,174 @@
+import { expect } from 'chai';
+import type { RangeRequest } from '../../../proto/messages.js';
+import { KiB, MiB } from '../../../src/bytes.js';
+import type { Inserts } from '../../../src/shard/reads/views/recent-inserts.js';
+import { prefixInterval } from '../../../src/slots/key-interval.js';
+import { slotOf, type Slot } from '../../../src/slots/slot.js';
+import { WatchStarts } from '../../../src/watch/watch-starts.js';
+import { errorOf } from '../../client/support/fake-cluster.js';
+import { bytes, put, remove, text, transaction, write } from '../../shard/support/command-texts.js';
+import { pinAt } from '../../shard/support/pinning.js';
+import { lock, store } from '../../shard/support/planted-locks.js';
+import type { ServedShard } from '../../shard/support/served-shard.js';
+import { Reader, TwoNodes } from './two-nodes.js';
+
+const jobs = { prefix: bytes('j') };
+let nodes: TwoNodes;
+
+async function migrate(tag: string): Promise<void> {
+  nodes.moving.splice(0, 1, slotOf(bytes(tag)));
+  nodes.shards.id++;
+  await nodes.shards.migrate();
+}
+
+/** Gives the tag `r` to the remote shard. All other keys stay on the local one. */
+async function start(historyBytes = MiB): Promise<void> {
+  nodes = new TwoNodes(historyBytes);
+  await migrate('r');
+}
+
+async function create(...keys: readonly string[]): Promise<void> {
+  for (const key of keys)
+    await (key.includes('{r}') ? nodes.remote : nodes.local).replica.one(write(put(key, 'v')));
+}
+
+/** Starts `read`, and runs `change` after one shard has opened its view, but before `late` does. */
+async function race<T>(
+  late: ServedShard,
+  read: () => Promise<T>,
+  change: () => Promise<unknown>,
+): Promise<T> {
+  const result = read();
+  // The routing table is outdated, so only the second attempt asks both shards.
+  await nodes.clock.settle();
+  late.group.readsAtOnce = false;
+  await nodes.local.pass(20);
+  await change();
+  late.group.readsAtOnce = true;
+  late.group.releaseReads();
+  return nodes.finish(result);
+}
+
+const range =
+  (more: RangeRequest = {}) =>
+  (): Promise<readonly string[]> =>
+    nodes.range({ ...jobs, ...more });
+
+describe('a range whose views open at different moments', () => {
+  beforeEach(() => start());
+
+  it('D550: returns the older key that a local or a remote view has missed', async () => {
+    const keys = ['j1', 'j2{r}', 'j3{r}', 'j4'];
+    expect(await race(nodes.remote, range(), () => create('j1', 'j2{r}'))).to.eql(keys.slice(0, 2));
+    expect(await race(nodes.local, range(), () => create('j3{r}', 'j4'))).to.eql(keys);
+    expect(nodes.countOpen()).to.eql([0, 0, 0]);
+  });
+
+  it('D550: does so in reverse and with a limit', async () => {
+    const read = range({ reverse: true, limit: 1 });
+    expect(await race(nodes.remote, read, () => create('j2', 'j1{r}'))).to.eql(['j2']);
+  });
+
+  it('D550: waits for a transaction that was prepared after a view, and has committed on another shard', async () => {
+    const keys = await race(nodes.remote, range(), async () => {
+      const finish = await lock(nodes.local.replica, store('j1', 'v'));
+      await create('j2{r}');
+      nodes.clock.after(200, () => void finish());
+    });
+    expect(keys).to.eql(['j1', 'j2{r}']);
+  });
+
+  it('D552: opens new views if the history has lost the insert', async () => {
+    await start(4 * KiB);
+    const others = Array.from({ length: 200 }, (_, n) => `other${n}`);
+    const change = (): Promise<void> => create('j1', ...others, 'j2{r}');
+    expect(await race(nodes.remote, range(), change)).to.eql(['j1', 'j2{r}']);
+  });
+
+  it('D553: skips no job on nodes without a history, which answer like release 0.4.0', async () => {
+    await start(0);
+    expect(await nodes.finish(nodes.range(jobs))).to.eql([]);
+    expect(await race(nodes.local, range(), () => create('j1{r}', 'j2'))).to.eql(['j1{r}', 'j2']);
+    expect(nodes.countOpen()).to.eql([0, 0, 0]);
+  });
+
+  it('closes its views if a shard does not answer the check', async () => {
+    const stall = (): Promise<unknown> => lock(nodes.local.replica, store('j1', 'v'));
+    const { code } = await race(nodes.remote, () => errorOf(nodes.range(jobs)), stall);
+    expect([code, nodes.countOpen()]).to.eql(['KV_MOVING', [0, 0, 0]]);
+  });
+
+  it('keeps its first views with shard_snapshots', async () => {
+    const read = range({ shardSnapshots: true });
+    expect(await race(nodes.remote, read, () => create('j1', 'j2{r}'))).to.eql(['j2{r}']);
+  });
+
+  it('keeps its first views for the listing of a watch, whose events start at their positions', async () => {
+    const { group } = nodes.remote;
+    group.readsAtOnce = false;
+    const watched = { key: jobs.prefix, prefix: true, keysOnly: true };
+    const opening = new WatchStarts(nodes.entry).list(watched, new Reader());
+    await nodes.clock.settle();
+    await create('j1', 'j2{r}');
+    group.readsAtOnce = true;
+    group.releaseReads();
+    const { events } = await (await opening).read();
+    expect(events.map(({ kv }) => kv && text(kv.key))).to.eql(['j2{r}']);
+  });
+});
+
+describe('a range within one shard', () => {
+  beforeEach(() => (nodes = new TwoNodes()));
+
+  it('takes one read index', async () => {
+    await create('j1', 'j{t}');
+    expect(await nodes.finish(nodes.range(jobs))).to.eql(['j1', 'j{t}']);
+    await lock(nodes.local.replica, store('other', 'v'));
+    expect(await nodes.finish(nodes.range({ prefix: bytes('j{t}') }))).to.eql(['j{t}']);
+    expect(nodes.local.group.reads).to.have.length(2);
+  });
+
+  it('D554: returns the key of a committed transaction whose slot was still locked', async () => {
+    const { replica } = nodes.local;
+    await pinAt(replica, { slot: 16_384 as Slot, key: bytes('{t}1'), isPrefix: false }, 1);
+    const finishLater = await lock(replica, store('{t}2', 'v'));
+    const reading = nodes.range({ prefix: bytes('{t}') });
+    await nodes.clock.settle();
+    const finishEarlier = await lock(replica, store('{t}1', 'v'));
+    await finishLater();
+    await nodes.clock.settle();
+    await finishEarlier();
+    expect(await nodes.finish(reading)).to.eql(['{t}1', '{t}2']);
+  });
+});
+
+describe('the inserts that a view lists', () => {
+  beforeEach(() => start(8 * MiB));
+
+  async function listDuring(change: () => Promise<unknown>): Promise<Inserts | undefined> {
+    const { group, shard } = nodes.local;
+    const query = {
+      range: prefixInterval(jobs.prefix),
+      limit: 0,
+      insertsAfter: group.appliedIndex,
+    };
+    await change();
+    return (await nodes.finish(shard.views.open(query))).inserts;
+  }
+
+  it('D551: are the keys of its range that a reader could have found absent', async () => {
+    await create('j1', 'j2', 'j3');
+    const inserts = await listDuring(async () => {
+      await nodes.local.replica.one(write(remove('j2')));
+      await nodes.local.replica.one(write(transaction([], [remove('j3'), put('j3', 'v')])));
+      await create('i', 'j', 'j1', 'j2', 'k');
+    });
+    expect(inserts?.keys.map(text)).to.eql(['j', 'j2']);
+  });
+
+  it('D552: are unknown after a slot has moved, or if they are too many', async () => {
+    const longKeys = Array.from({ length: 400 }, (_, n) => `j${n}`.padEnd(4000));
+    expect(await listDuring(() => migrate('t'))).to.eql({ keys: [], hasGap: true });
+    expect(await listDuring(() => create(...longKeys))).to.eql({ keys: [], hasGap: true });
+  });
+});
