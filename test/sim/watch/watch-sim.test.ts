@@ -23,6 +23,7 @@ describe('the simulation of watches, ranges and leases', () => {
       'history read from disk',
       'expiry seen',
       'range ok',
+      'jobs paged',
       'lease expired',
       'lock acquired',
       'slot handed over',

@@ -18,6 +18,7 @@ import type { SimNode } from '../node/sim-node.js';
 import { SimRandom } from '../random.js';
 import { LeaseHolder } from './lease-holder.js';
 import { LockContender } from './lock-contender.js';
+import { PagedQueue } from './paged-queue.js';
 import { RangeReader } from './range-reader.js';
 import type { WatchedNames } from './replay.js';
 import { WatchClient } from './watch-client.js';
@@ -67,6 +68,7 @@ class WatchScript implements Script {
   private readonly holders: readonly LeaseHolder[];
   private readonly contenders: readonly LockContender[];
   private readonly ranges: RangeReader;
+  private readonly queue: PagedQueue;
   /** The history retention of every process that has run. */
   private readonly retentions: HistoryRetention[] = [];
   private work: Promise<unknown> = Promise.resolve();
@@ -86,6 +88,7 @@ class WatchScript implements Script {
     this.contenders = [3, 4, 5].map(
       (n) => new LockContender(world, firstPlace + n, random.split()),
     );
+    this.queue = new PagedQueue(world, firstPlace + 6, random.split());
   }
 
   onAssembled(node: SimNode): void {
@@ -105,6 +108,7 @@ class WatchScript implements Script {
     this.work = Promise.all([
       this.repeat(() => this.write()),
       this.repeat(() => this.ranges.readRandomRange()),
+      this.repeat(() => this.queue.runBurst()),
       ...this.holders.map((holder) => this.repeat(() => holder.holdOneLease())),
       ...this.contenders.map((contender) => this.repeat(() => contender.contendOnce())),
     ]).catch((error: unknown) => {

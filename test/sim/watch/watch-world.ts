@@ -26,6 +26,7 @@ export const watchCovered = [
   'piece applied',
   'range ok',
   'range failed',
+  'jobs paged',
   'lease renewed',
   'lease revoked',
   'lease expired',
