@@ -5,6 +5,8 @@ const viewTests = tests('shard/reads/views/shard-view');
 const indexTests = tests('shard/indexing/key-index');
 const historyTests = tests('shard/indexing/random-histories');
 const rangeTests = tests('router/views/range-views');
+const guardTests = tests('router/views/page-guard');
+const pagingTests = tests('router/views/paging');
 
 export const rangeMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -14,6 +16,54 @@ export const rangeMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'return isCovered && countSlots(owned) === count;',
     replace: 'return isCovered;',
     checks: [rangeTests],
+  },
+  {
+    name: 'page-trusts-adjacent-epoch',
+    breaks: 'A page returns a key and skips an older one (D550)',
+    file: 'src/router/views/insert-order.ts',
+    find: 'epoch + 1 < this.skippedEpoch',
+    replace: 'epoch < this.skippedEpoch',
+    checks: [guardTests],
+  },
+  {
+    name: 'page-forgets-omitted-key',
+    breaks: 'A page returns a key after omitting an older one (D550)',
+    file: 'src/router/views/insert-order.ts',
+    find: 'this.skippedEpoch = Math.min(this.skippedEpoch, epoch);',
+    replace: '',
+    checks: [guardTests],
+  },
+  {
+    name: 'page-omits-old-key',
+    breaks: 'A range omits a key that existed before the call (D551)',
+    file: 'src/router/views/insert-order.ts',
+    find: "if (epoch === 0) return 'reopen';",
+    replace: '',
+    checks: [guardTests],
+  },
+  {
+    name: 'page-ignores-gap',
+    breaks: 'A page skips a key whose event was lost (D552)',
+    file: 'src/router/views/insert-order.ts',
+    find: 'inserts?.hasGap === false',
+    replace: 'inserts !== undefined',
+    checks: [pagingTests],
+  },
+  {
+    name: 'page-passes-horizon',
+    breaks: 'A range that cannot check its views skips jobs (D553)',
+    file: 'src/router/views/page-guard.ts',
+    find: '{ ...range, ...bound }',
+    replace: '{ ...bound, ...range }',
+    checks: [guardTests],
+  },
+  {
+    name: 'page-ignores-locks',
+    breaks: 'A range within one shard skips a committed transaction (D554)',
+    file: 'src/shard/reads/views/shard-view.ts',
+    find: 'hasLocks: machine.locks.size > 0',
+    replace: 'hasLocks: false',
+    checks: [pagingTests],
   },
   {
     name: 'view-without-read-index',
