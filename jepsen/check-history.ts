@@ -8,6 +8,7 @@ import { checkStrictSerializable } from '../src/testing/history/strict-serializa
 import { checkFencedCounters, checkFences, checkLeases } from './checkers/lock.js';
 import { checkLargeCommits } from './checkers/large-commits.js';
 import { checkWatch } from './checkers/watch.js';
+import { checkPaging } from './checkers/paging.js';
 import { checkQueue } from './checkers/queue.js';
 import type { Operation, Verdict } from '../src/testing/history/history.js';
 import { accountsPerBank, totalBalancePerBank } from './workloads/bank.js';
@@ -53,6 +54,7 @@ const checkersByWorkload: Readonly<Record<string, readonly HistoryChecker[]>> = 
       ),
   ],
   scan: [(all) => checkLinearizability(convertScansToReads(all), registerModel)],
+  paging: [checkPaging],
   watch: [checkWatch],
   lock: [checkFences, checkFencedCounters, checkLeases],
 };

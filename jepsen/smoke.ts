@@ -12,6 +12,7 @@ export const smokeFaults: ReadonlyMap<string, readonly string[]> = new Map([
   ['counter', ['kill', 'loss', 'pin']],
   ['bank', ['partition', 'membership', 'disk-full']],
   ['scan', ['pause', 'split-merge', 'snapshot']],
+  ['paging', ['kill', 'partition', 'migrate']],
   ['redis-list', ['kill', 'migrate', 'slow']],
   ['redis-counter', ['partition', 'transfer', 'clock-minority']],
   ['redis-queue', ['transfer', 'migrate', 'slow-disk']],

@@ -4,6 +4,7 @@ import { AppendWorkload } from './append.js';
 import { BankWorkload } from './bank.js';
 import { CounterWorkload } from './counter.js';
 import { LockWorkload } from './lock.js';
+import { PagingWorkload } from './paging.js';
 import { QueueWorkload } from './queue.js';
 import { redisCounterOperations, redisListOperations } from './redis.js';
 import { StringsWorkload } from './redis-strings.js';
@@ -25,6 +26,7 @@ export const workloads: ReadonlyMap<string, WorkloadFactory> = new Map<string, W
   ['counter', (random, activeKeyCount) => new CounterWorkload(random, activeKeyCount)],
   ['bank', (random, activeKeyCount) => new BankWorkload(random, activeKeyCount)],
   ['scan', (random, activeKeyCount) => new ScanWorkload(random, activeKeyCount)],
+  ['paging', (random) => new PagingWorkload(random)],
   [
     'redis-list',
     (random, activeKeyCount) => new AppendWorkload(random, activeKeyCount, redisListOperations),
