@@ -25,11 +25,19 @@ export interface RangeServiceOptions {
   readonly mapVersion: () => number;
 }
 
+interface RangeSink extends ReplySink<RangeReply> {
+  /**
+   * Called before the first page of each set of views. A sink that joins pages into one reply must not
+   * join them across this call, because new views may have keys that belong into earlier pages (D550).
+   */
+  readonly onNewViews?: () => void;
+}
+
 /** Streams pages until the keys or the limit are exhausted, or the call ends. Rejects with KvError. */
 export async function streamRange(
   options: RangeServiceOptions,
   request: RangeRequest,
-  sink: ReplySink<RangeReply>,
+  sink: RangeSink,
 ): Promise<void> {
   checkRequest(options, request);
   const {
@@ -46,7 +54,9 @@ export async function streamRange(
     const query = { range, reverse, keysOnly, collections, shardSnapshots, limit };
     const view = await options.views.open(query, sink);
     try {
+      sink.onNewViews?.();
       while (!sink.ended) {
+        if (view.needsNewViews) sink.onNewViews?.();
         const page = await view.read().catch((error: unknown) => {
           if (error instanceof KvError && ++lostViews < lostViewsMax) return undefined;
           throw error;

@@ -32,10 +32,7 @@ interface ShardSource {
 export class RangeView {
   /** The positions of the first views. They describe the keys only if there is no guard. */
   readonly positions: readonly ViewPosition[];
-  /**
-   * True if the next page comes from new views. A caller that joins pages into one reply must end
-   * that reply here, unless it is still empty.
-   */
+  /** True if the next page comes from new views. */
   needsNewViews = false;
   private sources: readonly ShardSource[];
   private heap: MergeHeap<ShardSource>;

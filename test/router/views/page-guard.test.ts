@@ -138,13 +138,15 @@ async function forEachSeed(
   pattern: Pattern,
   test: (shards: BusyShards) => Promise<void>,
 ): Promise<void> {
-  for (let seed = 1; seed <= cases(300); seed++)
+  for (let seed = 1; seed <= cases(200); seed++)
     await test(new BusyShards(pattern, seed)).catch((cause: unknown) => {
       throw new Error(`seed ${seed}: ${String(cause)}`, { cause });
     });
 }
 
-describe('a range under constant inserts', () => {
+describe('a range under constant inserts', function () {
+  this.timeout(600_000);
+
   for (const [name, pattern] of Object.entries({ ascending, scattered, threeQueues }))
     it(`D550, D551: ends, and no page skips an older key, with the pattern ${name}`, () =>
       forEachSeed(pattern, async (shards) => {

@@ -64,7 +64,18 @@ describe('a range whose views open at different moments', () => {
     expect(nodes.countOpen()).to.eql([0, 0, 0]);
   });
 
-  it('D550: does so in reverse and with a limit', async () => {
+  it('tells its sink where the pages of new views begin', async () => {
+    await create('j0');
+    const reader = new Reader();
+    await race(
+      nodes.remote,
+      () => nodes.range(jobs, reader),
+      () => create('j1', 'j2{r}'),
+    );
+    expect(reader.viewStarts).to.eql([0, 1]);
+  });
+
+  it('D550: returns the older key in reverse and with a limit', async () => {
     const read = range({ reverse: true, limit: 1 });
     expect(await race(nodes.remote, read, () => create('j2', 'j1{r}'))).to.eql(['j2']);
   });

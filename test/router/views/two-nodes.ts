@@ -21,6 +21,8 @@ export class Reader {
   ended = false;
   readonly keys: string[] = [];
   readonly values: string[] = [];
+  /** The number of keys that had arrived when each set of views began. */
+  readonly viewStarts: number[] = [];
   permissions: UserPermissions | undefined;
   /** Called after each reply. The stream continues when its promise resolves. */
   onReply = (): Promise<unknown> => Promise.resolve();
@@ -53,6 +55,7 @@ export class TwoNodes {
         reader.values.push(...kvs.map(({ value }) => text(value)));
         await reader.onReply();
       },
+      onNewViews: () => void reader.viewStarts.push(reader.keys.length),
       access: () => reader.permissions,
       get ended(): boolean {
         return reader.ended;
