@@ -41,10 +41,16 @@ export async function readRangePage(
   context: RequestContext,
 ): Promise<RangePageReply> {
   checkRequest('rangePage', request);
-  const { limit = 0, reverse = false, keysOnly = false, collections = false } = request;
+  const {
+    limit = 0,
+    reverse = false,
+    keysOnly = false,
+    collections = false,
+    shardSnapshots = false,
+  } = request;
   checkInteger('limit', limit);
   const bounds = encodeBounds(request);
-  const message = { ...bounds, limit, reverse, keysOnly, collections };
+  const message = { ...bounds, limit, reverse, keysOnly, collections, shardSnapshots };
   return calls.call(rpc.rangePage, message, { ...routeRange(bounds, context), isRead: true });
 }
 

@@ -167,6 +167,19 @@ function testReads(): void {
     }
   });
 
+  it('D550: end a page where its views were lost', async () => {
+    await node.put(['a', 'c'], Buffer.alloc(300_000));
+    const open = node.entry.open.bind(node.entry);
+    node.entry.open = async (query, call) => {
+      const view = await open(query, call);
+      const read = view.read.bind(view);
+      view.read = () => read().finally(() => view.close());
+      return view;
+    };
+    const { kvs, more } = await node.call(rpc.rangePage, {});
+    expect([kvs.map(({ key }) => text(key)), more]).to.eql([['a'], true]);
+  });
+
   it('count each key once if a count takes several calls', async () => {
     await node.put(listNames(100, `{a}${'x'.repeat(4000)}`));
     const slow = { reauthorize: () => void node.clock.jump(1000) };

@@ -73,17 +73,24 @@ async function readRangePage(
   const { limit = 0 } = request;
   const kvs: KeyValueMessage[] = [];
   let bytes = 0;
+  let isClosed = false;
+  // Later views may have keys that belong before those already read, so a page never joins them (D550).
+  const onNewViews = (): void => {
+    isClosed = kvs.length > 0;
+  };
   // One key beyond the limit shows whether there are more.
   const query = Object.assign(request, { limit: limit && Math.min(limit, rangePageBytesMax) + 1 });
-  const next = await visitKeys(options, query, call, (kv) => {
+  const visit = (kv: KeyValueMessage): boolean => {
     const size = kv.key.length + kv.value.length + (kv.lease?.key.length ?? 0) + keyOverheadBytes;
     bytes += size;
-    if (kvs.length > 0 && (kvs.length === limit || bytes > rangePageBytesMax)) return false;
+    if (isClosed || (kvs.length > 0 && (kvs.length === limit || bytes > rangePageBytesMax)))
+      return false;
     call.reservation?.grow(size);
     if (call.reservation?.isRefused === true) throw call.reservation.createError();
     kvs.push(kv);
     return true;
-  });
+  };
+  const next = await visitKeys(options, query, call, visit, onNewViews);
   return { header: { mapVersion: options.mapVersion() }, kvs, more: next !== undefined };
 }
 
@@ -132,12 +139,13 @@ function checkDeletion({ prefix, start, end, all }: DeleteRangeRequest, call: Ca
     );
 }
 
+/** Counts and deletions promise nothing about keys that are created meanwhile, so one view of each shard suffices. */
 function toKeyListing({
   prefix = noKey,
   start = noKey,
   end = noKey,
 }: CountRangeRequest): RangeRequest {
-  return { prefix, start, end, keysOnly: true, collections: true };
+  return { prefix, start, end, keysOnly: true, collections: true, shardSnapshots: true };
 }
 
 /**
@@ -160,10 +168,12 @@ async function visitKeys(
   request: RangeRequest,
   call: CallContext,
   visit: (kv: KeyValueMessage) => boolean | Promise<boolean>,
+  onNewViews = (): void => undefined,
 ): Promise<Uint8Array | undefined> {
   const pause = timeSlice(options.clock);
   let refused: Uint8Array | undefined;
   await streamRange(options, request, {
+    onNewViews,
     access: call.reauthorize ?? (() => call.access),
     get ended() {
       return call.ended || refused !== undefined;

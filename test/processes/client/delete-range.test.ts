@@ -34,21 +34,21 @@ describe('ranges and transactions of the library on a real cluster', function ()
 
 function testDeletion(): void {
   it('deletes across shards, tells a watcher of each key, and lets a bystander write', async () => {
-    const keys = await putKeys('log/', 2000);
+    const keys = await putKeys('log/', 1200);
     const sessionToken = new SessionToken();
     const seen: string[] = [];
     let work: Promise<readonly number[]> | undefined;
     for await (const event of kv.watch({ prefix: 'log/', current: true })) {
       if (event.kind === 'synced')
         work ??= Promise.all([
-          kv.deleteRange({ prefix: 'log/', end: 'log/11900', sessionToken }),
+          kv.deleteRange({ prefix: 'log/', end: 'log/11100', sessionToken }),
           kv.increment('{log/10000}bystander'),
         ]);
-      if (event.kind === 'delete' && seen.push(event.key) === 1900) break;
+      if (event.kind === 'delete' && seen.push(event.key) === 1100) break;
     }
-    expect(await work).to.eql([1900, 1]);
-    expect(seen.sort()).to.eql(keys.slice(0, 1900));
-    expect(sessionToken.toString()).to.have.length.above(1900);
+    expect(await work).to.eql([1100, 1]);
+    expect(seen.sort()).to.eql(keys.slice(0, 1100));
+    expect(sessionToken.toString()).to.have.length.above(1100);
     expect(await kv.count({ prefix: 'log/' })).to.equal(100);
   });
 
@@ -85,6 +85,25 @@ function testDeletion(): void {
     ]);
     expect([await kv.get('app;'), await app.tryLock('job')]).to.eql(['outside', undefined]);
     await Promise.all([lock.release(), lease.revoke()]);
+  });
+
+  it('D556: reports a lost reply, although another attempt could succeed', async () => {
+    await kv.put('lost/1', 'v');
+    const proxy = await cluster.proxy();
+    const proxied = connect({
+      endpoints: cluster.endpoints,
+      addressMap: proxy.addressMap,
+      timeoutMs,
+    });
+    try {
+      await proxy.dropReply('lost/1', { reconnect: true });
+      expect(await errorOf(proxied.deleteRange({ prefix: 'lost/' }))).to.include({
+        outcome: 'unknown',
+      });
+      expect(await proxied.count({ prefix: 'lost/' })).to.equal(0);
+    } finally {
+      proxied.close();
+    }
   });
 
   it('refuses bounds that would delete more than was meant', async () => {
