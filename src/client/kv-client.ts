@@ -443,7 +443,7 @@ export abstract class KvClient extends AdminClient {
   }
 
   /** Sends a write as a unary RPC instead of in a batch. */
-  private writeUnary<Q extends { session?: SessionMessage | null }, R extends object>(
+  private writeUnary<Q extends { session?: SessionMessage | null | undefined }, R extends object>(
     method: RpcMethod<Q, R>,
     request: Q,
     key: Uint8Array,
