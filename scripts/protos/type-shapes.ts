@@ -25,6 +25,7 @@ export const typeNames: Readonly<Record<string, string>> = {
  * existing programs do not set it.
  */
 export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>> = {
+  AutopilotProblem: ['groups'],
   BatchReply: 'all',
   BatchRequest: 'all',
   ChangeClusterRequest: ['ifVersion'],
@@ -49,7 +50,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   GetLeaderRequest: ['namespace'],
   GetRequest: ['level', 'maxStalenessMs', 'withoutValue'],
   GetTopologyRequest: 'all',
-  GroupStatus: ['bytes'],
+  GroupStatus: ['bytes', 'diskBytes'],
   IncrementRequest: ['ttlMs'],
   InitClusterRequest: ['restoring', 'settings'],
   JoinRequest: ['level'],
@@ -98,6 +99,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
     'diskSizeBytes',
     'diskReserveBytes',
     'eventLoopBusyMs',
+    'memoryLimitBytes',
   ],
   StepMigrationRequest: ['logTimeMs', 'hasExpiring'],
   TopologyReply: ['level', 'identity', 'patches'],
