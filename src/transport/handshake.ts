@@ -32,6 +32,8 @@ export interface Hello {
   level?: number;
   /** The identity of the sender's cluster. It is empty if the sender knows none, or is too old. */
   identity?: string;
+  /** The random id of the sender's process. It is empty if the sender runs 0.4.0 or earlier. */
+  processId?: string;
 }
 
 export interface HelloReply {
@@ -96,6 +98,7 @@ export type RejectionCode =
   | 'OTHER_NODE'
   | 'UNKNOWN_NODE'
   | 'OTHER_DIRECTORY'
+  | 'STILL_CONNECTED'
   | 'RUNS_TWICE'
   | 'NOT_REMEMBERED'
   | 'TOO_OLD';
@@ -155,13 +158,35 @@ export function validateHello(
   );
 }
 
-/** Returns the rejection for a node that is already connected from `address` with the same identity (R24). */
-export function rejectDuplicateNode({ nodeId }: Hello, address: string): HandshakeRejection {
+/** Returns the rejection for a node whose other connection may belong to a process that has ended. */
+export function rejectEarlyConnection(node: number, address: string): HandshakeRejection {
+  return {
+    code: 'STILL_CONNECTED',
+    message: `an earlier connection of node ${node} from ${address} is still open: the node tries again`,
+  };
+}
+
+/** Returns the rejection for a node whose identity another running process uses too (R24). */
+export function rejectDuplicateNode(node: number, address: string): HandshakeRejection {
   return {
     code: 'RUNS_TWICE',
     message:
-      `node ${nodeId} is already connected from ${address}: a copy of its data directory was started. ` +
-      'Together they would vote twice: stop one of them, and remove its directory',
+      `another process stays connected as node ${node} from ${address}: a copy of its data directory was started. ` +
+      'Together they would vote twice: stop the process on the copy, and never start it again',
+  };
+}
+
+/**
+ * Releases up to 0.4.0 take a mere reconnection for a second process, and advise removing a
+ * directory. This replaces that advice, and returns any other rejection as it is.
+ */
+function correctOldAdvice({ code, message }: HelloReply): Pick<HelloReply, 'code' | 'message'> {
+  return {
+    code,
+    message: message.replace(
+      /a copy of .* and remove its directory$/,
+      'this passes if the peer is only slow. If it lasts, look for a second process with the same node id',
+    ),
   };
 }
 
@@ -173,7 +198,7 @@ export function validateHelloReply(
 ): { readonly code: string; readonly message: string } | undefined {
   const conflict = validateClusterIdentity(reply.identity, peers);
   if (conflict !== undefined) return conflict;
-  if (!reply.accepted) return reply;
+  if (!reply.accepted) return correctOldAdvice(reply);
   // Check the node id first, so that another node's directory id is never recorded for `node`.
   if (reply.nodeId !== node) {
     return {
@@ -234,9 +259,9 @@ export function validateDirectoryId(
   return {
     code: 'OTHER_DIRECTORY',
     message:
-      `node ${node} has another data directory than before: its disk was wiped or replaced, or this is an ` +
-      'impostor. It has forgotten its votes and must not come back under its old id: add it as a new node, ' +
-      'by emptying its data directory and starting it with --seeds or --join',
+      `node ${node} has another data directory than before: its disk was wiped, replaced or not mounted, or this is an ` +
+      'impostor. Without its votes it must not come back under its old id. If the old directory is lost, add it as a new node: ' +
+      'move this one away, and start it with --seeds or --join',
   };
 }
 

@@ -23,6 +23,8 @@ import {
   helloReplyCodec,
   validateHello,
   rejectDuplicateNode,
+  rejectEarlyConnection,
+  type HandshakeRejection,
   type Hello,
   type KnownPeers,
   type OwnIdentity,
@@ -81,8 +83,8 @@ export interface IncomingOptions extends KnownPeers {
   readonly ledShards: () => readonly number[];
   /** Called when the peer has passed the handshake. */
   readonly onAccepted: (connection: IncomingConnection) => void;
-  /** Returns the remote address of an existing connection from the same node, if there is one. */
-  readonly findDuplicateConnection: (hello: Hello) => string | undefined;
+  /** Lists all incoming connections of this node. */
+  readonly listConnections: () => Iterable<IncomingConnection>;
   /** Reserves capacity for one more incoming snapshot. Returns false if the snapshot must be rejected. */
   readonly admitSnapshot: (connection: IncomingConnection) => boolean;
 }
@@ -93,6 +95,12 @@ export class IncomingConnection {
   private peerClusterLevel = 0;
   /** What the connection carries: "raft" or "snapshot". It is empty before the handshake. */
   private purpose = '';
+  private peerProcessId = '';
+  /**
+   * Set while handshakes of the same node are being rejected because of this connection. It counts
+   * the liveness checks since the first and since the last of them.
+   */
+  private conflict: { checksSinceFirst: number; checksSinceLast: number } | undefined;
   private snapshotChunks: ChunkQueue | undefined;
   private calls: CallChannel | undefined;
   private unsentPongBytes = 0;
@@ -136,18 +144,6 @@ export class IncomingConnection {
   }
 
   /**
-   * Returns the remote address if this is a Raft connection from `node` that received data within
-   * the last two liveness checks.
-   */
-  getActiveRaftAddress(node: number): string | undefined {
-    const isLive =
-      this.checksWithoutData <= 1 && !this.socket.destroyed && !this.socket.readableEnded;
-    return this.peer === node && this.purpose === 'raft' && isLive
-      ? this.socket.remoteAddress
-      : undefined;
-  }
-
-  /**
    * Called periodically to close the connection if its peer has silently disappeared. Otherwise the
    * socket and any snapshot installation would stay open indefinitely.
    *
@@ -158,6 +154,10 @@ export class IncomingConnection {
     if (this.peer === undefined || this.snapshotChunks?.isSenderWaiting === true)
       this.checksWithoutData = 0;
     const max = this.options.silentProbesMax;
+    if (this.conflict !== undefined) {
+      this.conflict.checksSinceFirst++;
+      if (++this.conflict.checksSinceLast > max.raft) this.conflict = undefined;
+    }
     if (++this.checksWithoutData <= (this.purpose === 'snapshot' ? max.snapshot : max.raft)) return;
     this.options.log(
       'warn',
@@ -217,10 +217,7 @@ export class IncomingConnection {
   private onHello(bytes: Uint8Array): void {
     const { own, log, clock } = this.options;
     const hello = decodeOrReject('hello', () => helloCodec.decode(bytes));
-    const duplicateAddress = this.options.findDuplicateConnection(hello);
-    const rejection =
-      validateHello(hello, own, this.options) ??
-      (duplicateAddress === undefined ? undefined : rejectDuplicateNode(hello, duplicateAddress));
+    const rejection = validateHello(hello, own, this.options) ?? this.resolveDuplicates(hello);
     const reply = helloReplyCodec.encode({
       accepted: rejection === undefined,
       code: rejection?.code ?? '',
@@ -253,11 +250,49 @@ export class IncomingConnection {
     this.parser.payloadBytesMax = frameBytesMax;
     this.peer = nodeId(hello.nodeId);
     this.peerClusterLevel = decodeClusterLevel(hello.level);
+    this.peerProcessId = hello.processId ?? '';
     this.purpose = hello.purpose;
     this.options.onAccepted(this);
     this.socket.write(frame);
     if (this.purpose === 'raft' && hasFeature(this.peerClusterLevel, 'callChannel'))
       this.openCallChannel();
+  }
+
+  /**
+   * Closes the earlier Raft connections of the process that has sent `hello`. Returns a rejection
+   * if a live connection of that node may belong to another process (R24, D584).
+   */
+  private resolveDuplicates({
+    nodeId: node,
+    purpose,
+    processId = '',
+  }: Hello): HandshakeRejection | undefined {
+    if (purpose !== 'raft') return undefined;
+    for (const other of this.options.listConnections()) {
+      if (other.peer !== node || other.purpose !== 'raft') continue;
+      if (processId !== '' && other.peerProcessId === processId) other.destroy();
+      else if (other.isLive) return other.recordConflict(node);
+    }
+    return undefined;
+  }
+
+  /** True if the connection is open, and has received data within the last two liveness checks. */
+  private get isLive(): boolean {
+    return this.checksWithoutData <= 1 && !this.socket.destroyed && !this.socket.readableEnded;
+  }
+
+  /**
+   * Returns the rejection for a second connection of this peer. Another process id is no proof of a
+   * copy, because the peer may have restarted while this node still reads its backlog. Only a
+   * conflict that outlasts any dead connection shows that two processes run.
+   */
+  private recordConflict(node: number): HandshakeRejection {
+    const checksSinceFirst = this.conflict?.checksSinceFirst ?? 0;
+    this.conflict = { checksSinceFirst, checksSinceLast: 0 };
+    const address = this.socket.remoteAddress ?? 'an unknown address';
+    return checksSinceFirst > this.options.silentProbesMax.raft
+      ? rejectDuplicateNode(node, address)
+      : rejectEarlyConnection(node, address);
   }
 
   private openCallChannel(): void {

@@ -63,6 +63,8 @@ export interface ConnectionLimits {
 export interface OutgoingOptions extends KnownPeers {
   /** This node's identity. */
   readonly own: OwnIdentity;
+  /** The random id by which the peer recognises a reconnection of this process. */
+  readonly processId: string;
   /** The id of the peer to connect to. */
   readonly node: NodeId;
   readonly address: () => PeerAddress;
@@ -83,7 +85,7 @@ export interface OutgoingOptions extends KnownPeers {
 
 /** Encodes this node's Hello frame for a Raft or snapshot connection. */
 export function encodeHelloFrame(
-  options: Pick<OutgoingOptions, 'own' | 'node' | 'clock' | 'cluster'>,
+  options: Pick<OutgoingOptions, 'own' | 'processId' | 'node' | 'clock' | 'cluster'>,
   purpose: 'raft' | 'snapshot',
 ): Buffer {
   const { own, node, clock } = options;
@@ -95,6 +97,7 @@ export function encodeHelloFrame(
       nodeId: own.nodeId,
       toNodeId: node,
       directoryId: own.directoryId,
+      processId: options.processId,
       purpose,
       clockMs: Math.floor(clock.wallMs()),
       level: own.level,
@@ -345,7 +348,7 @@ export class OutgoingConnection {
       // Log each reason only once, because the connection is retried indefinitely.
       if (code !== this.lastLoggedProblem)
         log(
-          'error',
+          code === 'STILL_CONNECTED' ? 'warn' : 'error',
           { peer: node, code, reason },
           'the peer refused the connection, or is another node than expected',
         );

@@ -25,7 +25,16 @@ export interface SnapshotResult {
 
 export type SenderOptions = Pick<
   OutgoingOptions,
-  'own' | 'node' | 'address' | 'dial' | 'clock' | 'registry' | 'cluster' | 'levelMin' | 'limits'
+  | 'own'
+  | 'processId'
+  | 'node'
+  | 'address'
+  | 'dial'
+  | 'clock'
+  | 'registry'
+  | 'cluster'
+  | 'levelMin'
+  | 'limits'
 >;
 
 export class SnapshotSender {

@@ -2,6 +2,7 @@
  * The transport over TCP. Each pair of nodes has one connection per direction for Raft messages, and each
  * snapshot in flight has a connection of its own.
  */
+import { randomUUID } from 'node:crypto';
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { dialPlain, type Dial } from '../../proto/dial.js';
 import type { NodeId } from '../../raft/index.js';
@@ -74,6 +75,7 @@ export interface TcpTransportOptions {
 export class TcpTransport implements Transport {
   private readonly options: TcpTransportOptions;
   private readonly limits: ConnectionLimits;
+  private readonly processId = randomUUID();
   private readonly server = createServer();
   /** The listening server: `server` itself, or the TLS listener in front of it. */
   private readonly listener: Server;
@@ -272,6 +274,7 @@ export class TcpTransport implements Transport {
     let attempts = 0;
     return {
       own,
+      processId: this.processId,
       dial,
       onFrame,
       node,
@@ -327,14 +330,7 @@ export class TcpTransport implements Transport {
         this.pendingHandshakes.delete(connection);
         if (socket !== undefined) this.options.budget?.admit(socket, 'node');
       },
-      findDuplicateConnection: ({ nodeId: node, purpose }) => {
-        if (purpose !== 'raft') return undefined;
-        for (const connection of this.incoming) {
-          const address = connection.getActiveRaftAddress(node);
-          if (address !== undefined) return address;
-        }
-        return undefined;
-      },
+      listConnections: () => this.incoming,
       admitSnapshot: (connection) => {
         if (this.snapshotConnections.size >= incomingSnapshotsMax) return false;
         this.snapshotConnections.add(connection);

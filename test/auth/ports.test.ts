@@ -31,7 +31,7 @@ const greetings: Readonly<Record<PortName, string | Uint8Array>> = {
   client: Buffer.concat([preface, settingsFrame([])]),
   redis: 'PING\r\n',
   http: 'GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n',
-  peer: encodeHelloFrame({ own, node: nodeId(1), clock: systemClock }, 'raft'),
+  peer: encodeHelloFrame({ own, processId: 'p', node: nodeId(1), clock: systemClock }, 'raft'),
 };
 
 /**

@@ -1,10 +1,16 @@
 import { expect } from 'chai';
 import { FrameKind } from '../../src/transport/frame.js';
-import type { ClusterCheck, Hello, HelloReply } from '../../src/transport/handshake.js';
+import {
+  helloCodec,
+  type ClusterCheck,
+  type Hello,
+  type HelloReply,
+} from '../../src/transport/handshake.js';
 import {
   directoryOf,
   numbered,
   Stage,
+  testLimits,
   TestRegistry,
   until,
   type RawPeer,
@@ -98,7 +104,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
       of: 'another directory than before',
       hello: { nodeId: 3, directoryId: directoryOf(33) },
       code: 'OTHER_DIRECTORY',
-      says: 'its disk was wiped or replaced',
+      says: 'its disk was wiped, replaced or not mounted',
     },
   ];
   for (const { rule, of, hello, code, says } of refusals) {
@@ -135,21 +141,66 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     expect(await second.reply()).to.include({ accepted: true });
   });
 
-  it('R24: rejects a second process with the same data directory id while the first is connected', async () => {
-    const node = await stage.node(1, { peers: { 2: 1 } });
-    const connect = async (): Promise<RawPeer> => {
-      const peer = await stage.rawPeer(node.port);
-      peer.hello();
-      return peer;
-    };
-    const first = await connect();
-    expect(await first.reply()).to.include({ accepted: true });
-    const reply = await (await connect()).reply();
-    expect(reply).to.include({ accepted: false, code: 'RUNS_TWICE' });
-    expect(reply.message).to.match(/a copy of its data directory.*stop one of them/);
-    first.socket.destroy();
-    // The second process is accepted once the node notices that the first has disconnected.
-    while (!(await (await connect()).reply()).accepted);
+  async function connectAs(node: TestNode, processId: string): Promise<RawPeer> {
+    const peer = await stage.rawPeer(node.port);
+    peer.hello({ processId });
+    await peer.reply();
+    return peer;
+  }
+
+  for (const [release, firstId, secondId] of [
+    ['this release', 'a', 'b'],
+    ['release 0.4.0', '', ''],
+  ] as const)
+    it(`R24, D584: rejects a second process of ${release}, and calls it a copy only if both keep running`, async () => {
+      const clock = new ManualClock();
+      // A dead connection is closed after four liveness checks.
+      const node = await stage.node(1, { peers: { 2: 1 }, clock, limits: { silenceMsMax: 50 } });
+      const first = await connectAs(node, firstId);
+      const trySecond = async (): Promise<HelloReply> => (await connectAs(node, secondId)).reply();
+      const keepFirstAlive = async (): Promise<void> => {
+        const frames = first.frames.length;
+        clock.jump(testLimits.pingEveryMs);
+        first.send(FrameKind.ping, Buffer.alloc(8));
+        await until('a pong', () => first.frames.length > frames);
+      };
+      for (let check = 0; check < 5; check++) {
+        expect(await trySecond()).to.include({ accepted: false, code: 'STILL_CONNECTED' });
+        await keepFirstAlive();
+      }
+      const reply = await trySecond();
+      expect(reply).to.include({ accepted: false, code: 'RUNS_TWICE' });
+      expect(reply.message)
+        .to.match(/a copy of its data directory/)
+        .and.not.match(/remove|delete/);
+      for (let check = 0; check < 5; check++) await keepFirstAlive();
+      expect(await trySecond(), 'a later conflict').to.include({ code: 'STILL_CONNECTED' });
+      first.socket.destroy();
+      // The second process is accepted once the node notices that the first has disconnected.
+      while (!(await trySecond()).accepted);
+    });
+
+  it('D584: lets a process that reconnects replace its live connection', async () => {
+    const node = await stage.node(1, { peers: { 2: 1 }, clock: new ManualClock() });
+    const first = await connectAs(node, 'a');
+    expect(await (await connectAs(node, 'a')).reply()).to.include({ accepted: true });
+    await until('the old connection is closed', () => first.closed);
+  });
+
+  it('D584: keeps its process id, and does not repeat the advice of release 0.4.0 to remove a directory', async () => {
+    const old = await stage.fakePeer();
+    const message =
+      'node 1 is already connected from 127.0.0.1: a copy of its data directory was started. ' +
+      'Together they would vote twice: stop one of them, and remove its directory';
+    old.reply = { accepted: false, code: 'RUNS_TWICE', message };
+    const node = await stage.node(1, { peers: { 2: old.port } });
+    const listIds = (): unknown[] =>
+      old.peers.flatMap(({ frames }) =>
+        frames.map(({ body }) => helloCodec.decode(body).processId),
+      );
+    await until('a second attempt', () => listIds().length >= 2);
+    expect(listIds()[0]).to.equal(listIds()[1]).and.not.equal('');
+    expect(JSON.stringify(node.lines)).to.include('only slow').and.not.include('remove');
   });
 
   it('R24: keeps a node with a wiped data directory from reconnecting to its peers', async () => {
