@@ -53,7 +53,7 @@ export function createOperationError(
 ): EngineFailure {
   const text = describeError(cause);
   let remedy =
-    'if the files are damaged, remove the data directory and add the node as a new one: the other replicas have the data';
+    'if the files are damaged, move the data directory away and add the node as a new one. Keep the directory until `quorate cluster check` passes';
   if (isDiskFullError(text)) remedy = `the ${diskFullRemedy}`;
   else if (isTooManyOpenFilesError(text)) remedy = fileLimitRemedy;
   return new EngineFailure(

@@ -170,7 +170,8 @@ function createWaitError({ id, peerAddress }: NodeRecord, reason: string): KvErr
 export function describeRemoval(topology: Topology, node: number): string | undefined {
   if (findNode(topology, node)?.state !== 'removed') return undefined;
   return (
-    `node ${node} was removed from cluster '${topology.clusterId}': stop it and delete its data directory. ` +
+    `node ${node} was removed from cluster '${topology.clusterId}': stop it, and delete its data directory ` +
+    'only after `quorate cluster check` has passed. ' +
     'With an empty directory and --seeds or --join, it joins as a new node'
   );
 }

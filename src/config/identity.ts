@@ -212,8 +212,8 @@ function readIdentityFile(path: string): IdentityFields {
   } catch (error) {
     const reason = messageOf(error);
     throw new IdentityMismatch(
-      `${path} is damaged: ${reason}\nThe identity of this node is lost; remove the directory and add the node ` +
-        'to the cluster as a new node',
+      `${path} is damaged or unreadable: ${reason}\nCheck its owner and permissions. If it is damaged, move the ` +
+        'directory away and add the node to the cluster as a new node',
       { cause: error },
     );
   }

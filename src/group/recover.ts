@@ -42,7 +42,7 @@ export class DiskOutdated extends Error {
 }
 
 const damagedReplicaRemedy =
-  "Remove this node's data directory and add the node as a new one: the other replicas have the data";
+  "Move this node's data directory away, and add the node as a new one. Keep the directory until `quorate cluster check` passes";
 
 /** The result of crash recovery for one replica. */
 export interface Recovery {

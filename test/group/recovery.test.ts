@@ -106,7 +106,7 @@ describe('a Raft replica that restarts', () => {
       );
       expect(error).to.have.property('name', 'ReplicaDamaged');
       expect(String(error)).to.match(
-        /applied entry 99 of term 99.*Remove this node's data directory/,
+        /applied entry 99 of term 99.*Move this node's data directory away/,
       );
     }));
 
@@ -122,7 +122,7 @@ describe('a Raft replica that restarts', () => {
         (reason: unknown) => reason,
       );
       expect(error).to.have.property('name', 'ReplicaDamaged');
-      expect(String(error)).to.match(/the Raft log does not know it.*Remove this node's data/);
+      expect(String(error)).to.match(/the Raft log does not know it.*Move this node's data/);
     }));
 
   it('R24: stops if its disk is an older copy that lacks acknowledged entries', () =>

@@ -134,7 +134,7 @@ describe('rejected node commands', () => {
       'addressTaken',
       'node 2',
     ],
-    ['a removed node that comes back', joinOf(5), 'nodeRemoved', 'clear its data directory'],
+    ['a removed node that comes back', joinOf(5), 'nodeRemoved', 'move its data directory away'],
     ['a join without a directory', joinOf(9, { directoryId: '' }), 'badNode', '32 hexadecimal'],
     ['an address without a port', joinOf(9, { peerAddress: 'node' }), 'badAddress', "'node'"],
     ['port 0', joinOf(9, { peerAddress: 'node:0' }), 'badAddress', "'node:0'"],

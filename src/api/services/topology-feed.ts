@@ -232,7 +232,8 @@ export class TopologyFeed {
       log(
         'error',
         { known, directoryId },
-        `${problem}: was its disk wiped? Add it as a new node: empty its directory, and start it with --seeds or --join`,
+        `${problem}: check --data-directory and its mount. If the old disk is lost, add it as a new node: ` +
+          'move this directory away, and start it with --seeds or --join',
       );
     this.loggedProblems.set(problem, '');
     return false;

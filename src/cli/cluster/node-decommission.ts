@@ -56,7 +56,9 @@ async function decommission(
     // The node that answers may not have seen the drains yet.
     for (const id of topology.version < version ? [] : left) {
       const progress = await removeIfDrained(client, topology, id);
-      const line = `node ${id}: ${progress ?? 'removed: stop it and delete its data directory'}`;
+      // A node that was removed earlier, perhaps by force, may still have the only copy of a shard.
+      const condition = leaving.includes(id) ? '' : ' once `quorate cluster check` passes';
+      const line = `node ${id}: ${progress ?? `removed: stop it and delete its data directory${condition}`}`;
       if (output === 'table' && line !== shown.get(id)) console.log(line);
       shown.set(id, line);
       if (progress === undefined) left = left.filter((each) => each !== id);

@@ -59,7 +59,7 @@ export function requireNode(topology: Topology, id: number): NodeRecord | Reject
     return rejected(
       'nodeRemoved',
       `node ${id} was removed, and its id is never used again: ` +
-        'clear its data directory and let it join as a new node',
+        'move its data directory away and let it join as a new node',
     );
   return node;
 }

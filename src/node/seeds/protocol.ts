@@ -43,7 +43,7 @@ export interface SeedFacts {
 
 const wait = (reason: string): SeedStep => ({ kind: 'wait', reason });
 
-const startOverRemedy = 'stop all seeds, empty their data directories, and start them again';
+const startOverRemedy = 'stop all seeds, move their data directories away, and start them again';
 
 export function nextSeedStep(facts: SeedFacts): SeedStep {
   const { config, own } = facts;
@@ -183,7 +183,7 @@ function findObstacle({ own, answers }: SeedFacts): string | undefined {
     if (report.options !== own.options)
       return `${address} runs with '${report.options}', and this node with '${own.options}': make them equal`;
     if (report.nodeId > 0 || report.founders.length > 0)
-      return `${address} is not empty, and knows no cluster yet: finish its cluster with its earlier options, or empty its data directory`;
+      return `${address} is not empty, and knows no cluster yet: finish its cluster with its earlier options, or move its data directory away`;
   }
   return undefined;
 }

@@ -19,7 +19,8 @@ export function readSeedRecord(directory: string): SeedRecord {
     return seedRecordSchema.parse(JSON.parse(readFileSync(path, 'utf8')));
   } catch (error) {
     throw new IdentityMismatch(
-      `${path} is damaged: ${messageOf(error)}\nEmpty the data directory, so that the node joins as a new one`,
+      `${path} is damaged or unreadable: ${messageOf(error)}\nCheck its owner and permissions. If it is damaged, ` +
+        'move the data directory away, so that the node joins as a new one',
       { cause: error },
     );
   }

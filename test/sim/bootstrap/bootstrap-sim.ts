@@ -303,7 +303,7 @@ export class BootstrapSim {
     assert(isExcused, `no progress, although most seeds have their disks: ${reasons.join('; ')}`);
     if (this.expectCluster !== undefined) return 'expected cluster is gone';
     if (reasons.every((reason) => reason === noQuorumReason)) return 'no quorum';
-    for (const reason of reasons) assert.match(reason, /empty their data directories/);
+    for (const reason of reasons) assert.match(reason, /move their data directories away/);
     assert.equal(outside.length, this.seeds.length, 'the remedy would wipe a member of a cluster');
     for (const seed of this.seeds) this.wipe(seed);
     this.settle();
