@@ -228,6 +228,11 @@ export interface Engine {
    */
   measureValuesOnDisk?(): number;
   /**
+   * Lists the files that hold the data, in time proportional to their number. The writes that are
+   * only in the WAL count as one file that spans all keys. An engine without files omits this method.
+   */
+  listFiles?(): readonly EngineFile[];
+  /**
    * Returns how far flushes and compactions lag behind the writes: 0 if they keep up, and 1 or more if
    * `write` would block the calling thread. Never throws.
    */
@@ -246,6 +251,13 @@ export class EngineFailure extends Error {
 /** Thrown when an engine, iterator or engine snapshot is used after `close()`. */
 export class EngineClosed extends Error {
   override readonly name = 'EngineClosed';
+}
+
+export interface EngineFile {
+  /** The size on disk, which includes deleted and overwritten records. */
+  readonly bytes: number;
+  readonly firstKey: Buffer;
+  readonly lastKey: Buffer;
 }
 
 export interface ReclaimOptions {

@@ -15,6 +15,7 @@ import {
   type Engine,
   type EngineFailure,
   type EngineBatch,
+  type EngineFile,
   type EngineIterator,
   type EngineTask,
   type EngineScan,
@@ -39,7 +40,12 @@ import { createOpenError, createOperationError } from './rocks-errors.js';
 import { RocksEngineIterator, RocksSnapshot, type PairParts } from './rocks-iterators.js';
 import { RocksTasks } from './rocks-tasks.js';
 import { toBindingOptions, type RocksEngineOptions } from './rocks-options.js';
-import { readTableTotals, SpaceReclaimer, type ReclaimHost } from './rocks-reclaim.js';
+import {
+  listTableFiles,
+  readTableTotals,
+  SpaceReclaimer,
+  type ReclaimHost,
+} from './rocks-reclaim.js';
 import { writeBackWal } from './wal-write-back.js';
 import { WriteBuffer } from './write-buffer.js';
 
@@ -360,6 +366,13 @@ export class RocksEngine implements Engine {
 
   measureValuesOnDisk(): number {
     return readTableTotals(this.reclaimHost).valueBytes;
+  }
+
+  listFiles(): readonly EngineFile[] {
+    if (this.closed || this.failure !== undefined) return [];
+    const bytes = Number(this.reclaimHost.readProperty('cur-size-all-mem-tables'));
+    const wal = { bytes, firstKey: Buffer.alloc(0), lastKey: Buffer.of(0xff) };
+    return [wal, ...listTableFiles(this.reclaimHost)];
   }
 
   backlog(): number {

@@ -11,7 +11,7 @@
  * are. Dummy deletes beside them add the missing weight, and vanish in the last level.
  */
 import { randomBytes } from 'node:crypto';
-import type { ReclaimOptions } from './engine.js';
+import type { EngineFile, ReclaimOptions } from './engine.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 
 /**
@@ -58,11 +58,8 @@ interface TableTotals {
   readonly valueBytes: number;
 }
 
-interface TableFile {
+interface TableFile extends EngineFile {
   readonly id: number;
-  readonly bytes: number;
-  readonly firstKey: Buffer;
-  readonly lastKey: Buffer;
 }
 
 /** One run of `Engine.reclaimSpace`. */
@@ -156,7 +153,7 @@ export function readTableTotals(host: ReclaimHost): TableTotals {
 }
 
 /** Parses lines like `17:4096[1 .. 9]['6B31' seq:1, type:1 .. '6B39' seq:9, type:1]`. */
-function listTableFiles(host: ReclaimHost): readonly TableFile[] {
+export function listTableFiles(host: ReclaimHost): readonly TableFile[] {
   const lines = host.readProperty('sstables').matchAll(/^ (\d+):(\d+)\[.*?'(\w*)'.*?'(\w*)'/gm);
   return Array.from(lines, ([, id, bytes, first = '', last = '']) => ({
     id: Number(id),

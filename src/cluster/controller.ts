@@ -12,6 +12,7 @@ import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ClusterFigures } from './autopilot/figures.js';
 import { Sampler, type FigureSource } from './autopilot/sampler.js';
+import { listBlockedRepairs } from './blocked-repairs.js';
 import type { ClusterView } from './cluster-view.js';
 import { decide, listGroupsNeedingReports, type MembershipReport } from './decisions.js';
 import type { ConnectionState, ClusterFacts } from './failure-detection.js';
@@ -99,13 +100,17 @@ export class Controller {
   }
 
   /**
-   * Returns the autopilot's plan and problems, or undefined unless this node leads the metadata
-   * group of an initialized cluster.
+   * Returns the autopilot's plan, and the problems that only the controller knows. Returns
+   * undefined unless this node leads the metadata group of an initialized cluster.
    */
   describeAutopilot(): AutopilotStatus | undefined {
     const { metadata, view } = this.options;
     if (!metadata.isLeader || view.topology.version === 0) return undefined;
-    return this.getSampler().describe(view.topology);
+    const status = this.getSampler().describe(view.topology);
+    const facts = this.collectFacts();
+    if (facts === undefined) return status;
+    const stalls = this.migrationStallDetector.listProblems(facts.nowMs);
+    return { ...status, problems: [...listBlockedRepairs(facts), ...stalls, ...status.problems] };
   }
 
   private getSampler(): Sampler {
@@ -214,7 +219,15 @@ export class Controller {
     const nowMs = clock.monotonicMs();
     this.observeConnections(nowMs);
     const { memberNodes: metadataNodes } = metadata;
-    return { topology: view.topology, connections, nowMs, metadataNodes, leadingSinceMs, figures };
+    return {
+      topology: view.topology,
+      connections,
+      nowMs,
+      metadataNodes,
+      leadingSinceMs,
+      figures,
+      askedNodes: this.sampler?.askedNodes,
+    };
   }
 
   /**

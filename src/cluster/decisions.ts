@@ -271,7 +271,7 @@ function startReplacements(plan: CommandPlan, reason: ReplacementReason): void {
   for (const { shard, from } of candidates) {
     if (left <= 0) return;
     const to = chooseReplicaNode(plan, shard, from.node);
-    if (to === undefined) continue;
+    if (to === undefined || awaitsMeasurement(plan, to)) continue;
     // Recompute the capacity instead of decrementing it, because a shard whose old replica is not a
     // voter already counted against the repair limit.
     if (plan.tryCommand({ kind: 'replaceReplica', shard: shard.id, from: from.node, to, nowMs }))
@@ -339,8 +339,13 @@ function startReplicaAdditions(plan: CommandPlan): void {
     if (!hasDesiredVoters(shard, report) || 2 * live <= shard.replicas.length) continue;
     if (plan.repairCapacity <= 0) return;
     const node = chooseReplicaNode(plan, shard);
-    if (node !== undefined) plan.tryCommand({ kind: 'addReplica', shard: shard.id, node });
+    if (node !== undefined && !awaitsMeasurement(plan, node))
+      plan.tryCommand({ kind: 'addReplica', shard: shard.id, node });
   }
+}
+
+function awaitsMeasurement({ input }: CommandPlan, node: NodeId): boolean {
+  return input.askedNodes?.has(node) === false;
 }
 
 function chooseReplicaNode(
@@ -362,7 +367,8 @@ function chooseReplicaNode(
 
 // ---- the metadata group
 
-function desiredMetadataNodes(facts: ClusterFacts): readonly NodeId[] | undefined {
+/** Returns the next members of the metadata group, or undefined if no change is needed or possible. */
+export function desiredMetadataNodes(facts: ClusterFacts): readonly NodeId[] | undefined {
   return nextMetadataNodes(buildMetadataFacts(facts, undefined));
 }
 

@@ -33,6 +33,11 @@ export interface ClusterFacts {
   readonly leadingSinceMs: number;
   /** The latest sample of disks, sizes and load, if there is one yet. */
   readonly figures?: ClusterFigures | undefined;
+  /**
+   * The nodes that this sample has asked. Another node gets no replica until the next sample has
+   * tried to measure its disk.
+   */
+  readonly askedNodes?: ReadonlySet<NodeId> | undefined;
 }
 
 /**

@@ -5,6 +5,8 @@
 import type { LocalShard } from '../cluster/local-shards.js';
 import { groupId, replicaId, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
+import { replicaPrefix } from '../../storage/index.js';
+import { MiB } from '../bytes.js';
 import { buildBackupStatus } from '../api/services/backup-metadata.js';
 import type { KnownLeader } from '../api/services/topology-service.js';
 import type { MembershipReport } from '../cluster/decisions.js';
@@ -30,6 +32,7 @@ import type { Slot } from '../slots/slot.js';
 import type { KeyIndex } from '../shard/apply/state/key-index.js';
 import { sampleLocks } from '../shard/transactions/lock-sample.js';
 import type { NodeComponents } from './components.js';
+import { ReplicaSizes, type StoredReplica } from './replica-sizes.js';
 import { packageVersion } from '../config/package-version.js';
 import { noClusterMessage } from '../errors.js';
 import { rpc } from '../wire/rpc.js';
@@ -58,6 +61,7 @@ export class NodeStatus {
   private readonly listMigrationStats: MigrationStatsSource;
   private readonly startedMs: number;
   private readonly statusRequests = new Map<string, Promise<StatusReply>>();
+  private readonly replicaSizes: ReplicaSizes;
   private readonly memoryWarnings: readonly string[];
   /** True while a node that started empty may still lack replicas of the node that it replaces. */
   private mayBeRebuilding: boolean;
@@ -68,6 +72,9 @@ export class NodeStatus {
     this.startedMs = components.clock.monotonicMs();
     this.mayBeRebuilding = components.infrastructure.raftLog.recovered.length === 0;
     this.memoryWarnings = listMemoryWarnings(components.config, detectResources());
+    this.replicaSizes = new ReplicaSizes(components.infrastructure.engine, components.clock, () =>
+      components.shards.all().map(toStoredReplica),
+    );
   }
 
   /** Returns what the operator should do if this node was removed, and otherwise undefined. */
@@ -263,6 +270,7 @@ export class NodeStatus {
         };
       }),
       rssBytes: process.memoryUsage.rss(),
+      memoryLimitBytes: config.memoryMib * MiB,
       raftLogBytes: raftLog.statistics().bytes,
       diskFreeBytes: disk.freeBytes,
       diskFull: disk.full,
@@ -326,6 +334,7 @@ export class NodeStatus {
       slots: shard?.slots ?? 0,
       keys: shard?.keys ?? 0,
       bytes: local?.machine.bytes ?? 0,
+      diskBytes: local ? this.replicaSizes.estimateDiskBytes(toStoredReplica(local)) : 0,
       restoring: status.restoring,
       voterReplicas: [...new Set([...membership.incoming, ...membership.outgoing])],
       learnerReplicas: [...membership.learners],
@@ -333,6 +342,10 @@ export class NodeStatus {
       ...(locks && locks.lockedSlots + locks.decisions > 0 && { locks }),
     };
   }
+}
+
+function toStoredReplica({ id, group, machine }: LocalShard): StoredReplica {
+  return { prefix: replicaPrefix(id, group.replica), bytes: machine.bytes };
 }
 
 function hasEverServed(state: SlotState): boolean {

@@ -12,7 +12,7 @@ import {
 } from './failure-domains.js';
 import { formatBytes, formatNames } from './format.js';
 import { metadataGroupId, type ClusterOverview, type NodeStatus } from './overview.js';
-import { findDiskUsage, findShardBytes } from './sizes.js';
+import { estimateCopyBytes, findDiskUsage } from './sizes.js';
 
 interface CapacityProblem {
   readonly kind: 'disk_filling' | 'zone_capacity_low';
@@ -99,7 +99,7 @@ function findRelievableNodes(
   for (const shard of groups.filter(({ id }) => id !== metadataGroupId))
     for (const source of shard.nodes.filter((id) => sourceIds.has(id) && !relievable.has(id))) {
       const others = shard.nodes.filter((id) => id !== source);
-      const bytes = findShardBytes(shard) ?? 0;
+      const bytes = estimateCopyBytes([...shard.replicas.values()]);
       const canTake = (target: NodeStatus): boolean =>
         hasRoom(target, bytes, usageMax) &&
         keepsSpread(shard.nodes, [...others, target.node.nodeId]);

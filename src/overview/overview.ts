@@ -10,6 +10,7 @@ import type {
   TopologyReply,
 } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
+import { formatNames } from './format.js';
 import { isUnfinished } from './slot-moves.js';
 
 /** The group id of the metadata group. Shard ids start at 1. */
@@ -48,6 +49,15 @@ export interface ClusterOverview {
   readonly nodes: readonly NodeStatus[];
   /** All Raft groups, with the metadata group first. */
   readonly groups: readonly GroupOverview[];
+}
+
+/** Names Raft groups by their ids, such as 'the metadata group and shards 1 and 2'. */
+export function nameGroups(ids: readonly number[]): string {
+  const shards = ids.filter((id) => id !== metadataGroupId);
+  return [
+    ...(shards.length < ids.length ? ['the metadata group'] : []),
+    ...(shards.length > 0 ? [formatNames('shard', shards)] : []),
+  ].join(' and ');
 }
 
 /** Asks every node for its status. A node that does not answer is part of the result. */

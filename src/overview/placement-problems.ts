@@ -13,7 +13,7 @@ import {
   listStayingNodes,
 } from './failure-domains.js';
 import { countNoun, formatNames } from './format.js';
-import { metadataGroupId, type ClusterOverview } from './overview.js';
+import { nameGroups, type ClusterOverview } from './overview.js';
 
 interface PlacementProblem {
   readonly kind: 'replication_low' | 'zone_labels_missing' | 'zones_too_few' | 'zone_majority';
@@ -108,14 +108,9 @@ function findZoneMajorities({
     return most > countMinority(replication);
   });
   if (exposed.length === 0) return undefined;
-  const shards = exposed.map(({ id }) => id).filter((id) => id !== metadataGroupId);
-  const names = [
-    ...(shards.length < exposed.length ? ['the metadata group'] : []),
-    ...(shards.length > 0 ? [formatNames('shard', shards)] : []),
-  ];
   return {
     kind: 'zone_majority',
-    text: `${names.join(' and ')} would lose ${exposed.length === 1 ? 'its' : 'their'} majority with a single zone`,
+    text: `${nameGroups(exposed.map(({ id }) => id))} would lose ${exposed.length === 1 ? 'its' : 'their'} majority with a single zone`,
     remedy: suggestAutopilot(topology, 'spread the replicas over the zones'),
   };
 }

@@ -37,6 +37,9 @@ const severityByKind = {
   disk_filling: 'warning',
   slot_too_large: 'warning',
   node_flapping: 'warning',
+  repair_blocked: 'warning',
+  autopilot_blocked: 'warning',
+  migration_blocked: 'warning',
   autopilot_warning: 'warning',
 } as const satisfies Record<string, Severity>;
 
@@ -71,13 +74,15 @@ export function listProblems(overview: ClusterOverview): readonly Problem[] {
     ...listBackupProblems(overview),
   ];
   const silent = new Set(nodes.flatMap(({ node, reply }) => (reply ? [] : [node.nodeId])));
+  const reported = findAutopilotStatus(overview)?.problems ?? [];
+  const blocked = new Set(reported.flatMap((problem) => problem.groups ?? []));
   return [
     ...nodes.flatMap(listIdentityConflicts),
     ...nodes.flatMap(listNodeProblems),
-    ...groups.flatMap((group) => listGroupProblems(group, silent)),
+    ...groups.flatMap((group) => listGroupProblems(group, silent, blocked.has(group.id))),
     ...groups.flatMap(listLockProblems),
     ...nodes.flatMap(listNodeWarnings),
-    ...(findAutopilotStatus(overview)?.problems ?? []).map(convertAutopilotProblem),
+    ...reported.map(convertAutopilotProblem),
     ...clusterWide.map((problem): Problem => ({
       ...problem,
       ...classify(problem.kind),
@@ -148,12 +153,18 @@ function convertAutopilotProblem({ kind, subject: id, text, remedy }: AutopilotP
     return { ...classify(kind), subject: { kind: 'node', id }, text, remedy };
   if (kind === 'slot_too_large')
     return { ...classify(kind), subject: { kind: 'group', id }, text, remedy };
+  if (kind === 'repair_blocked' || kind === 'autopilot_blocked' || kind === 'migration_blocked')
+    return { ...classify(kind), subject: { kind: 'cluster' }, text, remedy };
   // An unknown kind of problem comes from a leader with a later release, and is shown as a general
   // warning.
   return { ...classify('autopilot_warning'), subject: { kind: 'cluster' }, text, remedy };
 }
 
-function listGroupProblems(group: GroupOverview, silent: ReadonlySet<number>): Problem[] {
+function listGroupProblems(
+  group: GroupOverview,
+  silent: ReadonlySet<number>,
+  isBlocked: boolean,
+): Problem[] {
   const { id, name, problem } = group;
   if (problem === '') return [];
   const kind = group.unservedSlots > 0 ? 'slots_not_served' : 'replicas_missing';
@@ -162,7 +173,7 @@ function listGroupProblems(group: GroupOverview, silent: ReadonlySet<number>): P
       ...classify(hasQuorum(group) ? kind : 'no_quorum'),
       subject: { kind: 'group', id },
       text: `${name}: ${problem}`,
-      remedy: suggestGroupRemedy(group, silent),
+      remedy: suggestGroupRemedy(group, silent, isBlocked),
     },
   ];
 }
@@ -192,7 +203,11 @@ export function hasQuorum({ leader, replicas }: GroupOverview): boolean {
   return 2 * voters.filter((node) => replicas.has(node)).length > voters.length;
 }
 
-function suggestGroupRemedy(group: GroupOverview, silent: ReadonlySet<number>): string {
+function suggestGroupRemedy(
+  group: GroupOverview,
+  silent: ReadonlySet<number>,
+  isBlocked: boolean,
+): string {
   const { id, nodes, replication } = group;
   const isWaitingForNodes = nodes.some((node) => silent.has(node));
   if (!hasQuorum(group)) {
@@ -203,6 +218,8 @@ function suggestGroupRemedy(group: GroupOverview, silent: ReadonlySet<number>): 
       : `${effect} until an election ends. If it does not, check the network between the nodes.`;
   }
   if (group.unservedSlots > 0) return unservedSlotsRemedy;
+  if (isBlocked)
+    return 'The cluster cannot rebuild the replicas by itself. A warning says what it waits for.';
   if (isWaitingForNodes)
     return 'Start the missing nodes. Otherwise their replicas are rebuilt on spare nodes after the time `replaceAfterMs`.';
   return nodes.length < replication

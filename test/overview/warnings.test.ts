@@ -90,6 +90,13 @@ describe('the warnings about disks', () => {
       await expectWarning({ zones: '----', replies: { ...replies, 4: spare } }, /no node can take/);
   });
 
+  it('D585: compare the free space with the compressed size of a shard', async () => {
+    const overview = await createOverview({ zones: '----', replies: { 1: filling } });
+    for (const status of overview.groups[1]?.replicas.values() ?? [])
+      Object.assign(status, { bytes: 500 * 2 ** 30, diskBytes: 50 * 2 ** 30 });
+    expect(listProblems(overview)[0]?.remedy).to.include('emptier disks');
+  });
+
   it('blame other files on a node without shards', () =>
     expectWarning({ zones: '----', replies: { 4: filling } }, /Delete other files/));
 

@@ -12,7 +12,7 @@ import {
 } from '../../../src/cluster/autopilot/plan.js';
 import { getSampleIntervalMs } from '../../../src/cluster/autopilot/sampler.js';
 import { decide, listGroupsNeedingReports } from '../../../src/cluster/decisions.js';
-import type { ConnectionState } from '../../../src/cluster/failure-detection.js';
+import type { ClusterFacts, ConnectionState } from '../../../src/cluster/failure-detection.js';
 import { prepareProposal } from '../../../src/cluster/proposal.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { applyCommand } from '../../../src/meta/commands/apply-command.js';
@@ -46,6 +46,8 @@ export class ModelCluster {
   topology: Topology = emptyTopology;
   nowMs = 1_000_000;
   readonly slotBytes = new Float64Array(slotCount);
+  /** Returns how many times smaller a shard's data is on disk. */
+  getCompressionRatio: (shard: number) => number = () => 1;
   /** The commands of the controller that start a change of the layout. */
   readonly actions: MetaCommand[] = [];
   readonly nodes = new Map<number, ModelNode>();
@@ -124,9 +126,8 @@ export class ModelCluster {
     return this.changedAtMs - startMs;
   }
 
-  step(ms: number): void {
-    this.nowMs += Math.ceil(ms);
-    this.advanceCopies();
+  /** Returns what the metadata leader would observe now. */
+  collectFacts(): ClusterFacts {
     const { topology, nowMs } = this;
     const connections = new Map(
       topology.nodes.map(({ id }): [NodeId, ConnectionState] => {
@@ -135,7 +136,7 @@ export class ModelCluster {
       }),
     );
     const metadataNodes = this.getVoters(metadataGroup).map(({ node }) => node);
-    const facts = {
+    return {
       topology,
       connections,
       nowMs,
@@ -143,6 +144,12 @@ export class ModelCluster {
       leadingSinceMs: 0,
       figures: this.measure(),
     };
+  }
+
+  step(ms: number): void {
+    this.nowMs += Math.ceil(ms);
+    this.advanceCopies();
+    const facts = this.collectFacts();
     const startedMs = performance.now();
     const reports = new Map(
       listGroupsNeedingReports(facts).map((id) => [
@@ -150,7 +157,7 @@ export class ModelCluster {
         { voters: this.getVoters(id).map(({ replica }) => replica), learners: [] },
       ]),
     );
-    const commands = decide({ ...facts, reports, wallMs: nowMs });
+    const commands = decide({ ...facts, reports, wallMs: this.nowMs });
     this.decisionTimesMs.push(performance.now() - startedMs);
     for (const command of commands) {
       this.apply(command);
@@ -163,13 +170,14 @@ export class ModelCluster {
   measure(): ClusterFigures {
     const { topology, slotBytes, nowMs } = this;
     const shards = new Map<number, { -readonly [K in keyof ShardFigures]: number }>(
-      topology.shards.map(({ id }) => [id, { bytes: 0, slotCount: 0 }]),
+      topology.shards.map(({ id }) => [id, { bytes: 0, diskBytes: 0, slotCount: 0 }]),
     );
     for (const range of topology.slots) {
       const shard = shards.get(range.shard);
       if (shard === undefined) continue;
       shard.slotCount += range.last - range.first + 1;
       shard.bytes += sumSpans(slotBytes, [range]);
+      shard.diskBytes = shard.bytes / this.getCompressionRatio(range.shard);
     }
     const nodes = this.measureNodes(shards);
     const slotSizes = new Map<number, Map<number, number>>();
@@ -216,12 +224,12 @@ export class ModelCluster {
       ]),
     );
     for (const id of this.stoppedAtMs.keys()) nodes.delete(id);
-    for (const [shard, { bytes }] of shards)
+    for (const [shard, { diskBytes }] of shards)
       this.getVoters(shard).forEach(({ node: id }) => {
         const node = nodes.get(id);
         if (node === undefined) return;
-        node.freeBytes -= bytes;
-        node.replicaBytes.set(shard, bytes);
+        node.freeBytes -= diskBytes;
+        node.replicaBytes.set(shard, diskBytes);
       });
     return nodes;
   }

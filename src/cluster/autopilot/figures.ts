@@ -9,7 +9,10 @@ import type { Topology } from '../../meta/topology/topology.js';
 import type { SlotWeights } from '../../slots/slot-weights.js';
 
 export interface ShardFigures {
+  /** The uncompressed size, which decides on splits and merges. */
   readonly bytes: number;
+  /** The disk space that a new replica needs. */
+  readonly diskBytes: number;
   /**
    * The number of hash slots that the shard served when it was measured. If the slot map has
    * another number, the figures are stale.

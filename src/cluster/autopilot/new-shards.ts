@@ -45,7 +45,7 @@ export function placeNewShards<C extends CommandOf<'createShard' | 'splitShard'>
   if (created.length === 0 || command.placement !== undefined) return command;
   const bytes =
     command.kind === 'splitShard'
-      ? (figures?.shards.get(command.shard)?.bytes ?? 0) / command.into
+      ? (figures?.shards.get(command.shard)?.diskBytes ?? 0) / command.into
       : 0;
   const placer = Placement.fromTopology(topology, figures);
   const placement = created.map(({ replication }) => placer.placeShard(replication, bytes));

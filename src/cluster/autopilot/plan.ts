@@ -5,7 +5,7 @@
  * figures (figures.ts), which include the time. If the figures stay the same, the actions come to
  * an end.
  */
-import type { AutopilotProblem, AutopilotStatus } from '../../../proto/messages.js';
+import type { AutopilotStatus } from '../../../proto/messages.js';
 import { hasFeature } from '../../config/level.js';
 import type { MetaCommand } from '../../meta/commands/schema.js';
 import { listOpenMigrations } from '../../meta/topology/migrations.js';
@@ -15,6 +15,7 @@ import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
 import type { ManualChanges, ShardRecord, Topology } from '../../meta/topology/topology.js';
 import { formatDuration } from '../../overview/format.js';
 import { findBalancingObstacle, getHoldLeftMs, getLastManualChangeMs } from '../balancing.js';
+import { findZeroLimit, type Blocker } from '../waits.js';
 import { findMissingFigures, getWaitingTimes, type ClusterFigures } from './figures.js';
 import {
   addReplicas,
@@ -32,7 +33,6 @@ import {
   type RuleInput,
 } from './rule.js';
 import {
-  listLargeSlotProblems,
   listSplitCandidates,
   mergeSmallShards,
   splitForIdleNodes,
@@ -77,6 +77,8 @@ const rules: readonly Rule[] = [
 /** The next action, or what the autopilot needs before it can choose one. */
 export type Plan = Action | { readonly kind: 'idle'; readonly waitingFor: string };
 
+export type BlockedAction = Blocker & Pick<Action, 'what' | 'reason'>;
+
 /**
  * Caches the last plan for each topology. The controller asks for a plan every second, but the
  * topology and the figures change far less often.
@@ -117,8 +119,7 @@ function* listActions(cluster: MeasuredCluster): Generator<Action> {
   for (const rule of rules) {
     if (mode === 'off' && rule.isBalancer !== true) continue;
     if (rule.undoes.includes('slotsMs') && findOpenWork(topology) !== undefined) break;
-    const isHeld = (shard: ShardRecord): boolean =>
-      getHoldLeftMs(topology, getLastManualChangeMs(shard, rule.undoes), figures.wallMs) > 0;
+    const isHeld = createHoldTest(cluster, rule);
     const choose = (skips: typeof isHeld): Action | undefined =>
       preferReady(rule.listActions({ ...cluster, placement, isHeld: skips }));
     // An action on a held shard is announced now, and starts when the hold ends (D373).
@@ -131,6 +132,41 @@ function* listActions(cluster: MeasuredCluster): Generator<Action> {
     if (findDelay(cluster) !== undefined) return;
   }
   yield* blocked;
+}
+
+function createHoldTest(
+  { topology, figures }: MeasuredCluster,
+  { undoes }: Rule,
+): RuleInput['isHeld'] {
+  return (shard) =>
+    getHoldLeftMs(topology, getLastManualChangeMs(shard, undoes), figures.wallMs) > 0;
+}
+
+/**
+ * Lists the actions that only an operator can unblock: the first for each rule and cause, under a
+ * key that names both. Unlike the plan, it asks every rule whatever else is going on, so that no
+ * wait hides another (D586).
+ */
+export function listBlockedActions(cluster: MeasuredCluster): ReadonlyMap<string, BlockedAction> {
+  const { topology, figures } = cluster;
+  const placement = Placement.fromTopology(topology, figures);
+  const blocked = new Map<string, BlockedAction>();
+  for (const [index, rule] of rules.entries())
+    for (const action of rule.listActions({
+      ...cluster,
+      placement,
+      isHeld: createHoldTest(cluster, rule),
+    })) {
+      const waits = action.kind === 'ready' ? listBlockers(topology, rule, action) : [action];
+      for (const { waitingFor, remedy } of waits) {
+        const key = `${index} ${remedy}`;
+        if (remedy !== undefined && !blocked.has(key))
+          blocked.set(key, { what: action.what, reason: action.reason, waitingFor, remedy });
+      }
+      // The rule's further actions depend on the outcome of this one.
+      if (action.kind === 'ready') break;
+    }
+  return blocked;
 }
 
 /**
@@ -150,11 +186,9 @@ function addConditions(cluster: MeasuredCluster, rule: Rule, action: Action): Ac
       : `${action.reason}; this overrides a manual change of shard ${changed.id}, made ${age} ago`;
   if (action.kind === 'waiting') return { ...action, reason };
   const holdMs = getHoldLeftMs(topology, getChangedMs(changed), figures.wallMs);
+  const [blocker] = listBlockers(topology, rule, action);
   const waitingFor =
-    findMissingConsent(topology, rule) ??
-    (action.group !== undefined && getSetting(topology.settings, 'repairsMax') === 0
-      ? 'the setting repairsMax to be above 0'
-      : undefined) ??
+    blocker?.waitingFor ??
     (holdMs > 0 && rule.overridesHolds !== true
       ? `the manual change to expire in ${formatDuration(holdMs)} (setting manualHoldMs)`
       : undefined) ??
@@ -162,16 +196,28 @@ function addConditions(cluster: MeasuredCluster, rule: Rule, action: Action): Ac
   const { what, shards } = action;
   return waitingFor === undefined
     ? { ...action, reason }
-    : { kind: 'waiting', what, reason, shards, waitingFor };
+    : { kind: 'waiting', what, reason, shards, waitingFor, remedy: blocker?.remedy };
+}
+
+/** Lists the settings that forbid an action. */
+function listBlockers(topology: Topology, rule: Rule, { group }: ReadyAction): readonly Blocker[] {
+  return [
+    findMissingConsent(topology, rule),
+    findZeroLimit(topology, 'spreadMax'),
+    group === undefined ? undefined : findZeroLimit(topology, 'repairsMax'),
+  ].filter((blocker) => blocker !== undefined);
 }
 
 function findMissingConsent(
   { level, settings }: Topology,
   { isBalancer }: Rule,
-): string | undefined {
+): Blocker | undefined {
   if (isBalancer || getAutopilotMode(settings) === 'on') return undefined;
   const upgrade = hasFeature(level, 'autopilot') ? '' : '`quorate cluster upgrade` and ';
-  return `${upgrade}\`quorate cluster settings autopilot on\``;
+  return {
+    waitingFor: `${upgrade}\`quorate cluster settings autopilot on\``,
+    remedy: 'Run that command, or make the change yourself.',
+  };
 }
 
 function findDelay({ topology, figures }: MeasuredCluster): string | undefined {
@@ -226,15 +272,4 @@ export function listShardsNeedingSlots(cluster: MeasuredCluster): readonly Shard
 export function describePlan(plan: Plan): Omit<AutopilotStatus, 'problems'> {
   const { what: nextAction = '', reason = '' } = plan.kind === 'idle' ? {} : plan;
   return { nextAction, reason, waitingFor: plan.kind === 'ready' ? '' : plan.waitingFor };
-}
-
-export function listAutopilotProblems(cluster: MeasuredCluster): AutopilotProblem[] {
-  if (getAutopilotMode(cluster.topology.settings) === 'off') return [];
-  const flapping = cluster.figures.flappingNodes.map((id) => ({
-    kind: 'node_flapping',
-    subject: id,
-    text: `node ${id} keeps disconnecting and returning, so balancing and resharding wait`,
-    remedy: `Check its log, memory and network, or remove it with \`quorate node decommission ${id}\`.`,
-  }));
-  return [...flapping, ...listLargeSlotProblems(cluster)];
 }

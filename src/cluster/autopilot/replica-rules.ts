@@ -18,6 +18,7 @@ import {
 } from '../../meta/topology/topology.js';
 import { nextReplicaMove, planLeaderMoves } from '../balancing.js';
 import { spreadMetadataOverZones } from '../metadata-members.js';
+import { describeRefusal } from '../waits.js';
 import { getWaitingTimes } from './figures.js';
 import {
   awaitsCopies,
@@ -46,15 +47,19 @@ export function* addReplicas(input: RuleInput): Generator<Action> {
       if (next === undefined) break;
       nodes.push(next);
     }
-    if (nodes.length < wanted && nodes.length % 2 === 0) nodes.pop();
-    const node = nodes[others.length];
+    const count = nodes.length < wanted && nodes.length % 2 === 0 ? nodes.length - 1 : nodes.length;
+    const node = count > others.length ? nodes[others.length] : undefined;
     const cause = {
       reason: `shard ${shard.id} has ${others.length} of the ${wanted} replicas that the setting replicas asks for`,
       shards: [shard],
     };
     if (node === undefined) {
+      const refusal = placement.findRefusal({ others: nodes, bytes }, 'required', isStable);
       const waitingFor = `${wanted} hosts with free disk space: add nodes, or lower the setting replicas`;
-      yield { kind: 'waiting', what: `add replicas to shard ${shard.id}`, ...cause, waitingFor };
+      // The warning `replication_low` reports a lack of hosts.
+      const wait =
+        refusal?.kind === 'space' ? describeRefusal(refusal) : { waitingFor, remedy: undefined };
+      yield { kind: 'waiting', what: `add replicas to shard ${shard.id}`, ...cause, ...wait };
     } else
       yield {
         kind: 'ready',
@@ -98,7 +103,7 @@ export function* spreadOverZones(input: RuleInput): Generator<Action> {
       const zone = findNode(topology, from)?.labels['zone'] ?? '';
       const reason = `${sharing + 1} of its ${shard.replicas.length} replicas are in zone ${zone}`;
       yield to === undefined
-        ? awaitRoom(input, shard, from, reason)
+        ? awaitRoom(input, shard, { from, isEligible: isBetter }, reason)
         : moveReplica(shard, { from, to }, reason);
     }
 }
@@ -109,7 +114,7 @@ export function* spreadOverZones(input: RuleInput): Generator<Action> {
  */
 export function* relieveDisks(input: RuleInput): Generator<Action> {
   const { topology, figures, placement } = input;
-  const getBytes = (shard: number): number => figures.shards.get(shard)?.bytes ?? 0;
+  const getBytes = (shard: number): number => figures.shards.get(shard)?.diskBytes ?? 0;
   const { high } = placement.watermarks;
   const full = topology.nodes.flatMap(({ id }) => {
     const { sizeBytes = 0, freeBytes = 0 } = figures.nodes.get(id) ?? {};
@@ -129,10 +134,12 @@ export function* relieveDisks(input: RuleInput): Generator<Action> {
       const to = withRoom.some(({ id }) => fits(id))
         ? placement.chooseNode(replica, fits)
         : undefined;
-      yield to === undefined
-        ? awaitRoom(input, shard, from, reason)
-        : moveReplica(shard, { from, to }, reason);
+      if (to === undefined) continue;
+      yield moveReplica(shard, { from, to }, reason);
+      return;
     }
+    const [largest] = shards;
+    if (largest !== undefined) yield awaitRoom(input, largest, { from }, reason);
   }
 }
 
@@ -156,7 +163,7 @@ export function* balanceReplicaCounts(input: RuleInput): Generator<Action> {
   const [more, fewer] = [move.from, move.to].map((node) => listShardsOn(topology, node).length);
   const reason = `node ${move.from} has ${more} replicas, and node ${move.to} has ${fewer}`;
   yield fitting === undefined
-    ? awaitRoom(input, shard, move.from, reason)
+    ? awaitRoom(input, shard, { from: move.from, isEligible: (id) => id === move.to }, reason)
     : moveReplica(shard, move, reason);
 }
 
@@ -194,16 +201,25 @@ function moveReplica(
 function awaitRoom(
   { placement }: RuleInput,
   shard: ShardRecord,
-  from: NodeId,
+  {
+    from,
+    isEligible = () => true,
+  }: { readonly from: NodeId; readonly isEligible?: (to: NodeId) => boolean },
   reason: string,
 ): Action {
+  const replica = placement.describeReplica(shard, from);
+  const refusal = placement.findRefusal(
+    replica,
+    'optional',
+    (to) => to !== from && isEligible(to) && placement.keepsSpread(replica, from, to),
+  );
   const what = `move shard ${shard.id} off node ${from}`;
   return {
     kind: 'waiting',
     what,
     reason,
     shards: [shard],
-    waitingFor: describeMissingRoom(placement),
+    ...describeMissingRoom(placement, refusal),
   };
 }
 

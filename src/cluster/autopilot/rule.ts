@@ -1,9 +1,10 @@
 /** What the rules of the autopilot receive and return. */
 import type { GroupId } from '../../../raft/index.js';
 import type { CommandOf } from '../../meta/commands/schema.js';
-import type { Placement } from '../../meta/topology/placement.js';
+import type { Placement, Refusal } from '../../meta/topology/placement.js';
 import { getAutopilotMode, getSetting } from '../../meta/topology/settings.js';
 import type { ShardRecord, Topology } from '../../meta/topology/topology.js';
+import { describeRefusal, type Wait } from '../waits.js';
 import type { ClusterFigures } from './figures.js';
 
 export interface MeasuredCluster {
@@ -37,10 +38,8 @@ export interface ReadyAction extends ActionDescription {
   readonly createChange: (nowMs: number) => CommandOf<'automaticChange'>['change'];
 }
 
-export interface WaitingAction extends ActionDescription {
+export interface WaitingAction extends ActionDescription, Wait {
   readonly kind: 'waiting';
-  /** The condition that delays the action. The text completes the phrase 'waits for'. */
-  readonly waitingFor: string;
 }
 
 export type Action = ReadyAction | WaitingAction;
@@ -57,8 +56,21 @@ export function preferReady(actions: Iterable<Action>): Action | undefined {
   return waiting;
 }
 
-export function describeMissingRoom({ watermarks }: Placement): string {
-  return `disks in every zone that keep twice their reserve free and stay below ${formatPercent(watermarks.low)}: add nodes or disk space`;
+/**
+ * Describes the wait of an optional action that has found no node. A lack of hosts needs no warning
+ * here, because the problem `node_unreachable` or `disk_filling` reports it.
+ */
+export function describeMissingRoom({ watermarks }: Placement, refusal: Refusal | undefined): Wait {
+  if (refusal?.kind !== 'space')
+    return {
+      waitingFor: 'another host that keeps the spread over the zones: add nodes',
+      remedy: undefined,
+    };
+  const { waitingFor, remedy } = describeRefusal(refusal);
+  return {
+    waitingFor: `${waitingFor}, which must stay below ${formatPercent(watermarks.low)} and keep twice its reserve free`,
+    remedy: `${remedy} The setting \`diskPercentMax\` moves the limit.`,
+  };
 }
 
 /**

@@ -6,6 +6,7 @@
 import type {
   AutopilotProblem,
   AutopilotStatus,
+  GroupStatusMessage,
   ShardFiguresReply,
   StatusReply,
 } from '../../../proto/messages.js';
@@ -16,14 +17,11 @@ import type { SlotWeights } from '../../slots/slot-weights.js';
 import { metadataGroup, type Topology } from '../../meta/topology/topology.js';
 import type { Clock } from '../../observe/clock.js';
 import { toSlotSizes } from '../../overview/large-slots.js';
+import { estimateCopyBytes, getReplicaDiskBytes } from '../../overview/sizes.js';
 import { runWorkers } from '../../parallel.js';
 import { getWaitingTimes, type ClusterFigures, type ShardFigures } from './figures.js';
-import {
-  describePlan,
-  listAutopilotProblems,
-  listShardsNeedingSlots,
-  planNextAction,
-} from './plan.js';
+import { describePlan, listShardsNeedingSlots, planNextAction } from './plan.js';
+import { ProblemTracker } from './problems.js';
 
 const parallelCallsMax = 16;
 /** A node is busy if its event loop averages more than this utilization. */
@@ -53,6 +51,9 @@ interface NodeLoad {
  */
 export class Sampler {
   figures: ClusterFigures | undefined;
+  /** The nodes that the last sample has asked, whether they answered or not. */
+  askedNodes: ReadonlySet<NodeId> = new Set();
+  private readonly tracker = new ProblemTracker();
   private problems: AutopilotProblem[] = [];
   private readonly source: FigureSource;
   private readonly clock: Clock;
@@ -84,17 +85,17 @@ export class Sampler {
     // postpone it to the next tick.
     const isDue =
       this.clock.monotonicMs() - this.sampledAtMs >= 0.9 * getSampleIntervalMs(topology);
-    if (!isDue || this.isSampling || topology.version === 0) return;
+    const ids = topology.nodes.flatMap(({ id, state }) =>
+      state !== 'removed' && isConnected(id) ? id : [],
+    );
+    // A node that has just connected is measured at once, because repairs wait for that.
+    const hasNewNode = ids.some((id) => !this.askedNodes.has(id));
+    if (!(isDue || hasNewNode) || this.isSampling || topology.version === 0) return;
     this.isSampling = true;
     try {
-      const nodes = topology.nodes.filter(
-        ({ id, state }) => state !== 'removed' && isConnected(id),
-      );
-      await this.sample(
-        topology,
-        nodes.map(({ id }) => id),
-      );
+      await this.sample(topology, ids);
     } finally {
+      this.askedNodes = new Set(ids);
       this.isSampling = false;
     }
   }
@@ -105,17 +106,18 @@ export class Sampler {
     const { averageMs } = getWaitingTimes(topology);
     this.sampledAtMs = nowMs;
     const nodes = new Map<number, DiskFigures>();
-    const shards = new Map<number, ShardFigures>();
+    const replicas = new Map<number, readonly GroupStatusMessage[]>();
     for (const [id, reply] of await fetchEach(ids, source.fetchStatus)) {
       if (reply.nodeId !== id) continue;
       nodes.set(id, readDisk(reply));
       const load = averageLoad(this.loads.get(id), reply, averageMs);
       this.loads.set(id, load);
       if (load.utilization > busyUtilization) this.calmSinceMs = nowMs;
-      for (const { groupId, role, slots: slotCount, bytes = 0 } of reply.groups)
-        if (groupId !== metadataGroup && (role === 'leader' || !shards.has(groupId)))
-          shards.set(groupId, { bytes, slotCount });
+      for (const group of reply.groups)
+        if (group.groupId !== metadataGroup)
+          replicas.set(group.groupId, [...(replicas.get(group.groupId) ?? []), group]);
     }
+    const shards = new Map(Array.from(replicas, ([id, statuses]) => [id, readShard(statuses)]));
     const slotSizes = new Map<number, SlotWeights>();
     const calmMs = nowMs - this.calmSinceMs;
     const flappingNodes = this.listFlappingNodes(topology, wallMs);
@@ -124,10 +126,7 @@ export class Sampler {
     for (const [id, { slots }] of await fetchEach(wanted, source.fetchSlots))
       slotSizes.set(id, toSlotSizes(slots));
     this.figures = figures;
-    // The problems are not updated during a migration, because the slot sizes and the slot map may
-    // then disagree.
-    if (!topology.migrations.some(({ state }) => state === 'running'))
-      this.problems = listAutopilotProblems({ topology, figures });
+    this.problems = this.tracker.update({ topology, figures }, nowMs);
   }
 
   private listFlappingNodes(topology: Topology, wallMs: number): readonly NodeId[] {
@@ -174,6 +173,13 @@ function averageLoad(
   };
 }
 
+/** Combines the statuses of a shard's replicas, and prefers the figures of the leader. */
+function readShard(replicas: readonly GroupStatusMessage[]): ShardFigures {
+  const { bytes = 0, slots = 0 } =
+    replicas.findLast(({ role }) => role === 'leader') ?? replicas[0] ?? {};
+  return { bytes, diskBytes: estimateCopyBytes(replicas), slotCount: slots };
+}
+
 /**
  * Extracts the disk figures from a node's status. A node of an older release reports only its free
  * space, and whether that is below its reserve.
@@ -184,7 +190,7 @@ function readDisk(reply: StatusReply): DiskFigures {
     freeBytes,
     sizeBytes: Math.max(diskSizeBytes, freeBytes),
     reserveBytes: diskSizeBytes === 0 && diskFull ? Infinity : diskReserveBytes,
-    replicaBytes: new Map(reply.groups.map(({ groupId, bytes = 0 }) => [groupId, bytes])),
+    replicaBytes: new Map(reply.groups.map((group) => [group.groupId, getReplicaDiskBytes(group)])),
   };
 }
 

@@ -8,7 +8,7 @@
 import type { AutopilotProblem } from '../../../proto/messages.js';
 import type { NodeId } from '../../../raft/index.js';
 import { MiB } from '../../bytes.js';
-import { Placement } from '../../meta/topology/placement.js';
+import { Placement, type Refusal } from '../../meta/topology/placement.js';
 import { getSetting } from '../../meta/topology/settings.js';
 import {
   findNode,
@@ -40,6 +40,8 @@ interface MeasuredShard extends ShardFigures {
 interface Half {
   readonly slots: readonly SlotSpan[];
   readonly bytes: number;
+  /** The disk space of these slots, if they compress like the rest of the shard. */
+  readonly diskBytes: number;
   /** The size of the whole shard, without the slots that it has handed over but not yet deleted. */
   readonly shardBytes: number;
 }
@@ -78,8 +80,8 @@ export function* splitLargeShards(input: RuleInput): Generator<Action> {
     const half = input.isHeld(shard) ? undefined : chooseHalf(input, shard);
     if (half === undefined || half.shardBytes <= bytesMax || half.bytes < bytesMax / 4) continue;
     // Placing is costly, so after a shard has found no room, only much smaller ones are tried.
-    if (half.bytes > failedBytes / 2) continue;
-    failedBytes = half.bytes;
+    if (half.diskBytes > failedBytes / 2) continue;
+    failedBytes = half.diskBytes;
     const reason = `it holds ${formatBytes(half.shardBytes)}, and the limit is ${formatBytes(bytesMax)}`;
     yield splitShard(input, shard, half, { reason, shards: [shard] });
   }
@@ -114,11 +116,10 @@ function chooseHalf({ topology, figures }: MeasuredCluster, { id }: ShardRecord)
   if (sizes === undefined) return undefined;
   const spans = listShardSpans(topology.slots, id);
   const [slots = []] = countSlots(spans) < 2 ? [] : divideSlots(spans, sizes, 2);
-  return {
-    slots,
-    bytes: sumWeights(iterateSlots(slots), sizes),
-    shardBytes: sumWeights(sizes.keys(), sizes),
-  };
+  const bytes = sumWeights(iterateSlots(slots), sizes);
+  const shardBytes = sumWeights(sizes.keys(), sizes);
+  const diskBytes = ((figures.shards.get(id)?.diskBytes ?? 0) * bytes) / Math.max(1, shardBytes);
+  return { slots, bytes, diskBytes, shardBytes };
 }
 
 /**
@@ -128,7 +129,7 @@ function chooseHalf({ topology, figures }: MeasuredCluster, { id }: ShardRecord)
 function splitShard(
   input: RuleInput,
   source: ShardRecord,
-  { slots, bytes }: Half,
+  { slots, bytes, diskBytes }: Half,
   cause: Pick<Action, 'reason' | 'shards'>,
 ): Action {
   const { topology, figures, placement } = input;
@@ -138,7 +139,7 @@ function splitShard(
       figures.shards.get(shard.id)?.slotCount === 0 &&
       isAsSafe(input, source, listNodes(shard)) &&
       isFree(input, shard) &&
-      hasRoom(input, shard, bytes),
+      hasRoom(input, shard, diskBytes),
   );
   const what = `split shard ${id}, and move ${formatBytes(bytes)} to shard ${empty?.id ?? topology.next.shard}`;
   if (empty !== undefined) {
@@ -156,14 +157,14 @@ function splitShard(
     : topology.nodes;
   const nodes = Placement.fromTopology({ ...topology, nodes: eligible }, figures).placeShard(
     replication,
-    bytes,
+    diskBytes,
   );
-  if (!isAsSafe(input, source, nodes) || !nodes.every((node) => placement.hasRoom(node, bytes)))
+  if (!isAsSafe(input, source, nodes) || !nodes.every((node) => placement.hasRoom(node, diskBytes)))
     return {
       kind: 'waiting',
       what: `split shard ${id}`,
       ...cause,
-      waitingFor: describeMissingRoom(placement),
+      ...describeMissingRoom(placement, explainSplitRefusal(placement, source, nodes, diskBytes)),
     };
   const split = {
     kind: 'splitShard',
@@ -173,6 +174,21 @@ function splitShard(
     placement: [nodes],
   } as const;
   return { kind: 'ready', what, ...cause, createChange: (nowMs) => ({ ...split, nowMs }) };
+}
+
+/**
+ * Returns the shortage that prevents a split. If the `chosen` nodes all have room, they are too few
+ * or in too few zones, and the shortage is on a node of the source, whose layout would be safe.
+ */
+function explainSplitRefusal(
+  placement: Placement,
+  source: ShardRecord,
+  chosen: readonly NodeId[],
+  bytes: number,
+): Refusal | undefined {
+  return [...chosen, ...listNodes(source)]
+    .map((node) => placement.findRefusal({ others: [], bytes }, 'optional', (id) => id === node))
+    .find((refusal) => refusal?.kind === 'space');
 }
 
 /**
@@ -204,7 +220,7 @@ export function* mergeSmallShards(input: RuleInput): Generator<Action> {
       (each) =>
         each !== source &&
         isAsSafe(input, source.shard, listNodes(each.shard)) &&
-        hasRoom(input, each.shard, source.bytes),
+        hasRoom(input, each.shard, source.diskBytes),
     );
   if (source === undefined || target === undefined || source.bytes + target.bytes >= bytesMax)
     return;
@@ -220,6 +236,7 @@ export function* mergeSmallShards(input: RuleInput): Generator<Action> {
         kind: 'waiting',
         ...description,
         waitingFor: `another ${formatDuration(leftMs)} without a busy node (setting mergeAfterMs)`,
+        remedy: undefined,
       }
     : { kind: 'ready', ...description, createChange: (nowMs) => ({ ...merge, nowMs }) };
 }

@@ -1,8 +1,10 @@
 /**
  * Detects stalled migrations on the metadata leader: those with no handover and no state change for
  * a long time. A source shard normally fails a stalled migration by itself, but cannot do so if it
- * has no leader or hangs. The controller logs each such stall once.
+ * has no leader or hangs. The controller logs each such stall once, and the status shows it while
+ * it lasts.
  */
+import type { AutopilotProblem } from '../../../proto/messages.js';
 import { getSetting } from '../../meta/topology/settings.js';
 import type { MigrationRecord, Topology } from '../../meta/topology/topology.js';
 
@@ -44,6 +46,18 @@ export class MigrationStallDetector {
       }
     }
     return warnings;
+  }
+
+  /** Lists the stalls that `detectStalls` has reported, and that still last. */
+  listProblems(nowMs: number): AutopilotProblem[] {
+    return [...this.observed.values()]
+      .filter(({ isReported }) => isReported)
+      .map(({ migration, sinceMs }) => ({
+        kind: 'migration_blocked',
+        subject: 0,
+        text: describeStall(migration, nowMs - sinceMs),
+        remedy: '',
+      }));
   }
 
   /**

@@ -9,7 +9,8 @@
  * 4. The host, and then the node on it, has the lowest `(replicas + 1/2) / weight`. This is the
  *    Sainte-Laguë method, by which nodes of equal weight end up within one replica of each other.
  *
- * The first replica in a list is the preferred leader. The code is pure.
+ * The first replica in a list is the preferred leader. All sizes are those on disk, after
+ * compression (D585). The code is pure.
  */
 import type { NodeId } from '../../../raft/index.js';
 import { getDiskWatermarks, type DiskWatermarks } from '../../config/autopilot.js';
@@ -38,7 +39,7 @@ export interface DiskFigures {
  */
 export interface SpaceFigures {
   readonly nodes: ReadonlyMap<number, DiskFigures>;
-  readonly shards: ReadonlyMap<number, { readonly bytes: number }>;
+  readonly shards: ReadonlyMap<number, { readonly diskBytes: number }>;
 }
 
 /** A replica that needs a node. */
@@ -47,6 +48,19 @@ export interface NewReplica {
   readonly others: readonly NodeId[];
   readonly bytes: number;
 }
+
+/** The free space that a node lacks. */
+export interface Shortage {
+  readonly kind: 'space';
+  readonly node: NodeId;
+  readonly missingBytes: number;
+}
+
+/** Why no node takes a replica: every host has one of the group already, or the disks lack space. */
+export type Refusal = { readonly kind: 'hosts' } | Shortage;
+
+/** A required replica must leave twice the reserve free. An optional one must also keep the low watermark. */
+export type Necessity = 'required' | 'optional';
 
 interface PlacementLoad {
   weight: number;
@@ -140,9 +154,8 @@ export class Placement {
    * Infinity excludes the node.
    */
   rank(id: NodeId, { others, bytes }: NewReplica): number {
-    const node = this.nodes.get(id);
-    if (node?.isUp !== true || !this.keepsReserve(id, bytes)) return Infinity;
-    if (others.some((other) => this.nodes.get(other)?.host === node.host)) return Infinity;
+    if (this.countMissingBytes(id, bytes, 'required') > 0) return Infinity;
+    if (!this.isOnFreeHost(id, others)) return Infinity;
     return 2 * this.countInZone(id, others) + (this.hasRoom(id, bytes) ? 0 : 1);
   }
 
@@ -157,9 +170,37 @@ export class Placement {
    * keep twice its reserve free.
    */
   hasRoom(id: NodeId, bytes: number): boolean {
-    const sizeBytes = this.figures?.nodes.get(id)?.sizeBytes ?? 0;
-    const freeBytesMin = (1 - this.watermarks.low) * sizeBytes;
-    return this.keepsReserve(id, bytes) && this.getFreeBytes(id) - bytes >= freeBytesMin;
+    return this.countMissingBytes(id, bytes, 'optional') <= 0;
+  }
+
+  /**
+   * Explains why no eligible node can take a replica, or returns undefined if one can. A shortage
+   * names the node that lacks the least.
+   */
+  findRefusal(
+    { others, bytes }: NewReplica,
+    necessity: Necessity,
+    isEligible: (id: NodeId) => boolean = () => true,
+  ): Refusal | undefined {
+    let least: Shortage | undefined;
+    for (const node of this.nodes.keys()) {
+      if (!this.isOnFreeHost(node, others) || !isEligible(node)) continue;
+      const missingBytes = this.countMissingBytes(node, bytes, necessity);
+      if (missingBytes <= 0) return undefined;
+      if (least === undefined || missingBytes < least.missingBytes)
+        least = { kind: 'space', node, missingBytes };
+    }
+    return least ?? { kind: 'hosts' };
+  }
+
+  /**
+   * Returns what a node lacks if the copies that are on their way to it cannot end, because they
+   * would take its disk below the reserve.
+   */
+  findOverflow(node: NodeId): Shortage | undefined {
+    if (this.getFreeBytes(node) >= (this.figures?.nodes.get(node)?.reserveBytes ?? 0))
+      return undefined;
+    return { kind: 'space', node, missingBytes: this.countMissingBytes(node, 0, 'required') };
   }
 
   /** Returns true if a move does not concentrate the group in a zone. */
@@ -241,8 +282,19 @@ export class Placement {
     return balanceLeaders(placed, new Map(nodes.map(({ id, weight }) => [id, weight])));
   }
 
-  private keepsReserve(id: NodeId, bytes: number): boolean {
-    return this.getFreeBytes(id) - bytes >= 2 * (this.figures?.nodes.get(id)?.reserveBytes ?? 0);
+  /** Returns true if a node is up, and none of `others` is on its host. */
+  private isOnFreeHost(id: NodeId, others: readonly NodeId[]): boolean {
+    const node = this.nodes.get(id);
+    if (node?.isUp !== true) return false;
+    return !others.some((other) => this.nodes.get(other)?.host === node.host);
+  }
+
+  /** Returns how much more free space a node needs to take `bytes`. It has room at 0 or less. */
+  private countMissingBytes(id: NodeId, bytes: number, necessity: Necessity): number {
+    const disk = this.figures?.nodes.get(id);
+    if (disk === undefined) return 0;
+    const headroomBytes = necessity === 'optional' ? (1 - this.watermarks.low) * disk.sizeBytes : 0;
+    return bytes + Math.max(2 * disk.reserveBytes, headroomBytes) - this.getFreeBytes(id);
   }
 
   /** Returns a node's free disk space, minus the data that is still to be copied to its host. */
@@ -252,7 +304,7 @@ export class Placement {
   }
 
   private getShardBytes(id: number): number {
-    return this.figures?.shards.get(id)?.bytes ?? 0;
+    return this.figures?.shards.get(id)?.diskBytes ?? 0;
   }
 }
 

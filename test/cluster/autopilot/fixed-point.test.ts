@@ -2,10 +2,11 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { simulateLifeCycle } from '../../../scripts/bench/autopilot/life-cycle.js';
 import { GiB, ModelCluster } from '../../../scripts/bench/autopilot/model-cluster.js';
-import { listAutopilotProblems } from '../../../src/cluster/autopilot/plan.js';
+import { listLargeSlotProblems } from '../../../src/cluster/autopilot/size-rules.js';
 import { slotCount } from '../../../src/slots/slot.js';
 import { TopologyCheck } from '../../meta/topology-check.js';
 import { cases } from '../../support/cases.js';
+import { listWarnings } from './models.js';
 
 const hosts = fc.record({
   zone: fc.constantFrom('a', 'b', 'c', 'd', undefined),
@@ -20,6 +21,8 @@ const clusters = fc.record({
   shards: fc.integer({ min: 1, max: 24 }),
   replicas: fc.constantFrom(1, 3, 3, 5),
   gib: fc.nat(80),
+  /** The compression ratios of the shards, in turn. */
+  ratios: fc.array(fc.constantFrom(0.7, 1, 3, 20), { minLength: 1, maxLength: 3 }),
   /** Slots with a size in GiB. */
   heavySlots: fc.array(fc.tuple(fc.nat(slotCount - 1), fc.nat(12)), { maxLength: 6 }),
 });
@@ -30,7 +33,7 @@ describe('the autopilot as a whole', function () {
   it('reaches a fixed point for any zones, disks and sizes', () => {
     const property = fc.property(
       clusters,
-      ({ machines, isRoomy, shards, replicas, gib, heavySlots }) => {
+      ({ machines, isRoomy, shards, replicas, gib, ratios, heavySlots }) => {
         const nodes = machines.flatMap(({ zone, instances, weight, diskGib, foreignShare }, host) =>
           Array.from({ length: instances }, (_, at) => ({
             labels: {
@@ -50,6 +53,7 @@ describe('the autopilot as a whole', function () {
           replication: 1,
           settings: { replicas, shardsMin: 1 },
         });
+        cluster.getCompressionRatio = (shard) => ratios[shard % ratios.length] ?? 1;
         // The first nodes settle alone, so that the later ones meet a layout that may be bad for them.
         for (const node of nodes.slice(1, 4)) cluster.addNode(node);
         cluster.settle();
@@ -60,8 +64,12 @@ describe('the autopilot as a whole', function () {
         const [topology, figures] = [cluster.topology, cluster.measure()];
         new TopologyCheck().check(topology);
         expect(cluster.plan.kind, 'no action is stuck').to.not.equal('ready');
+        if ([...figures.shards.values()].some(({ bytes }) => bytes > 8 * GiB))
+          expect(listWarnings(cluster).join(), 'an oversized shard is reported').to.match(
+            /cannot (be )?split/,
+          );
         if (!isRoomy) return;
-        const named = listAutopilotProblems({ topology, figures }).map(({ subject }) => subject);
+        const named = listLargeSlotProblems({ topology, figures }).map(({ subject }) => subject);
         for (const [id, { bytes }] of figures.shards)
           if (bytes > 8 * GiB) expect(named).to.include(id);
         const zones = new Set(machines.map(({ zone }) => zone));

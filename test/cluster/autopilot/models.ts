@@ -1,6 +1,8 @@
 /** Builds simulated clusters for the tests of the autopilot. */
 import { ModelCluster, type ModelNode } from '../../../scripts/bench/autopilot/model-cluster.js';
 import { describePlan } from '../../../src/cluster/autopilot/plan.js';
+import { ProblemTracker } from '../../../src/cluster/autopilot/problems.js';
+import { listBlockedRepairs } from '../../../src/cluster/blocked-repairs.js';
 
 export const minuteMs = 60_000;
 export const hourMs = 60 * minuteMs;
@@ -36,4 +38,14 @@ export function describeNext({ plan }: ModelCluster): string {
 
 export function countReplicas(cluster: ModelCluster): number[] {
   return Array.from(cluster.measure().nodes.values(), ({ replicaBytes }) => replicaBytes.size);
+}
+
+/** Returns the texts of the warnings that the cluster has if it stays as it is for `ms`. */
+export function listWarnings(cluster: ModelCluster, ms = hourMs): string[] {
+  const sample = { topology: cluster.topology, figures: cluster.measure() };
+  const tracker = new ProblemTracker();
+  tracker.update(sample, 0);
+  return [...listBlockedRepairs(cluster.collectFacts()), ...tracker.update(sample, ms)].map(
+    ({ text }) => text,
+  );
 }

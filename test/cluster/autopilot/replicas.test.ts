@@ -157,7 +157,7 @@ describe('D370 D371: placement by disk space', () => {
     cluster.addNode({ diskBytes: 100 * GiB, foreignBytes: 62 * GiB });
     cluster.settle();
     expect(countReplicas(cluster)[4]).to.equal(1);
-    expect(describeNext(cluster)).to.match(/node 5 has 1; waits for disks/);
+    expect(describeNext(cluster)).to.match(/node 5 has 1; waits for .* disk space on node 5/);
   });
 
   it('moves just enough replicas off a filling disk, and none back', () => {
@@ -184,7 +184,7 @@ describe('D370 D371: placement by disk space', () => {
     for (const node of [1, 2, 3, 4]) occupy(cluster, node, 55 + node);
     cluster.settle();
     expect(cluster.actions).to.deep.equal([]);
-    expect(describeNext(cluster)).to.match(/node 4 is 89 % full.*add nodes or disk space/);
+    expect(describeNext(cluster)).to.match(/node 4 is 89 % full.*GiB more free disk space on node/);
   });
 
   it('repairs beyond the watermarks, but never into the reserve', () => {

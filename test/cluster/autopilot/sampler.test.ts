@@ -1,6 +1,7 @@
 import { expect } from 'chai';
-import type { StatusReply } from '../../../proto/messages.js';
+import type { GroupStatusMessage, StatusReply } from '../../../proto/messages.js';
 import { Sampler } from '../../../src/cluster/autopilot/sampler.js';
+import { autopilotModes } from '../../../src/config/autopilot.js';
 import { KvError } from '../../../src/errors.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { after, clusterOf } from '../../meta/clusters.js';
@@ -13,6 +14,7 @@ class Stage {
   topology = clusterOf(3, { shards: 1, level: 6 });
   counters = { uptimeMs: 0, eventLoopBusyMs: 0 };
   silentNode = 0;
+  replicas: readonly Partial<GroupStatusMessage>[] = [];
   readonly sampler = new Sampler(
     {
       fetchStatus: async (nodeId) => {
@@ -21,7 +23,7 @@ class Stage {
         const reply = {
           nodeId,
           diskFreeBytes: 1e9,
-          groups: [{ groupId: 1, slots: 16_384 }],
+          groups: [{ groupId: 1, slots: 16_384, ...this.replicas[nodeId - 1] }],
           ...this.counters,
         } as unknown as StatusReply;
         return rpc.status.reply.decode(rpc.status.reply.encode(reply));
@@ -63,10 +65,34 @@ describe("the sampler of the autopilot's figures", () => {
     stage.silentNode = 2;
     await stage.pass(1);
     expect(stage.sampler.describe(stage.topology).waitingFor).to.equal('current figures of node 2');
+    await stage.pass(10);
+    expect(stage.sampler.describe(stage.topology).problems.map(({ text }) => text)).to.include(
+      'the autopilot cannot act, because node 2 does not answer its status requests',
+    );
+  });
+
+  it('D585: takes the size on disk from the smallest complete replica', async () => {
+    const stage = new Stage();
+    const leader = { role: 'leader', bytes: 1000, diskBytes: 300 };
+    for (const [replicas, diskBytes] of [
+      [[leader, { bytes: 990, diskBytes: 200 }, { bytes: 100, diskBytes: 20 }], 200],
+      [[leader, { bytes: 1000, diskBytes: 5, restoring: true }, { bytes: 1000 }], 300],
+      // Nodes of release 0.4.0 report no size on disk.
+      [[{ role: 'leader', bytes: 1000 }], 1000],
+    ] as const) {
+      stage.replicas = replicas;
+      await stage.pass(1);
+      expect(stage.sampler.figures?.shards.get(1)).to.include({ bytes: 1000, diskBytes });
+    }
   });
 
   it('reports a node from its third return until it is stable again', async () => {
     const stage = new Stage();
+    stage.topology = after(stage.topology, {
+      kind: 'setSetting',
+      name: 'autopilot',
+      value: autopilotModes.indexOf('on'),
+    });
     const listKinds = (): string[] =>
       stage.sampler.describe(stage.topology).problems.map(({ kind }) => kind);
     for (const state of ['down', 'up', 'suspect', 'up', 'down', 'up'] as const) {

@@ -1,17 +1,19 @@
 import { expect } from 'chai';
 import { GiB, type ModelCluster } from '../../../scripts/bench/autopilot/model-cluster.js';
-import { listAutopilotProblems, planNextAction } from '../../../src/cluster/autopilot/plan.js';
+import { planNextAction } from '../../../src/cluster/autopilot/plan.js';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount } from '../../../src/slots/slot.js';
-import { countReplicas, createModel, describeNext, hourMs, takeActions } from './models.js';
+import {
+  countReplicas,
+  createModel,
+  describeNext,
+  hourMs,
+  listWarnings,
+  takeActions,
+} from './models.js';
 
 const listGib = (cluster: ModelCluster): number[] =>
   Array.from(cluster.measure().shards.values(), ({ bytes }) => Math.round(bytes / GiB));
-
-const listProblems = (cluster: ModelCluster): string[] =>
-  listAutopilotProblems({ topology: cluster.topology, figures: cluster.measure() }).map(
-    ({ text }) => text,
-  );
 
 function createSingleShard(gib: number, settings = {}): ModelCluster {
   const cluster = createModel('a', settings, 1);
@@ -67,7 +69,7 @@ describe('automatic splits and merges', () => {
     cluster.slotBytes[getDatabaseSlot(1)] = 20 * GiB;
     cluster.settle();
     expect(listGib(cluster)).to.deep.equal([20, 3]);
-    expect(listProblems(cluster)).to.deep.equal([
+    expect(listWarnings(cluster)).to.deep.equal([
       `shard 1 exceeds 8.0 GiB and cannot be split: slot ${getDatabaseSlot(1)} (Redis database 1) holds 20.0 GiB`,
     ]);
   });
@@ -96,7 +98,7 @@ describe('automatic splits and merges', () => {
     cluster.nodes.set(1, { diskBytes: 20 * GiB });
     cluster.settle();
     expect(describeNext(cluster)).to.match(
-      /^split shard 1: .* below 70 %: add nodes or disk space$/,
+      /^split shard 1: .* GiB more free disk space on node 1, which must stay below 70 %/,
     );
   });
 

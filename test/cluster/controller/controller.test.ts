@@ -30,7 +30,8 @@ class Stage {
   obstacle: (() => Promise<void>) | undefined;
   report = (shard: GroupId): Promise<MembershipReport | undefined> =>
     Promise.resolve(this.said(shard));
-  private readonly controller: Controller;
+  fetchStatus = refuse;
+  readonly controller: Controller;
 
   constructor() {
     const stage = this;
@@ -54,7 +55,7 @@ class Stage {
       log: (level, _, message) => this.lines.push({ level, message }),
       // A node has no connection to itself.
       isConnected: (node) => node !== 1 && !this.away.has(node),
-      figureSource: { fetchStatus: refuse, fetchSlots: refuse },
+      figureSource: { fetchStatus: () => this.fetchStatus(), fetchSlots: refuse },
       requestReport: (shard) => {
         this.asked.push(shard);
         return this.report(shard);
@@ -166,6 +167,23 @@ describe('the cluster controller (the repair loop on the metadata leader)', () =
       ]);
       expect(infos[3]?.message).to.equal('the metadata group moves to nodes 1, 4, 3');
       expect(infos.length).to.equal(5);
+    }));
+
+  it('tries to measure a node that has just connected before it repairs onto it', () =>
+    onStage(async (stage) => {
+      const hasRepaired = (): boolean => stage.ran.some(({ kind }) => kind === 'replaceReplica');
+      stage.away.add(2).add(4);
+      await stage.pass(310);
+      expect(stage.controller.describeAutopilot()?.problems[0]).to.include({
+        kind: 'repair_blocked',
+      });
+      stage.fetchStatus = () =>
+        new Promise<void>((resolve) => stage.clock.after(3000, resolve)).then(refuse);
+      stage.away.delete(4);
+      await stage.pass(3);
+      expect(hasRepaired()).to.equal(false);
+      await stage.pass(2);
+      expect(hasRepaired()).to.equal(true);
     }));
 
   it("D06: measures a node's downtime only from when the controller became leader", () =>
@@ -333,6 +351,9 @@ describe('the cluster controller (the repair loop on the metadata leader)', () =
         'migration 1 (from slot 0 on, shard 1 to shard 2) is running and has made no progress for 10 s: ' +
           'check the leaders of both shards',
       ]);
+      expect(stage.controller.describeAutopilot()?.problems[0]).to.include({
+        kind: 'migration_blocked',
+      });
       stage.topology = after(stage.topology, {
         kind: 'moveSlots',
         id: 1,

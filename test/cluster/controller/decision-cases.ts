@@ -70,7 +70,10 @@ function measureEmptyCluster({ nodes, shards, slots }: Topology): ClusterFigures
     wallMs,
     nodes: new Map(nodes.map(({ id }) => [id, node])),
     shards: new Map(
-      shards.map(({ id }) => [id, { bytes: 0, slotCount: countSlots(listShardSpans(slots, id)) }]),
+      shards.map(({ id }) => [
+        id,
+        { bytes: 0, diskBytes: 0, slotCount: countSlots(listShardSpans(slots, id)) },
+      ]),
     ),
     slotSizes: new Map(),
     calmMs: 0,

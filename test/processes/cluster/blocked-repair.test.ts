@@ -1,0 +1,62 @@
+/** Replaces the disk of a real node with one that is too small, and then with one that has room. */
+import { expect } from 'chai';
+import { statfsSync } from 'node:fs';
+import { KiB, MiB } from '../../../src/bytes.js';
+import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import { listProblems } from '../../../src/overview/problems.js';
+import { bytes } from '../support/fixture.js';
+import { SeedNodes } from '../support/seed-nodes.js';
+
+describe('a repair that lacks disk space', function () {
+  this.timeout(300_000);
+  let nodes: SeedNodes;
+  let client: QuorateClient;
+
+  function start(node: number, reserveMib = 16): void {
+    const flags = `--bootstrap --bootstrap-shards 1 --tick-ms 75 --engine-memory-mib 32 --disk-reserve-mib ${reserveMib}`;
+    nodes.start(node, [...nodes.seeds(3), ...flags.split(' ')]);
+  }
+
+  async function describeProblems(): Promise<string> {
+    const problems = listProblems(await fetchClusterOverview(client));
+    return problems.map(({ kind, text, remedy }) => `${kind}: ${text}. ${remedy}`).join(' ');
+  }
+
+  after(async () => {
+    client.close();
+    await nodes.close();
+  });
+
+  it('D585, D586: is measured after compression, names the node, and ends once there is room', async () => {
+    nodes = new SeedNodes();
+    await nodes.choosePorts(3);
+    client = new QuorateClient({ endpoints: [0, 1].map((node) => nodes.address(node)) });
+    for (const node of [0, 1, 2]) start(node);
+    await nodes.ready(0, 1, 2);
+    for (const [name, value] of Object.entries({ suspectAfterMs: 1000, downAfterMs: 2000 }))
+      await client.changeCluster({ kind: 'setSetting', name, value });
+    const value = Buffer.alloc(256 * KiB, '{"status":"delivered"}');
+    for (let n = 0; n < 200; n++) await client.put({ key: bytes(`order-${n}`), value });
+    await nodes.until(0, /^compressed$/, async () => {
+      const { diskBytes = 0 } =
+        (await fetchClusterOverview(client)).groups[1]?.leader?.status ?? {};
+      return diskBytes > 0 && diskBytes < 35 * MiB ? 'compressed' : `${diskBytes} bytes`;
+    });
+
+    await nodes.wipe(2);
+    // This reserve leaves the node working, but a new replica needs twice as much free space.
+    const { bavail, bsize } = statfsSync(nodes.directory);
+    start(2, Math.min(1024 * 1024, Math.floor((0.9 * bavail * bsize) / MiB)));
+    await nodes.until(
+      2,
+      /cannot rebuild .* repair_blocked: the repair of shard 1 waits for \S+ .iB more free disk space on node 4/,
+      describeProblems,
+    );
+
+    await nodes.kill(2);
+    start(2);
+    await nodes.ready(2);
+    expect(await describeProblems()).to.not.include('repair_blocked');
+  });
+});
