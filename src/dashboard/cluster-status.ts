@@ -166,6 +166,7 @@ function toProcess(reply: StatusReply, gatheredAtMs: number): NodeProcess {
     version,
     uptimeMs,
     rssBytes,
+    memoryLimitBytes: reply.memoryLimitBytes || null,
     raftLogBytes,
     diskFreeBytes,
     diskUsedPercent: findDiskPercent(reply) ?? null,

@@ -153,6 +153,8 @@ export interface NodeProcess extends Gathered {
   readonly version: string;
   readonly uptimeMs: number;
   readonly rssBytes: number;
+  /** The node's `--memory-mib` in bytes, or null if its release does not report it. */
+  readonly memoryLimitBytes: number | null;
   readonly raftLogBytes: number;
   readonly diskFreeBytes: number;
   /** The node's disk usage in percent, or null if its release does not report it. */

@@ -29,6 +29,7 @@ describe("the dashboard's overview of zones and the autopilot", function () {
         await tab.see('survives the loss of any one node or any one zone');
         await tab.see('z2', tab.row('Nodes', 'Node 2'));
         await tab.see(/^\d+ %$/, tab.row('Nodes', 'Node 2'));
+        await tab.see(/^[\d.,]+ MiB of [\d.,]+ [MG]iB$/, tab.row('Nodes', 'Node 2'));
         await tab.see(/^1\.5\d MiB$/, tab.row('Shards', 'Shard 1'));
         await tab.see(/^Advise$/, card);
         await tab.see('Split shard 1', card);

@@ -28,6 +28,7 @@ import {
   formatIfKnown,
   formatPercent,
   formatRate,
+  formatUsage,
   unknownFigure,
 } from '../text/format.js';
 import { Problems } from './problems.js';
@@ -131,7 +132,9 @@ function NodeFacts(props: { readonly node: NodeSummary; readonly nowMs: number }
             Weight: node.weight,
             Version: escapeText(process?.version ?? unknownFigure),
             Uptime: formatIfKnown(process?.uptimeMs, formatDuration),
-            Memory: formatIfKnown(process?.rssBytes, formatBytes),
+            Memory: process
+              ? formatUsage(process.rssBytes, process.memoryLimitBytes)
+              : unknownFigure,
             'Raft log': formatIfKnown(process?.raftLogBytes, formatBytes),
             'Disk free': formatIfKnown(process?.diskFreeBytes, formatBytes),
             'Disk used': formatIfKnown(process?.diskUsedPercent, formatPercent),

@@ -22,6 +22,7 @@ import {
   formatIfKnown,
   formatLatency,
   formatPercent,
+  formatUsage,
   sum,
   unknownFigure,
 } from '../text/format.js';
@@ -120,7 +121,11 @@ const nodeColumns: readonly Column<NodeSummary>[] = [
     'secondary',
   ],
   ['Leads', ({ leads, replicas }) => `${formatCount(leads)} of ${formatCount(replicas)}`, 'number'],
-  ['Memory', renderProcess(({ rssBytes }) => formatBytes(rssBytes)), 'number secondary'],
+  [
+    'Memory',
+    renderProcess(({ rssBytes, memoryLimitBytes }) => formatUsage(rssBytes, memoryLimitBytes)),
+    'number secondary',
+  ],
   [
     'Disk free',
     renderProcess(({ diskFreeBytes }) => formatBytes(diskFreeBytes)),

@@ -29,6 +29,11 @@ export function formatBytes(bytes: number): string {
   return `${threeDigits.format(bytes / 1024 ** power)} ${units[power]}`;
 }
 
+/** Formats a size with its limit, if that is known, such as '212 MiB of 2 GiB'. */
+export function formatUsage(bytes: number, limitBytes: number | null): string {
+  return formatBytes(bytes) + (limitBytes === null ? '' : ` of ${formatBytes(limitBytes)}`);
+}
+
 export const formatLatency = (ms: number): string =>
   ms < 1000 ? `${threeDigits.format(ms)} ms` : `${threeDigits.format(ms / 1000)} s`;
 
