@@ -17,9 +17,17 @@ export const autopilotMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'repair-fills-the-reserve',
     breaks: 'A repair fills a disk until its node stops (D370)',
     file: 'src/meta/topology/placement.ts',
-    find: ' || !this.keepsReserve(id, bytes)',
+    find: "if (this.countMissingBytes(id, bytes, 'required') > 0) return Infinity;",
     replace: '',
     checks: [replicaTests],
+  },
+  {
+    name: 'placement-ignores-compression',
+    breaks: 'A replica that compresses well is never rebuilt on an equal disk (D585)',
+    file: 'src/overview/sizes.ts',
+    find: 'return diskBytes || bytes;',
+    replace: 'return bytes || diskBytes;',
+    checks: [tests('cluster/autopilot/sampler', 'D585')],
   },
   {
     name: 'balancer-ignores-zones',
