@@ -60,6 +60,8 @@ interface Rule {
   readonly isBalancer?: true;
   /** True if the rule adds redundancy, and therefore does not wait for `spreadAfterMs`. */
   readonly isUrgent?: true;
+  /** True if the rule copies no data, so that only the setting `spreadMax` can block it. */
+  readonly copiesNothing?: true;
 }
 
 const rules: readonly Rule[] = [
@@ -68,7 +70,7 @@ const rules: readonly Rule[] = [
   { listActions: spreadOverZones, undoes: ['replicasMs'] },
   { listActions: relieveDisks, undoes: ['replicasMs', 'leaderMs'], overridesHolds: true },
   { listActions: balanceReplicaCounts, undoes: ['replicasMs', 'leaderMs'], isBalancer: true },
-  { listActions: balanceLeaderCounts, undoes: ['leaderMs'], isBalancer: true },
+  { listActions: balanceLeaderCounts, undoes: ['leaderMs'], isBalancer: true, copiesNothing: true },
   { listActions: splitLargeShards, undoes: ['slotsMs'] },
   { listActions: splitForIdleNodes, undoes: ['slotsMs'] },
   { listActions: mergeSmallShards, undoes: ['slotsMs'] },
@@ -151,12 +153,11 @@ export function listBlockedActions(cluster: MeasuredCluster): ReadonlyMap<string
   const { topology, figures } = cluster;
   const placement = Placement.fromTopology(topology, figures);
   const blocked = new Map<string, BlockedAction>();
-  for (const [index, rule] of rules.entries())
-    for (const action of rule.listActions({
-      ...cluster,
-      placement,
-      isHeld: createHoldTest(cluster, rule),
-    })) {
+  for (const [index, rule] of rules.entries()) {
+    // Planning the leaders of a large cluster is costly while its replicas are still unbalanced.
+    if (rule.copiesNothing && findZeroLimit(topology, 'spreadMax') === undefined) continue;
+    const isHeld = createHoldTest(cluster, rule);
+    for (const action of rule.listActions({ ...cluster, placement, isHeld })) {
       const waits = action.kind === 'ready' ? listBlockers(topology, rule, action) : [action];
       for (const { waitingFor, remedy } of waits) {
         const key = `${index} ${remedy}`;
@@ -166,6 +167,7 @@ export function listBlockedActions(cluster: MeasuredCluster): ReadonlyMap<string
       // The rule's further actions depend on the outcome of this one.
       if (action.kind === 'ready') break;
     }
+  }
   return blocked;
 }
 
