@@ -83,7 +83,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   ShardFiguresRequest: ['withSlots', 'withDatabases', 'withUsage', 'keysOnly', 'withExpiring'],
   ShardViewQuery: ['reverse', 'keysOnly', 'collections', 'stringId'],
   ShardViewRequest: ['pageBytes', 'close'],
-  ShowLeaseReply: ['keys'],
+  ShowLeaseReply: ['keys', 'remainingMs'],
   StatsRequest: 'all',
   StatusReply: [
     'level',

@@ -312,8 +312,8 @@ export abstract class KvClient extends AdminClient {
   }
 
   /**
-   * Returns the granted TTL of a lease, and those of its keys that the user may read. Rejects with
-   * KV_LEASE_GONE if it has ended.
+   * Returns the granted TTL of a lease, its remaining time, and those of its keys that the user may
+   * read. Rejects with KV_LEASE_GONE if it has ended.
    */
   async showLease(request: WithLease, options: OperationOptions = {}): Promise<ShowLeaseReply> {
     checkRequest('showLease', request);

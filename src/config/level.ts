@@ -135,6 +135,10 @@ export const features = {
     level: 6,
     summary: 'Large transactions run apart from small ones, and commit in several log entries',
   },
+  leaseCheckpoints: {
+    level: 7,
+    summary: 'A lease keeps its remaining time through elections and migrations',
+  },
 } as const;
 
 export type Feature = keyof typeof features;
