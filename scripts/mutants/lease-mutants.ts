@@ -3,6 +3,7 @@ import { tests, type Mutant } from './mutant.js';
 
 const applierTests = tests('shard/expiry/leases/lease-applier');
 const timerTests = tests('shard/expiry/leases/lease-timers');
+const checkpointTests = tests('shard/expiry/leases/lease-checkpoints');
 const advanceTests = tests('shard/expiry/leases/advance');
 
 export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
@@ -13,6 +14,54 @@ export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'ifRenewal: renewal }',
     replace: 'ifRenewal: 0 * renewal }',
     checks: [timerTests],
+  },
+  {
+    name: 'renewal-keeps-checkpoint',
+    breaks: 'A renewal in a locked slot is acknowledged although its checkpoint remains (D567)',
+    file: 'src/shard/expiry/leases/unlogged-renewals.ts',
+    find: 'if (!(await checkpointer.clear(key))) return undefined;',
+    replace: 'await checkpointer.clear(key);',
+    checks: [checkpointTests],
+  },
+  {
+    name: 'renewal-overtakes-checkpoint',
+    breaks: 'A checkpoint commits after the renewal that should have cleared it (D567)',
+    file: 'src/shard/expiry/leases/lease-checkpointer.ts',
+    find: 'await this.submitted.get(toMapKey(key));',
+    replace: '',
+    checks: [checkpointTests],
+  },
+  {
+    name: 'timer-resumes-during-renewal',
+    breaks: 'A timer resumes from the checkpoint that a renewal is clearing (D567)',
+    file: 'src/shard/expiry/leases/lease-checkpointer.ts',
+    find: ' || this.renewalCounts.has(toMapKey(timer.key))',
+    replace: '',
+    checks: [checkpointTests],
+  },
+  {
+    name: 'checkpoint-outlives-renewal',
+    breaks: 'A checkpoint shortens a lease that was renewed since (D567)',
+    file: 'src/shard/expiry/leases/lease-checkpointer.ts',
+    find: 'renewal === timer.renewal',
+    replace: 'renewal <= timer.renewal',
+    checks: [checkpointTests],
+  },
+  {
+    name: 'checkpoint-before-catch-up',
+    breaks: 'A new leader uses a checkpoint that an unapplied entry clears (D568)',
+    file: 'src/shard/expiry/leases/lease-checkpointer.ts',
+    find: 'machine.appliedTerm === group.term',
+    replace: 'machine.appliedTerm <= group.term',
+    checks: [checkpointTests],
+  },
+  {
+    name: 'late-checkpoint-import',
+    breaks: 'A repeated migration step restores a cleared checkpoint (D569)',
+    file: 'src/shard/apply/leases/stored-checkpoints.ts',
+    find: 'ownership === SlotOwnership.ready && migration?.id === id',
+    replace: 'ownership === SlotOwnership.owned || migration?.id === id',
+    checks: [checkpointTests],
   },
   {
     name: 'lease-deletes-a-detached-key',

@@ -271,6 +271,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   transferLeadership(to: ReplicaId): boolean {
+    if (this.isLeader) this.machine.beforeTransfer?.();
     const accepted = this.writeBarrier === undefined && this.node.transferLeadership(to);
     this.dependencies.wake();
     return accepted;

@@ -85,6 +85,8 @@ export interface StateMachine<R> {
    * expire keys and advance the group's replicated clock.
    */
   onLeadership(leadership: Leadership): void;
+  /** Called on a leader before a transfer begins. The next leader gets the commands that it proposes. */
+  beforeTransfer?(): void;
 }
 
 /** Describes a change of this replica's leadership to the state machine. */

@@ -11,6 +11,10 @@ export const keyspaceCounts = {
   expired: 0,
   /** The leases whose expiry this node has committed as a leader. */
   expiredLeases: 0,
+  /** The lease checkpoints that this node has committed as a leader. */
+  leaseCheckpoints: 0,
+  /** The leases whose timers this node has resumed from a checkpoint. */
+  resumedLeases: 0,
   /** The keyspace notifications that this node has published. */
   notifications: 0,
 };

@@ -455,6 +455,16 @@ export class Metrics {
       'Leases that this node has expired as a leader',
       () => keyspaceCounts.expiredLeases,
     );
+    this.addCounter(
+      'lease_checkpoints_total',
+      'Times that this node has logged the remaining time of a lease as a leader',
+      () => keyspaceCounts.leaseCheckpoints,
+    );
+    this.addCounter(
+      'leases_resumed_total',
+      'Leases that have kept their remaining time when this node began to time them',
+      () => keyspaceCounts.resumedLeases,
+    );
     this.addGaugeFamily({
       name: 'shard_leases',
       help: 'Leases that have not ended; only the leader reports it',

@@ -6,7 +6,7 @@ import { invalid, KvError } from '../errors.js';
 import type { StepMigrationReply, StepMigrationRequest } from '../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
 import type { StepAtTarget } from '../cluster/migration/spec.js';
-import { checkClusterLevel, features } from '../config/level.js';
+import { checkClusterLevel, features, hasFeature } from '../config/level.js';
 import { pinSlotMax, type Slot } from '../slots/slot.js';
 import {
   decodeStep,
@@ -56,7 +56,10 @@ export async function applyStepsAtTarget(
   time: TargetLogTime,
 ): Promise<StepMigrationReply> {
   const { steps, slots } = request;
-  const decoded = steps.map(parseStep);
+  // A leader that has not learned of the upgrade omits checkpoints, rather than delay the activation.
+  const decoded = steps
+    .map(parseStep)
+    .filter(({ kind }) => kind !== 'checkpoints' || hasFeature(shard.level(), 'leaseCheckpoints'));
   const invalidSlot = slots.find((slot) => slot > pinSlotMax);
   if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
   const isPacked = decoded.some(({ kind }) => kind === 'packedChunk');

@@ -57,6 +57,12 @@ export class ShardCommands {
    * result's `mismatchedSlots` lists the slots that were not handed over. Rejects with KvError.
    */
   proposeMigrationStep(step: MigrationStep): Promise<CommandResult> {
+    if (step.kind === 'checkpoints') {
+      // The source's checkpoints become those of this shard, whose generation may differ.
+      const { generation } = this.group;
+      const checkpoints = step.checkpoints.map((each) => ({ ...each, generation }));
+      return this.propose((ms) => encodeMigrationStep({ ...step, checkpoints }, ms));
+    }
     const encode = (logTimeMs: number): Uint8Array => encodeMigrationStep(step, logTimeMs);
     if (step.kind !== 'freeze') return this.propose(encode);
     const fence = `migration ${step.id}`;

@@ -19,12 +19,13 @@ import { encodeCommitsCommand, encodeTimeCommand } from './apply/codecs/command-
 import type { CommandResult, CommitResult, Write } from './apply/command.js';
 import { CheckRuns } from './checking/check-runs.js';
 import { ExpirySweep, type ExpirySweepOptions } from './expiry/expiry-sweep.js';
+import { LeaseCheckpointer } from './expiry/leases/lease-checkpointer.js';
 import { LeaseTimers } from './expiry/leases/lease-timers.js';
 import { UnloggedRenewals } from './expiry/leases/unlogged-renewals.js';
 import { beginKeyCheck, type KeyCheck } from './reads/key-check.js';
 import { KeyCounter, type ShardKeys } from './reads/key-counter.js';
 import { LogTime } from './base/log-time.js';
-import type { MigrationStep } from './migration/migration-step.js';
+import { listStepSlots, type MigrationStep } from './migration/migration-step.js';
 import type { PinStep } from './migration/pin-step.js';
 import { BackupSnapshot } from './export/backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './reads/read-gate.js';
@@ -99,6 +100,7 @@ export class Shard {
   readonly transactions: ShardTransactions;
   readonly reservations: Reservations;
   readonly fences: Fences;
+  readonly leases: LeaseCheckpointer;
   readonly collectionChecks: CheckRuns;
   /** Receives the keyspace notifications for the hash fields that the expiry sweep expires. */
   onFieldEvent: SweepEventListener | undefined;
@@ -188,7 +190,8 @@ export class Shard {
     });
     this.writes = new ShardWrites({ ...common, writeBatcher, readGate: gate, slotLoad });
     const { leaseTimers: timers, writes } = this;
-    this.renewals = new UnloggedRenewals({ ...common, gate, timers, writes });
+    const checkpointer = (this.leases = new LeaseCheckpointer({ ...common, timers }));
+    this.renewals = new UnloggedRenewals({ ...common, gate, timers, writes, checkpointer });
     this.readOnlyExecutor = new ReadOnlyExecutor({
       ...common,
       gate,
@@ -221,6 +224,9 @@ export class Shard {
       this.logTime.observeAppliedTime(logTimeMs);
     };
     this.logTime.observeAppliedTime(machine.logTimeMs);
+    machine.beforeTransfer = () => {
+      this.leases.saveBeforeMove();
+    };
     machine.onLeading = (leadership) => {
       this.onLeadershipChange(leadership);
     };
@@ -243,6 +249,7 @@ export class Shard {
     }
     this.expirySweep.setLeading(leading);
     this.leaseTimers.setLeading(leading);
+    this.leases.setLeading(leading);
     this.transactions.setLeading(leading);
     if (!leading) this.fences.onLeadershipLost();
   }
@@ -308,6 +315,7 @@ export class Shard {
     this.collectionChecks.close();
     this.history.close();
     this.leaseTimers.setLeading(false);
+    this.leases.setLeading(false);
     this.turns.onLeadershipLost();
     this.transactions.setLeading(false);
     this.fences.onLeadershipLost();
@@ -413,6 +421,7 @@ export class Shard {
   // ---- Commands that manage the shard; see shard-commands.ts
 
   proposeMigrationStep(step: MigrationStep): Promise<CommandResult> {
+    if (step.kind === 'freeze') this.leases.saveBeforeMove(new Set(listStepSlots(step)));
     return this.commands.proposeMigrationStep(step);
   }
 

@@ -3,6 +3,7 @@
  */
 import { groupId } from '../../raft/index.js';
 import { MigrationDriver } from '../../src/cluster/migration/driver.js';
+import type { LeaseCheckpoint } from '../../src/shard/migration/lease-checkpoint.js';
 import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/spec.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
 import { KvError } from '../../src/errors.js';
@@ -42,6 +43,7 @@ export class DrivenMigration {
     giveUpMs: 10_000,
     pausedChangesMax: 100,
   };
+  listCheckpoints: (bytesMax: number) => LeaseCheckpoint[] = () => [];
   level = supportedClusterLevel;
   /** The kinds of the steps in each request that the target has executed. */
   readonly requests: (readonly MigrationStep['kind'][])[] = [];
@@ -146,6 +148,7 @@ export class DrivenMigration {
       slotState: (slot) => machine.slotState(slot),
       slotsInMigration: machine.slotsInMigration,
       level: () => this.level,
+      leases: { listForExport: (_slots, bytesMax) => this.listCheckpoints(bytesMax) },
       exports: {
         readPackedChunk: (positions, room) => readPackedChunk(machine, positions, room),
         readScanPart: (slot, cursor, room) => readScanPart(at(slot), cursor, room),

@@ -67,6 +67,23 @@ describe('a migration of hash slots between shards', () => {
         expect(kindsOf(migration)).to.deep.equal(['moveSlots']);
       }));
 
+  it('sends lease checkpoints with the activation, and fewer if the target is too slow for them', () =>
+    driven({ keys: 1, size: 1 }, async (migration) => {
+      const checkpoint = { key: bytes('{a}0'), renewal: 1, generation: 0, remainingMs: 5 };
+      migration.listCheckpoints = (bytesMax) => {
+        migration.targetMs = bytesMax > 600_000 ? 60_000 : 0;
+        return [checkpoint];
+      };
+      migration.begin();
+      await migration.until(() => migration.ended);
+      expect(migration.requests.slice(-2)).to.deep.equal(
+        Array(2).fill(['checkpoints', 'activate']),
+      );
+      expect(migration.two.target.machine.leaseCheckpoints.get(checkpoint.key)).to.include({
+        remainingMs: 5,
+      });
+    }));
+
   it('copies a value of the largest size to a target that needs 5 s to store it', () =>
     driven({ keys: 1, size: 4 * 2 ** 20 }, async (migration) => {
       migration.afterTarget = () => {

@@ -52,6 +52,10 @@ const targetTimeoutMs = 2000;
  * largest ones would never reach a slow target.
  */
 const targetMsPerMib = 2000;
+/** An activation carries at most this many bytes of lease checkpoints, because requests wait for it. */
+const checkpointBytesMax = MiB;
+/** Each failed activation halves that limit, down to this one, so that a slow link cannot prevent it. */
+const checkpointBytesMin = MiB / 64;
 
 export class MigrationDriver {
   private readonly options: MigrationDriverOptions;
@@ -66,6 +70,7 @@ export class MigrationDriver {
    */
   private caughtUpLeadership = 0;
   private lastProgressMs: number;
+  private checkpointBytes = checkpointBytesMax;
   private closed = false;
   private interruptSleep: () => void = () => undefined;
   private bytesSent = 0;
@@ -461,7 +466,9 @@ export class MigrationDriver {
       return true;
     }
     const terms = states.map(({ slot, change, epoch }) => buildStepArgs(slot, { change, epoch }));
-    await this.proposeAtTarget(spec, [this.buildStep('activate', terms)], slots);
+    const steps = [...this.buildCheckpointSteps(slots), this.buildStep('activate', terms)];
+    await this.proposeAtTarget(spec, steps, slots);
+    this.checkpointBytes = checkpointBytesMax;
     const notActive = states.find(({ slot, epoch }) => {
       const report = this.target.getSlotState(slot);
       return report === undefined || report.epoch < epoch;
@@ -548,6 +555,15 @@ export class MigrationDriver {
 
   private buildStep(kind: SlotStepKind, slots: readonly SlotStepArgs[]): MigrationStep {
     return { kind, id: this.options.id, peer: this.sourceId, slots };
+  }
+
+  private buildCheckpointSteps(slots: readonly Slot[]): readonly MigrationStep[] {
+    const { shard, id } = this.options;
+    const checkpoints = shard.leases.listForExport(slots, this.checkpointBytes);
+    this.checkpointBytes = Math.max(this.checkpointBytes / 2, checkpointBytesMin);
+    return checkpoints.length === 0
+      ? []
+      : [{ kind: 'checkpoints', id, peer: this.sourceId, checkpoints }];
   }
 
   private proposeAtSource(

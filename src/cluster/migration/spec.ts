@@ -22,6 +22,7 @@ export type SourceShard = Pick<
   | 'proposeMigrationStep'
 > & {
   readonly exports: Pick<Shard['exports'], 'readScanPart' | 'readPackedChunk' | 'readChangesPart'>;
+  readonly leases: Pick<Shard['leases'], 'listForExport'>;
 };
 
 /** The chunks that travel to the target in one request. */

@@ -3,6 +3,7 @@
  * binary encoding.
  */
 
+import type { LeaseCheckpoint } from '../migration/lease-checkpoint.js';
 import type { Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 
@@ -227,3 +228,8 @@ export interface CommandResult {
   /** The slots whose change numbers an `advance` command has raised. */
   readonly advancedSlots?: readonly SlotSpan[];
 }
+
+/** Stores or removes the checkpoint of a lease. */
+export type CheckpointChange =
+  | ({ readonly kind: 'save' } & LeaseCheckpoint)
+  | { readonly kind: 'clear'; readonly key: Uint8Array };

@@ -42,6 +42,7 @@ import {
   type Command,
 } from './codecs/command-codec.js';
 import type { CommandResult } from './command.js';
+import { StoredCheckpoints } from './leases/stored-checkpoints.js';
 import { ExpiringKeys } from './state/expiring-keys.js';
 import { readEarliestExpiries } from './state/expiry-index.js';
 import { KeyIndex } from './state/key-index.js';
@@ -127,6 +128,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
   readonly prefixBitmaps = new PrefixBitmaps();
   readonly keyIndex: KeyIndex;
   readonly ranks: RankCache;
+  readonly leaseCheckpoints: StoredCheckpoints;
+  /** The term of the last command that readers see, or 0 if none was applied since the start. */
+  appliedTerm = 0;
   /** The slots that prepared rounds have locked, as readers see them. */
   readonly locks: Locks;
   /** The committed rounds that some participant may not have finished, by `formatRoundId`. */
@@ -154,6 +158,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onSlotsMoved: () => void = () => undefined;
   /** Called after a batch that deleted the streams at these keys, or with 'any' after a flush. */
   onStreamsDropped: (keys: readonly Uint8Array[] | 'any') => void = () => undefined;
+  /** Called before this leader hands its leadership over. */
+  beforeTransfer: () => void = () => undefined;
   leaseListener: LeaseListener | undefined;
   /** Called with the log time after each batch and during `load`. */
   onLogTime: (logTimeMs: number) => void = () => undefined;
@@ -204,6 +210,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.keyIndex = new KeyIndex(prefix);
     this.summaryKey = stateMachineKey(prefix, 'summary');
     this.sessionBuffer = new SessionBuffer(prefix);
+    this.leaseCheckpoints = new StoredCheckpoints(prefix);
     this.rounds = new StoredRounds(prefix);
     this.locks = this.rounds.locks;
     this.decisions = this.rounds.decisions;
@@ -338,6 +345,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     await this.history.stored?.load(index);
     await this.rounds.load(this.engine, pause);
     await this.sessionBuffer.load(this.engine, pause);
+    await this.leaseCheckpoints.load(this.engine, pause);
     const states = await this.journal.load(this.engine, pause);
     this.removals = new RecentRemovals(states);
     for (const [slot, state] of states) {
@@ -402,6 +410,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       rounds: this.rounds,
       keyIndex: this.keyIndex,
       sessionBuffer: this.sessionBuffer,
+      leaseCheckpoints: this.leaseCheckpoints,
     });
     const run = new CommandApplier(state);
     const results: CommandResult[] = [];
@@ -494,7 +503,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { logTimeMs, keys, hasLevel4Records, hasJournal, initialSlots, changed, dueTimes } =
       this.unwrittenState;
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
-    const { events, leaseChanges, hasLevel5Records } = this.unwrittenState;
+    const { events, leaseChanges, hasLevel5Records, entryTerm } = this.unwrittenState;
     const roundEvents = this.rounds.publish();
     for (const slot of this.unwrittenState.repairedSlots) this.ranks.dropSlot(slot);
     this.prefixBitmaps.onInserted(this.unwrittenState.insertedKeys);
@@ -518,6 +527,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
       moved.push(slot);
     }
     for (const change of leaseChanges) this.leaseListener?.onLeaseChange(change);
+    // The term follows the lease changes, so that a new leader can tell which of them it has inherited.
+    if (entryTerm > 0) this.appliedTerm = entryTerm;
     if (dropped === 'any') this.leaseListener?.onFlush();
     if (moved.length > 0) {
       this.onSlotsMoved();

@@ -19,10 +19,15 @@
  *
  *   packed chunk = count u32, then each part: slot u16, after, next, end u8, length u32;
  *                  then the records of all parts, back to back
+ *
+ * From cluster level 7, the checkpoints of leases travel between the handover and the activation.
+ *
+ *   checkpoints = count u32, then each as in lease-checkpoint.ts
  */
 import type { ByteReader, ByteWriter } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
 import { parseRecordKind, type RecordKind } from './change-index.js';
+import { decodeCheckpoint, encodeCheckpoint, type LeaseCheckpoint } from './lease-checkpoint.js';
 import { decodePins, encodePins, type SlotPin } from './slot-state.js';
 
 /** The arguments of a step for one slot. Numbers that the step does not use are 0. */
@@ -118,6 +123,7 @@ const chunkCode = 11;
 /** The code of an `importBegin` step whose slots have pins. */
 const importPinsCode = 12;
 const packedChunkCode = 13;
+const checkpointsCode = 14;
 
 export type SlotStepKind = keyof typeof stepCodes;
 
@@ -135,6 +141,12 @@ export type MigrationStep =
       readonly peer: number;
       readonly parts: readonly ChunkPart[];
     }
+  | {
+      readonly kind: 'checkpoints';
+      readonly id: number;
+      readonly peer: number;
+      readonly checkpoints: readonly LeaseCheckpoint[];
+    }
   | PackedChunkStep;
 
 export interface PackedChunkStep extends PackedChunk {
@@ -145,6 +157,7 @@ export interface PackedChunkStep extends PackedChunk {
 
 /** Lists the slots that a step names. */
 export function listStepSlots(step: MigrationStep): readonly Slot[] {
+  if (step.kind === 'checkpoints') return [];
   const named = step.kind === 'chunk' || step.kind === 'packedChunk' ? step.parts : step.slots;
   return named.map(({ slot }) => slot);
 }
@@ -200,6 +213,11 @@ export function encodeStep(writer: ByteWriter, step: MigrationStep): void {
     for (const part of step.parts) encodePart(writer, part);
     return;
   }
+  if (step.kind === 'checkpoints') {
+    writer.u32(step.checkpoints.length);
+    for (const checkpoint of step.checkpoints) encodeCheckpoint(writer, checkpoint);
+    return;
+  }
   writer.u32(step.slots.length);
   for (const args of step.slots) {
     writer.u16(args.slot);
@@ -217,6 +235,7 @@ export function encodeStep(writer: ByteWriter, step: MigrationStep): void {
 function getStepCode(step: MigrationStep): number {
   if (step.kind === 'chunk') return chunkCode;
   if (step.kind === 'packedChunk') return packedChunkCode;
+  if (step.kind === 'checkpoints') return checkpointsCode;
   const withPins = step.kind === 'importBegin' && step.slots.some(hasPins);
   return withPins ? importPinsCode : stepCodes[step.kind];
 }
@@ -233,6 +252,13 @@ export function decodeStep(reader: ByteReader): MigrationStep {
     return { kind: 'chunk', id, peer, parts: reader.list(() => decodePart(reader)) };
   if (code === packedChunkCode)
     return { kind: 'packedChunk', id, peer, ...decodePackedChunk(reader) };
+  if (code === checkpointsCode)
+    return {
+      kind: 'checkpoints',
+      id,
+      peer,
+      checkpoints: reader.list(() => decodeCheckpoint(reader)),
+    };
   const withPins = code === importPinsCode;
   const kind = withPins ? 'importBegin' : kindsByCode.get(code);
   if (kind === undefined) throw new RangeError(`migration step ${code}: use a newer program`);

@@ -159,7 +159,8 @@ function everyStep(two: TwoShards, id: number): readonly MigrationStep[] {
   const changes = { kind: 'changes', after: from, through: through + 90 } as const;
   return [
     ...kinds.map((kind) => {
-      if (kind === 'chunk' || kind === 'packedChunk') throw new Error('not of the source');
+      if (kind === 'chunk' || kind === 'packedChunk' || kind === 'checkpoints')
+        throw new Error('not of the source');
       return { kind, id, peer: 7, slots: [terms] };
     }),
     { kind: 'chunk', id, peer: 7, parts: [{ slot, progress: scan, records }] },

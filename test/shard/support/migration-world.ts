@@ -350,6 +350,7 @@ function describeSent(sent: Sent): string {
       return `expire ${sent.due.map(({ kind, key, dueMs }) => `${kind} ${text(key)} ${dueMs}`).join()}`;
     case 'step': {
       const { step } = sent;
+      if (step.kind === 'checkpoints') return `checkpoints(${step.id}) ${shown(step.checkpoints)}`;
       const isChunk = step.kind === 'chunk' || step.kind === 'packedChunk';
       return `${step.kind}(${step.id}) ${shown(isChunk ? step.parts : step.slots)}`;
     }

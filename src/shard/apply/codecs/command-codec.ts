@@ -20,6 +20,8 @@
  *   flush (15)    scope u8 (0: all keys; 1 to 15: only slots that hold just that database), hash slots
  *                 as in `found`
  *   stage (16), decide (17), finish piece (18)  see transactions/stage-codec.ts
+ *   checkpoints (19)  count u32, then each: 1 u8 and a checkpoint (lease-checkpoint.ts), or 0 u8 and the
+ *                 key whose checkpoint is cleared
  *   operation   = kind u8: put (1) key, value, ttl u64, condition, flags u8 (1: return previous)
  *                          delete (2) key, condition, flags
  *                          increment (3) key, delta as f64, ttl u64
@@ -37,9 +39,11 @@
 import { ByteReader, ByteWriter, noBytes } from '../../../bytes.js';
 import { databaseCount } from '../../../slots/databases.js';
 import type { SlotSpan } from '../../../slots/slot-spans.js';
+import { decodeCheckpoint, encodeCheckpoint } from '../../migration/lease-checkpoint.js';
 import { decodeStep, encodeStep, type MigrationStep } from '../../migration/migration-step.js';
 import { decodePinStep, encodePinStep, type PinStep } from '../../migration/pin-step.js';
 import type {
+  CheckpointChange,
   Compare,
   Condition,
   Operation,
@@ -75,6 +79,7 @@ export const commandKind = {
   stage: 16,
   decide: 17,
   finishPiece: 18,
+  checkpoints: 19,
 } as const;
 const operationKind = {
   put: 1,
@@ -161,6 +166,12 @@ export type Command =
   | (RoundCommand & { readonly logTimeMs: number })
   /** A step of a staged round (transactions/stage.ts). Requires cluster level 6. */
   | (StagedCommand & { readonly logTimeMs: number })
+  /** Changes the checkpoints of leases (stored-checkpoints.ts). Requires cluster level 7. */
+  | {
+      readonly kind: 'checkpoints';
+      readonly logTimeMs: number;
+      readonly changes: readonly CheckpointChange[];
+    }
   /** Raises the change numbers of these slots (apply-advance.ts). Requires cluster level 5. */
   | { readonly kind: 'advance'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] }
   /** Deletes all keys of these hash slots (apply-flush.ts). Requires cluster feature level 5. */
@@ -292,6 +303,20 @@ export function encodeFlushCommand(
   return writer.finish();
 }
 
+export function encodeCheckpointsCommand(
+  changes: readonly CheckpointChange[],
+  logTimeMs: number,
+): Uint8Array {
+  const writer = beginCommand(commandKind.checkpoints, logTimeMs);
+  writer.u32(changes.length);
+  for (const change of changes) {
+    writer.bool(change.kind === 'save');
+    if (change.kind === 'save') encodeCheckpoint(writer, change);
+    else writer.lengthPrefixed(change.key);
+  }
+  return writer.finish();
+}
+
 export function encodeHashCommand(logTimeMs: number): Uint8Array {
   return beginCommand(commandKind.hash, logTimeMs).finish();
 }
@@ -383,6 +408,8 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { kind: 'found', logTimeMs, slots: decodeSlotSpans(reader) };
     case commandKind.advance:
       return { kind: 'advance', logTimeMs, slots: decodeSlotSpans(reader) };
+    case commandKind.checkpoints:
+      return { kind: 'checkpoints', logTimeMs, changes: reader.list(() => decodeChange(reader)) };
     case commandKind.hash:
       return { kind: 'hash', logTimeMs };
     case commandKind.step:
@@ -439,6 +466,12 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
     namesLeases: code >= namesLeasesFlag,
     operationBytes: session === undefined ? noBytes : reader.bytesSince(from),
   };
+}
+
+function decodeChange(reader: ByteReader): CheckpointChange {
+  return reader.bool()
+    ? { kind: 'save', ...decodeCheckpoint(reader) }
+    : { kind: 'clear', key: reader.lengthPrefixed() };
 }
 
 function decodeDueRecord(reader: ByteReader): DueRecord {

@@ -42,6 +42,8 @@ export function applyMigrationStep(state: WorkingState, step: MigrationStep): re
     for (const part of step.parts) importChunkPart({ state, slot: part.slot, id, peer }, part);
     return [];
   }
+  // `CommandApplier` imports lease checkpoints itself, because it yields between them.
+  if (step.kind === 'checkpoints') return [];
   // `ShardMachine` applies a packed chunk itself, because it must wait for a worker thread.
   if (step.kind === 'packedChunk') return [];
   const apply = stepHandlers[step.kind];
@@ -160,6 +162,7 @@ function dropHandedOverData(target: StepContext): undefined {
   if (found === undefined) return;
   found.slot.ownership = SlotOwnership.absent;
   if (!isPin(target.slot)) found.slot.pins = [];
+  target.state.leaseCheckpoints.dropSlot(target.state, target.slot);
   target.state.dropData(target.slot);
 }
 
@@ -295,6 +298,7 @@ function applyEndImport(target: StepContext): undefined {
   const { slot } = found;
   slot.ownership = SlotOwnership.absent;
   slot.lastEndedMigration = target.id;
+  target.state.leaseCheckpoints.dropSlot(target.state, target.slot);
   target.state.dropData(target.slot);
   slot.migration = undefined;
   slot.pins = [];

@@ -110,6 +110,8 @@ export class CommandApplier {
         this.state.initialSlots ??= command.slots;
         return { logTimeMs, results: [] };
       case 'step':
+        if (command.step.kind === 'checkpoints')
+          yield* this.state.leaseCheckpoints.applyImport(this.state, command.step);
         return {
           logTimeMs,
           results: [],
@@ -117,6 +119,9 @@ export class CommandApplier {
         };
       case 'advance':
         return { logTimeMs, results: [], advancedSlots: applyAdvance(this.state, command.slots) };
+      case 'checkpoints':
+        this.state.leaseCheckpoints.applyChanges(this.state, command.changes);
+        return { logTimeMs, results: [] };
       case 'pin':
         applyPinStep(this.state, command.step);
         return { logTimeMs, results: [] };

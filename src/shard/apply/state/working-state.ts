@@ -32,6 +32,7 @@ import { encodeExpiryKey } from './expiry-index.js';
 import type { KeyIndex } from './key-index.js';
 import { NextExpiryTimes } from './next-expiry-times.js';
 import type { Lease } from '../leases/lease-codec.js';
+import type { StoredCheckpoints } from '../leases/stored-checkpoints.js';
 import type { CachedRecord, Overlay, RecordId } from './overlay.js';
 import type { InsertedKey } from './prefix-bitmaps.js';
 import type { RecentRemovals } from './recent-removals.js';
@@ -90,6 +91,7 @@ export interface WorkingStateOptions {
   readonly rounds: StoredRounds;
   readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
+  readonly leaseCheckpoints: StoredCheckpoints;
 }
 
 /**
@@ -121,6 +123,7 @@ export class WorkingState {
   readonly rounds: StoredRounds;
   readonly keyIndex: KeyIndex;
   readonly sessionBuffer: SessionBuffer;
+  readonly leaseCheckpoints: StoredCheckpoints;
   /** The locked slots, including the changes of this batch. No command may change one (T2). */
   readonly locks: Locks;
   /** The slots assigned at bootstrap, or undefined if the shard is not bootstrapped yet. */
@@ -169,6 +172,7 @@ export class WorkingState {
     this.rounds = options.rounds;
     this.keyIndex = options.keyIndex;
     this.sessionBuffer = options.sessionBuffer;
+    this.leaseCheckpoints = options.leaseCheckpoints;
     this.locks = options.rounds.workingLocks;
     this.initialSlots = initialSlots;
     this.getStateBefore = getStateBefore;

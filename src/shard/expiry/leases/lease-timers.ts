@@ -5,10 +5,11 @@
  * starts only when this leader sees the grant or renewal applied, which is after the client sent it.
  * The expiry names that renewal, and has no effect if another one precedes it in the log.
  *
- * No deadline is stored or passed on. For example, a lease of 10 s whose leader fails after 9 s
- * gets another 10 s from the next leader, so its holder has time to reconnect.
+ * A new leader also starts a full TTL, which lease-checkpointer.ts shortens if an earlier leader has
+ * logged that less time was left.
  */
 import type { KvError } from '../../../errors.js';
+import type { Group } from '../../../group/group.js';
 import type { Cancel, Clock } from '../../../observe/clock.js';
 import { keyspaceCounts } from '../../../observe/keyspace-counts.js';
 import type { Log } from '../../../observe/log.js';
@@ -41,8 +42,12 @@ const keysInFlightMax = 2000;
  * Such expiries therefore have their own queue, and do not delay the others.
  */
 export const expiriesInRoundsMax = 512;
+/** A new leader gives every holder at least this share of the TTL to reconnect, up to `graceMsMax`. */
+const graceShareOfTtl = 1 / 3;
+const graceMsMax = 5000;
 
 export interface LeaseTimersOptions {
+  readonly group: Pick<Group<unknown>, 'term'>;
   readonly machine: ShardMachine;
   readonly turns: SlotTurns;
   readonly clock: Clock;
@@ -58,13 +63,22 @@ export interface LeaseTimersOptions {
   readonly onFatal: (error: Error) => void;
 }
 
-interface LeaseTimer {
+export interface LeaseTimer {
   readonly key: Uint8Array;
   readonly slot: Slot;
   readonly grant: number;
   readonly renewal: number;
   readonly ttlMs: number;
-  /** The monotonic time at which the lease may expire. */
+  /**
+   * A timer is `renewed` if this leader has served the grant or renewal. Otherwise it is `inherited`
+   * until the leader has looked for a checkpoint. After that, or after a new checkpoint, it is `silent`.
+   */
+  phase: 'renewed' | 'inherited' | 'silent';
+  /** The monotonic time of the timer's start or latest checkpoint. A later leader resumes from there. */
+  recordedAtMs: number;
+  /** The monotonic time at which the TTL runs out. */
+  endMs: number;
+  /** The lease may expire at this time, which is `endMs` unless the holder is given time to reconnect. */
   deadlineMs: number;
   /** The number of keys that the expiry may delete, including the lease's own. */
   keyCount: number;
@@ -116,6 +130,19 @@ export class LeaseTimers {
     return this.timers.size;
   }
 
+  /** True if every lease in a served slot has its timer. */
+  get isComplete(): boolean {
+    return !this.isReading;
+  }
+
+  get(key: Uint8Array): LeaseTimer | undefined {
+    return this.timers.get(toMapKey(key));
+  }
+
+  listAll(): Iterable<LeaseTimer> {
+    return this.timers.values();
+  }
+
   /** Returns the hash slots that may have a lease with attached keys. */
   findSlotsWithMembers(): ReadonlySet<Slot> {
     const { machine } = this.options;
@@ -147,9 +174,24 @@ export class LeaseTimers {
     // A lease that has no timer yet gets a full TTL when this leader finds it.
     if (timer?.grant !== revision) return true;
     timer.cancel();
-    timer.deadlineMs = this.options.clock.monotonicMs() + timer.ttlMs;
+    timer.phase = 'renewed';
+    timer.recordedAtMs = this.options.clock.monotonicMs();
+    timer.deadlineMs = timer.endMs = timer.recordedAtMs + timer.ttlMs;
     this.expireAtDeadline(timer);
     return true;
+  }
+
+  /**
+   * Lets an inherited timer run for `remainingMs` from its start. The time to reconnect is not part of
+   * `endMs`, so that it does not add up over several leaders (D570).
+   */
+  shorten(timer: LeaseTimer, remainingMs: number): void {
+    if (timer.deadlineMs <= this.options.clock.monotonicMs()) return;
+    const graceMs = Math.min(timer.ttlMs * graceShareOfTtl, graceMsMax);
+    timer.cancel();
+    timer.endMs = Math.min(timer.endMs, timer.recordedAtMs + remainingMs);
+    timer.deadlineMs = Math.max(timer.endMs, timer.recordedAtMs + graceMs);
+    this.expireAtDeadline(timer);
   }
 
   private countSubmittedExpiry({ key }: LeaseTimer, change: 1 | -1): void {
@@ -160,11 +202,14 @@ export class LeaseTimers {
   }
 
   private onLeaseChange({ slot, key, lease }: LeaseChange): void {
+    const { machine, group } = this.options;
+    // A change that only attaches a key finds the lease's timer, unless the slot is still being read.
+    const isOwn = machine.appliedTerm === group.term && this.isComplete;
     if (lease === undefined) this.stopTimer(toMapKey(key));
-    else this.startTimer(slot, { key, lease });
+    else this.startTimer(slot, { key, lease }, isOwn ? 'renewed' : 'inherited');
   }
 
-  /** A slot accepts no renewals while it is not served, so its TTLs restart when it is served again. */
+  /** A slot accepts no renewals while it is not served, so its timers stop until it is served again. */
   private onSlotsMoved(slots: readonly Slot[]): void {
     const { live } = this.options.machine;
     const stopped = new Set(slots.filter((slot) => !isServing(live.slotState(slot))));
@@ -211,7 +256,7 @@ export class LeaseTimers {
         if (resetCount !== this.resetCount) break;
         this.unreadSlots.delete(slot);
         for await (const stored of readLeases(machine, slot, pause))
-          if (this.leading && this.mayHaveLeases(slot)) this.startTimer(slot, stored);
+          if (this.leading && this.mayHaveLeases(slot)) this.startTimer(slot, stored, 'inherited');
       }
     } finally {
       this.isReading = false;
@@ -219,7 +264,7 @@ export class LeaseTimers {
     }
   }
 
-  private startTimer(slot: Slot, { key, lease }: StoredLease): void {
+  private startTimer(slot: Slot, { key, lease }: StoredLease, phase: LeaseTimer['phase']): void {
     const name = toMapKey(key);
     const { grant, renewal, ttlMs } = lease;
     const known = this.timers.get(name);
@@ -231,7 +276,7 @@ export class LeaseTimers {
       return;
     }
     known?.cancel();
-    const deadlineMs = this.options.clock.monotonicMs() + ttlMs;
+    const nowMs = this.options.clock.monotonicMs();
     // Copy the key, so that the timer does not retain a whole log entry.
     const timer = {
       key: Buffer.from(key),
@@ -239,7 +284,10 @@ export class LeaseTimers {
       grant,
       renewal,
       ttlMs,
-      deadlineMs,
+      phase,
+      recordedAtMs: nowMs,
+      endMs: nowMs + ttlMs,
+      deadlineMs: nowMs + ttlMs,
       keyCount,
       needsRound: false,
       cancel: () => {},

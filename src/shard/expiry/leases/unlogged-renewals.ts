@@ -4,8 +4,9 @@
  *
  * Invariant (L2): the leader acknowledges such a renewal only if it has restarted the lease's timer
  * while no expiry was under way, has then confirmed its term, and has then found the lease outside
- * the footprint of any lock. No log entry is needed, because every later leader or owner of the slot
- * starts a full TTL. test/models/renewal.pml checks that each of these steps is necessary.
+ * the footprint of any lock. Every later leader or owner of the slot starts a full TTL, so a log entry
+ * is needed only to clear a checkpoint (D567).
+ * test/models/renewal.pml checks that each of these steps is necessary.
  */
 import type { Group } from '../../../group/group.js';
 import { toKvError } from '../../../wire/status.js';
@@ -18,6 +19,7 @@ import type { ReadGate } from '../../reads/read-gate.js';
 import { checkOwnershipAfterRead } from '../../reads/shard-reads.js';
 import type { ShardWrites } from '../../writes/shard-writes.js';
 import type { WriteRequest } from '../../writes/write-request.js';
+import type { LeaseCheckpointer } from './lease-checkpointer.js';
 import type { LeaseTimers } from './lease-timers.js';
 
 export interface UnloggedRenewalsOptions {
@@ -26,6 +28,7 @@ export interface UnloggedRenewalsOptions {
   readonly gate: ReadGate;
   readonly turns: SlotTurns;
   readonly timers: LeaseTimers;
+  readonly checkpointer: LeaseCheckpointer;
   readonly writes: ShardWrites;
   readonly nowMs: () => number;
 }
@@ -51,8 +54,8 @@ export class UnloggedRenewals {
   }
 
   private async answer(lease: LeaseId, { writes, call, done }: WriteRequest): Promise<void> {
-    const { machine, gate, nowMs } = this.options;
-    const ttlMs = await this.readTtl(lease);
+    const { machine, gate, nowMs, checkpointer } = this.options;
+    const ttlMs = await checkpointer.suspendDuring(lease.key, () => this.readTtl(lease));
     if (ttlMs !== undefined)
       done(undefined, {
         logTimeMs: nowMs(),
@@ -63,11 +66,12 @@ export class UnloggedRenewals {
     else if (call.ended !== true) this.options.writes.write(writes, call, done);
   }
 
-  /** Returns the lease's TTL if the lease certainly exists, and this replica still leads in its term. */
+  /** Returns the lease's TTL if the lease certainly exists, has no checkpoint, and this replica still leads in its term. */
   private async readTtl({ key, revision }: LeaseId): Promise<number | undefined> {
-    const { group, machine, gate } = this.options;
+    const { group, machine, gate, checkpointer } = this.options;
     const { term } = group;
     await gate.waitForReadIndex();
+    if (!(await checkpointer.clear(key))) return undefined;
     const slot = machine.findSlot(key);
     if (gate.isKeyLocked(slot, key)) return undefined;
     const state = machine.live.slotState(slot);
