@@ -10,6 +10,7 @@
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { LeaseId } from '../shard/apply/command.js';
+import { describePermanentHolder } from './holder-check.js';
 import type { JoinScheduler } from './join-scheduler.js';
 import type { ContenderKeys } from './lock-names.js';
 import { ticketGoneError, type LockStore, type Ticket } from './lock-store.js';
@@ -89,8 +90,10 @@ export class Acquisition {
     do {
       await mirror.runningTryLock;
       const holder = await mirror.readHolder();
-      if (holder !== undefined && Buffer.compare(holder.key, this.request.ticketKey) !== 0)
-        throw lockHeldError;
+      if (holder !== undefined && Buffer.compare(holder.key, this.request.ticketKey) !== 0) {
+        await mirror.checkHolder(holder);
+        throw buildLockHeldError(mirror);
+      }
     } while (mirror.runningTryLock !== undefined);
     const attempt = this.joinQueue().then((joined) => this.confirmOrWithdraw(joined));
     mirror.runningTryLock = Promise.allSettled([attempt]).then(
@@ -180,6 +183,14 @@ export class Acquisition {
 function computeRenewalTime(renewedMs: number, ttlMs: number): number {
   const dueMs = renewedMs + ttlMs / renewalsPerTtl;
   return dueMs - (dueMs % Math.floor(ttlMs / renewalBatchesPerTtl));
+}
+
+function buildLockHeldError({ permanentHolder }: QueueMirror): KvError {
+  if (permanentHolder === undefined) return lockHeldError;
+  return new KvError(describePermanentHolder(permanentHolder.key), {
+    code: 'KV_LOCK_HELD',
+    outcome: 'notApplied',
+  });
 }
 
 const lockHeldError = new KvError(

@@ -13,6 +13,7 @@ import { copyBytes } from '../bytes.js';
 import type { Clock } from '../observe/clock.js';
 import type { KeyValue } from '../shard/apply/command.js';
 import { toMapKey } from '../shard/values/packed.js';
+import { isPermanentHolder } from './holder-check.js';
 import type { LockStore, Ticket } from './lock-store.js';
 import type { Waiter } from './waiter.js';
 
@@ -46,7 +47,9 @@ export class QueueMirror {
    * read starts, because its result could be stale for a later call.
    */
   private scheduledHolderRead: Promise<KeyValue | undefined> | undefined;
-  private readonly store: Pick<LockStore, 'readTicket'>;
+  /** The latest holder that `checkHolder` has examined. */
+  private checked: { readonly revision: number; readonly isPermanent: boolean } | undefined;
+  private readonly store: Pick<LockStore, 'readTicket' | 'findLease'>;
   private readonly clock: Clock;
 
   constructor(prefix: Uint8Array, store: QueueMirror['store'], clock: Clock) {
@@ -60,6 +63,14 @@ export class QueueMirror {
    */
   get first(): Ticket | undefined {
     return this.firstTicket;
+  }
+
+  /** Returns the first ticket if `checkHolder` has found that it has no lease. */
+  get permanentHolder(): Ticket | undefined {
+    const { first, checked } = this;
+    return checked?.isPermanent === true && checked.revision === first?.revision
+      ? first
+      : undefined;
   }
 
   get hasWaiters(): boolean {
@@ -124,6 +135,17 @@ export class QueueMirror {
   readHolder(): Promise<KeyValue | undefined> {
     if (this.first === undefined) return Promise.resolve(undefined);
     return (this.scheduledHolderRead ??= this.readHolderAtEndOfTick());
+  }
+
+  /** Finds out whether the holder has a lease. Pass the holder if it has just been read. */
+  async checkHolder(known?: KeyValue): Promise<void> {
+    const { first, store } = this;
+    if (first === undefined || first.revision === this.checked?.revision) return;
+    const holder = known ?? (await store.readTicket(first.key));
+    if (holder?.revision !== first.revision) return;
+    const isPermanent = await isPermanentHolder(store, this.prefix, holder);
+    // A key that was detached from its lease becomes permanent when that ends, so it is examined again.
+    if (isPermanent || holder.lease) this.checked = { revision: holder.revision, isPermanent };
   }
 
   private async readHolderAtEndOfTick(): Promise<KeyValue | undefined> {

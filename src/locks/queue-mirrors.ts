@@ -10,8 +10,10 @@ import type { Cancel } from '../observe/clock.js';
 import type { QueueSample } from '../observe/metrics.js';
 import { CallReservation, type CallMemory } from '../router/call-memory.js';
 import { toMapKey } from '../shard/values/packed.js';
+import { slotOf } from '../slots/slot.js';
 import type { WatchService } from '../watch/watch-service.js';
 import type { Watch, WatchReply } from '../watch/watch-types.js';
+import { describePermanentHolder } from './holder-check.js';
 import type { ContenderKeys } from './lock-names.js';
 import {
   LockStore,
@@ -41,6 +43,10 @@ const waiterOverheadBytes = 4 * KiB;
  */
 export const idleMirrorMs = 5000;
 const idleMirrorsMax = 256;
+/** While a lock has a mirror, a new holder is checked for a lease within this time. */
+export const holderCheckMs = 4000;
+/** The status of a node names at most this many holders without a lease. */
+const warningsMax = 5;
 
 export interface QueueMirrorsOptions extends LockStoreOptions {
   readonly watches: Pick<WatchService, 'open'>;
@@ -67,6 +73,7 @@ interface OpenMirror {
   readonly watch: Watch;
   readonly usage: CallUsage;
   readonly reservation: CallReservation;
+  cancelHolderCheck?: Cancel;
 }
 
 export class QueueMirrors {
@@ -93,6 +100,18 @@ export class QueueMirrors {
       { queue: 'lock_waiter_bytes', length: this.usage.bytes, limit: this.waiterBytesMax },
       { queue: 'lock_queue_bytes', length: this.mirrorBytes, limit: this.mirrorBytesMax },
     ];
+  }
+
+  /** Describes the locks with recent calls whose holders have no lease. */
+  listWarnings({ namesKeys }: { readonly namesKeys: boolean }): readonly string[] {
+    const holders = [...this.open.values()].flatMap(({ mirror }) => mirror.permanentHolder ?? []);
+    return holders
+      .slice(0, warningsMax)
+      .map(({ key }) =>
+        namesKeys
+          ? describePermanentHolder(key)
+          : `a key in slot ${slotOf(key)} holds a lock without a lease, and will never release it: the error of TryLock names that key`,
+      );
   }
 
   /** Runs `work` with the synced mirror of a queue. Rejects with KvError as soon as the waiter fails. */
@@ -181,7 +200,18 @@ export class QueueMirrors {
       reservation: new CallReservation(memory),
     };
     this.open.set(toMapKey(prefix), opened);
+    this.scheduleHolderCheck(opened);
     return opened;
+  }
+
+  private scheduleHolderCheck(opened: OpenMirror): void {
+    const repeat = (): void => {
+      if (this.isOpen(opened)) this.scheduleHolderCheck(opened);
+    };
+    opened.cancelHolderCheck = this.options.clock.after(holderCheckMs, () => {
+      // A check fails if the lock's shard is unavailable, which the status reports by itself.
+      opened.mirror.checkHolder().then(repeat, repeat);
+    });
   }
 
   private applyReply({ mirror, reservation }: OpenMirror, { events }: WatchReply): void {
@@ -211,6 +241,7 @@ export class QueueMirrors {
     this.cancelIdleTimer(opened);
     this.mirrorBytes -= opened.reservation.bytes;
     opened.reservation.release();
+    opened.cancelHolderCheck?.();
     opened.watch.cancel();
   }
 

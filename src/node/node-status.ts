@@ -54,6 +54,8 @@ export class NodeStatus {
   bootstrapReason: string | undefined;
   /** Lists the options of this node that differ from the topology. The node sets this function. */
   listOptionWarnings: () => readonly string[] = () => [];
+  /** Lists the locks that are held without a lease. The node sets this function. */
+  listLockWarnings: () => readonly string[] = () => [];
   private readonly components: NodeComponents;
   private readonly listMigrationStats: MigrationStatsSource;
   private readonly startedMs: number;
@@ -289,6 +291,7 @@ export class NodeStatus {
         ),
         ...this.listClockWarnings(),
         ...this.listOptionWarnings(),
+        ...this.listLockWarnings(),
         ...(getAutopilotMode(view.topology.settings) === 'on'
           ? []
           : listSplitAdvice(this.components.shards.all())),

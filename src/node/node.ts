@@ -145,6 +145,9 @@ export class QuorateNode {
     this.history = new ActivityHistory(infrastructure.meters.activity, clock);
     this.adminMethods = this.buildAdminMethods();
     const { services, adminMethods } = this;
+    // Every user may read the status, so with access control it must not reveal keys.
+    status.listLockWarnings = () =>
+      services.locks.mirrors.listWarnings({ namesKeys: !components.accessControl.isEnabled });
     this.clientPort = createPort({ components, status, services, adminMethods, http });
     this.controller = this.createController();
     this.addressAnnouncer = this.createAddressAnnouncer();

@@ -3,7 +3,7 @@ import type { LockRequest } from '../../proto/messages.js';
 import { Caller } from '../../src/auth/access.js';
 import { KiB, MiB } from '../../src/bytes.js';
 import { runningJoinsPerLockMax, stalledJoinMs } from '../../src/locks/join-scheduler.js';
-import { idleMirrorMs, lockWaitersMax } from '../../src/locks/queue-mirrors.js';
+import { holderCheckMs, idleMirrorMs, lockWaitersMax } from '../../src/locks/queue-mirrors.js';
 import { toSlotOrPin } from '../../src/slots/slot.js';
 import { unavailableError } from '../../src/watch/event-source.js';
 import { rpc } from '../../src/wire/rpc.js';
@@ -170,7 +170,8 @@ describe('the lock service', () => {
     const waiter = await a.call(rpc.lock, { ...second, ttlMs: 30_000 });
     world.requests.length = 0;
     for (const ms of [10_000, 10_000, 9000]) await advance(ms);
-    expect(world.requests.splice(0)).to.deep.equal(['renew', 'renew']);
+    // The read checks, once, that the holder has a lease.
+    expect(world.requests.splice(0)).to.deep.equal(['read', 'renew', 'renew']);
     expect(waiter.error).to.include({ code: 'KV_DEADLINE', outcome: 'unknown' });
     await b.call(rpc.lock, second);
     expect(world.requests).to.deep.equal(['read', 'renew']);
@@ -181,7 +182,7 @@ describe('the lock service', () => {
     (await a.call(rpc.lock, second)).cancel();
     world.requests.length = 0;
     await advance(4000);
-    expect(world.requests).to.deep.equal([]);
+    expect(world.requests).not.to.include('renew');
     const [later, repeated] = [await a.call(rpc.lock, third), await b.call(rpc.lock, second)];
     await a.call(rpc.unlock, first);
     expect(listStatuses(repeated, later)).to.equal('OK,waiting');
@@ -228,6 +229,45 @@ describe('the lock service', () => {
     ]);
     expect(world.requests.filter((kind) => kind === 'put')).to.have.length(2);
     expect(world.list(prefix)).to.have.length(1);
+  });
+
+  describe('with a holder that names no lease', () => {
+    const note = Buffer.concat([prefix, Buffer.from('note')]);
+    const putKey = (key: Uint8Array): unknown =>
+      world.apply({
+        kind: 'put',
+        key,
+        value: key,
+        ttlMs: 0,
+        condition: { kind: 'none' },
+        returnPrevious: false,
+      });
+    const listWarnings = (namesKeys = true): string =>
+      a.service.mirrors.listWarnings({ namesKeys }).join();
+
+    it('D571: names it in the error of TryLock', async () => {
+      putKey(note);
+      const { status, error } = await a.call(rpc.tryLock, first);
+      expect(status).to.equal('KV_LOCK_HELD');
+      expect(error?.message).to.include(`"${note.toString()}" holds a lock without a lease`);
+    });
+
+    it('D571: warns while a call waits for it, without its name if keys are secret', async () => {
+      putKey(note);
+      await a.call(rpc.lock, first);
+      await advance(holderCheckMs);
+      expect(listWarnings()).to.include(note.toString());
+      expect(listWarnings(false)).to.match(/^a key in slot \d+ holds/);
+      world.remove(note);
+      expect(listWarnings()).to.equal('');
+    });
+
+    it('does not report a ticket whose lease exists, as one from cluster level 5', async () => {
+      await a.call(rpc.lock, first);
+      putKey(toTicketKey(first));
+      expect((await a.call(rpc.tryLock, second)).error?.message).to.match(/^another client/);
+      expect(listWarnings()).to.equal('');
+    });
   });
 
   it('lets a try win although its mirror still shows the previous holder', async () => {
