@@ -5,6 +5,7 @@ import type { Write } from '../shard/apply/command.js';
 import type { KeyCheck } from '../shard/reads/key-check.js';
 import type { ScanStart } from '../shard/reads/scan-cursor.js';
 import type { ReadResult, ScanPage, ScanPageRequest, Job, AppliedWrites } from '../shard/shard.js';
+import type { LeaseCheckpointer } from '../shard/expiry/leases/lease-checkpointer.js';
 import type { RoundRunner } from '../shard/transactions/job.js';
 import type { Slot } from '../slots/slot.js';
 import type { ForwardedRequest, ForwardingContext } from './forwarded-request.js';
@@ -46,6 +47,8 @@ export interface ShardAccess {
   executeReadOnly<T>(job: Job<T>, call: CallContext): Promise<T>;
   /** Runs jobs over any keys, with this replica as their coordinator. */
   readonly transactions?: RoundRunner;
+  /** Tells the remaining time of the leases that this replica times as the leader. */
+  readonly leases?: Pick<LeaseCheckpointer, 'findRemainingMs'>;
 }
 
 /** A shard that has no replica on this node, so that its requests must be forwarded. */
@@ -169,7 +172,9 @@ export interface JobRequest<T> extends RoutedRequest {
 export interface RoundRequest<T>
   extends RoutedRequest, Pick<JobRequest<T>, 'isRead' | 'buildForwarded'> {
   /** Submits a new job to the runner, and settles with its outcome. It is called for each attempt. */
-  readonly run: (runner: RoundRunner) => Promise<T>;
+  readonly run: (runner: RoundRunner, leader?: ShardAccess) => Promise<T>;
+  /** Makes even a read run at the destination's leader, which `run` then receives. */
+  readonly needsLeader?: boolean;
 }
 
 export type Done<T> = (error: KvError | undefined, result: T | undefined) => void;

@@ -326,7 +326,7 @@ export class Dispatch {
    */
   coordinate<T>(request: RoundRequest<T>, done: Done<T>): void {
     const { readOnlyRunner, clusterLevel } = this.options;
-    const { call, isRead, run } = request;
+    const { call, isRead, run, needsLeader = false } = request;
     // The forwarding node has checked the level, and may have learned of an upgrade first.
     const has = call.forwarded
       ? features.transactions.level
@@ -339,7 +339,7 @@ export class Dispatch {
             needs: features.transactions.level,
           });
     if (refusal !== undefined) done(refusal, undefined);
-    else if (!isRead || call.forwarded || readOnlyRunner === undefined)
+    else if (!isRead || needsLeader || call.forwarded || readOnlyRunner === undefined)
       this.executeInRound(request, done);
     else
       run(readOnlyRunner).then(
@@ -359,7 +359,7 @@ export class Dispatch {
       const runner = route.kind === 'local' && route.shard.isLeader && route.shard.transactions;
       if (!runner) this.forwardByRoute(route, request, buildForwarded, respond);
       else
-        request.run(runner).then(
+        request.run(runner, route.shard).then(
           (result) => respond(undefined, result),
           (thrown: unknown) => respond(toKvError(thrown), undefined),
         );

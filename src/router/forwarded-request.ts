@@ -162,18 +162,23 @@ function buildForwardedLeaseWrite(
   });
 }
 
+export interface ShownLease extends LeaseContents {
+  /** This is 0 if the leader's version does not report it. */
+  readonly remainingMs: number;
+}
+
 export function buildForwardedLeaseRead(
   lease: LeaseId,
   context: ForwardingContext,
-): ForwardedRequest<LeaseContents> {
+): ForwardedRequest<ShownLease> {
   const { path, request, reply } = rpc.showLease;
   return {
     path,
     encodeRequest: () => request.encode({ header: buildHeader(context), lease }),
     decodeReply: (bytes) => {
-      const { header, ttlMs, keys = [] } = reply.decode(bytes);
+      const { header, ttlMs, keys = [], remainingMs = 0 } = reply.decode(bytes);
       context.onMapVersion(header?.mapVersion);
-      return { ttlMs, keys };
+      return { ttlMs, keys, remainingMs };
     },
   };
 }

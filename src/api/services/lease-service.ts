@@ -69,7 +69,14 @@ export class LeaseService {
       {
         ...readRequestOptions(request.header, call),
         destination,
-        run: (runner) => readLeaseInRound(runner, lease, call),
+        run: async (runner, leader) => {
+          const found = await readLeaseInRound(runner, lease, call);
+          if (found === undefined) return undefined;
+          // A new leader may not have started the timer yet, which then runs for at most the TTL.
+          const remainingMs = leader?.leases?.findRemainingMs(lease) ?? found.ttlMs;
+          return { ...found, remainingMs: Math.max(1, remainingMs) };
+        },
+        needsLeader: true,
         isRead: true,
         buildForwarded: (context) => buildForwardedLeaseRead(lease, context),
       },
@@ -83,7 +90,7 @@ export class LeaseService {
         }
         const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
         const keys = found.keys.filter((key) => call.access?.covers('read', key) ?? true);
-        done(undefined, rpc.showLease.reply.encode({ header, ttlMs: found.ttlMs, keys }));
+        done(undefined, rpc.showLease.reply.encode({ ...found, header, keys }));
       },
     );
   });

@@ -32,12 +32,13 @@ export function leaseCommand(): Command {
   withLeaseTtlFlag(
     add('grant [key]', 'create a lease under a new key (default: a random one), and print its id'),
   ).action(runGrant);
-  add('list', 'scan for leases, and print the id, granted TTL and number of keys of each')
+  add('list', 'scan for leases, and print the id, TTL, number of keys and remaining time of each')
     .option('--prefix <text>', 'only leases whose own key has this prefix', '')
     .action(runList);
-  add('show <id>', 'print the granted TTL of a lease, and its keys that you may read').action(
-    runShow,
-  );
+  add(
+    'show <id>',
+    'print the TTL and remaining time of a lease, and its keys that you may read',
+  ).action(runShow);
   add('renew <id>', 'restart the TTL of a lease').action((id: string, flags: ClientFlags) =>
     withClient(flags, async (client) => {
       await renewLease(client, parseLeaseId(id), flags);
@@ -81,27 +82,41 @@ function runGrant(
 
 function runList(flags: ClientFlags & { readonly prefix: string }): Promise<void> {
   return withClient(flags, async (client) => {
-    for await (const { id, ttlMs, keys } of listLeases(client, Buffer.from(flags.prefix))) {
+    for await (const { id, ttlMs, remainingMs, keys } of listLeases(
+      client,
+      Buffer.from(flags.prefix),
+    )) {
       if (flags.output === 'json')
-        printJson({ id: formatLeaseId(id), ttl_ms: ttlMs, key_count: keys.length });
-      else console.log(`${formatLeaseId(id)}  ${describeLease(ttlMs, keys.length)}`);
+        printJson({
+          id: formatLeaseId(id),
+          ttl_ms: ttlMs,
+          remaining_ms: remainingMs,
+          key_count: keys.length,
+        });
+      else console.log(`${formatLeaseId(id)}  ${describeLease(ttlMs, keys.length, remainingMs)}`);
     }
   });
 }
 
-function describeLease(ttlMs: number, keyCount: number): string {
-  return `granted for ${ttlMs} ms, ${keyCount} ${keyCount === 1 ? 'key' : 'keys'}`;
+function describeLease(ttlMs: number, keyCount: number, remainingMs: number): string {
+  const remaining = remainingMs === 0 ? '' : `, ${remainingMs} ms left`;
+  return `granted for ${ttlMs} ms, ${keyCount} ${keyCount === 1 ? 'key' : 'keys'}${remaining}`;
 }
 
 function runShow(id: string, flags: ClientFlags): Promise<void> {
   const lease = parseLeaseId(id);
   return withClient(flags, async (client) => {
-    const { ttlMs = 0, keys = [] } = await client.showLease({ lease });
+    const { ttlMs = 0, remainingMs = 0, keys = [] } = await client.showLease({ lease });
     if (flags.output === 'json') {
-      printJson({ id, ttl_ms: ttlMs, keys: keys.map((key) => encodeBytesField('key', key)) });
+      printJson({
+        id,
+        ttl_ms: ttlMs,
+        remaining_ms: remainingMs,
+        keys: keys.map((key) => encodeBytesField('key', key)),
+      });
       return;
     }
-    console.log(describeLease(ttlMs, keys.length));
+    console.log(describeLease(ttlMs, keys.length, remainingMs));
     for (const key of keys) console.log(formatTextOrBase64(key));
   });
 }

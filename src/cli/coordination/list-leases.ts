@@ -8,6 +8,8 @@ const concurrentReadsMax = 32;
 export interface ListedLease {
   readonly id: LeaseId;
   readonly ttlMs: number;
+  /** This is 0 if the node's version does not report it. */
+  readonly remainingMs: number;
   readonly keys: readonly Uint8Array[];
 }
 
@@ -28,8 +30,8 @@ export async function* listLeases(
 /** Returns undefined if the lease has ended. */
 async function readLease(client: QuorateClient, id: LeaseId): Promise<ListedLease | undefined> {
   try {
-    const { ttlMs = 0, keys = [] } = await client.showLease({ lease: id });
-    return { id, ttlMs, keys };
+    const { ttlMs = 0, remainingMs = 0, keys = [] } = await client.showLease({ lease: id });
+    return { id, ttlMs, remainingMs, keys };
   } catch (error) {
     if (error instanceof KvError && error.code === 'KV_LEASE_GONE') return undefined;
     throw error;

@@ -131,12 +131,12 @@ describe('quorate kv watch, lease, lock and elect, as a user with prefix permiss
       quorate.expect(
         argv`lease show ${id} ${user}`,
         0,
-        /^granted for 60000 ms, 2 keys\n\{app\}1\n\{app\}2\n$/,
+        /^granted for 60000 ms, 2 keys, \d+ ms left\n\{app\}1\n\{app\}2\n$/,
       ),
       quorate.expect(
         argv`lease list --prefix {app} ${user}`,
         0,
-        /^\{app\}@lease@\d+ {2}granted for 60000 ms, 2 keys\n$/,
+        /^\{app\}@lease@\d+ {2}granted for 60000 ms, 2 keys, \d+ ms left\n$/,
       ),
       quorate.expect(argv`lease show ${id} --output json ${user}`, 0, /"key": ?"\{app\}2"/),
     ]);

@@ -73,6 +73,52 @@ describe('leases in a cluster', function () {
     await running.stop();
   });
 
+  // This test comes first, so that the metric counts only its lease.
+  it('D570: keeps the remaining time of a lease through a transfer and a migration', async () => {
+    const { cluster } = running;
+    const sentMs = performance.now();
+    const lease = await grantWithKeys('left', hourMs, 1);
+    const shard = await findShard('left');
+    const readUsedMs = async (): Promise<number> => {
+      const { clientAddress } = await findFollower('left');
+      const { remainingMs = 0 } = await client.at(clientAddress, rpc.showLease, { lease }, {});
+      expect(hourMs - remainingMs).to.be.at.most(performance.now() - sentMs + 1);
+      return hourMs - remainingMs;
+    };
+    const countResumed = async (): Promise<number> => {
+      const pages = cluster.nodes.map(async ({ httpAddress }) =>
+        (await fetch(`http://${httpAddress}/metrics`)).text(),
+      );
+      const counts = (await Promise.all(pages))
+        .join('')
+        .matchAll(/^quorate_leases_resumed_total\S* (\d+)/gm);
+      return [...counts].reduce((sum, [, count]) => sum + Number(count), 0);
+    };
+    const to = (await leaderOf(cluster, shard)) === 1 ? 2 : 1;
+    await cluster.waitFor('a second of the TTL', 60_000, async () => (await readUsedMs()) > 1000);
+    const slot = slotOf(lease.key);
+    const moves = [
+      () => quorate.expect(`shard transfer-leader ${shard} --to ${to}`, 0, /./),
+      async () =>
+        ended(
+          running,
+          await migrate(client, { source: shard, target: 3 - shard, first: slot, last: slot }),
+        ),
+    ];
+    for (const move of moves) {
+      const resumed = await countResumed();
+      await move();
+      await cluster.waitFor(
+        'a resumed timer',
+        60_000,
+        async () => (await countResumed()) > resumed,
+      );
+      expect(await readUsedMs()).to.be.above(1000);
+    }
+    await quorate.expect(argv`lease show ${formatLeaseId(lease)}`, 0, /1 key, 3\d{6} ms left/);
+    await client.revoke({ lease });
+  });
+
   it('renews leases of several shards in one call, each with its own result', async () => {
     const [a, b] = [await grantWithKeys('a', hourMs, 3), await grantWithKeys('b', 2 * hourMs, 3)];
     expect(await findShard('a')).not.to.equal(await findShard('b'));
@@ -87,6 +133,26 @@ describe('leases in a cluster', function () {
     }
     const gone = await errorOf(client.at(clientAddress, rpc.revoke, { lease: a }, {}));
     expect(gone).to.include({ code: 'KV_LEASE_GONE', outcome: 'notApplied' });
+  });
+
+  it('D571: names a key that holds a lock without a lease in the status of the cluster', async () => {
+    const key = bytes('lock/{report}/note');
+    await client.put({ key, value });
+    const { clientAddress } = running.cluster.node(1);
+    const request = { name: 'report', id: 'a'.repeat(24) };
+    const waiting = client.at(clientAddress, rpc.lock, request, { timeoutMs: 45_000 });
+    const refusal = await errorOf(
+      client.at(clientAddress, rpc.tryLock, { ...request, id: 'b'.repeat(24) }, {}),
+    );
+    expect(refusal.message).to.include('"lock/{report}/note"');
+    await quorate.expect(
+      'cluster status',
+      0,
+      /node 1: the key "lock\/\{report\}\/note" holds a lock/,
+    );
+    await client.delete({ key });
+    await waiting;
+    await client.at(clientAddress, rpc.unlock, request, {});
   });
 
   it('shows the TTL of a lease and the keys that are still attached, through every node', async () => {
