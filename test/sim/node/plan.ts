@@ -206,7 +206,7 @@ export function drawNodePlan(seed: number): NodePlan {
       [33_554_432, 5],
     ]),
     isUpgraded: seed % 5 === 0,
-    levelBeforeUpgrade: seed % 2 === 0 ? 4 : 5,
+    levelBeforeUpgrade: seed % 8 >= 5 ? 6 : 4 + (seed % 2),
     faults: calm ? new Map() : new Map([...faults, ...damage]),
     operations: new Map([...operations, ...reshaping]),
     restartElectionsMax: random.weighted([

@@ -24,6 +24,7 @@ export interface Change extends KeyChange {
 export interface LoggedEntry {
   /** The shard and the log index. */
   readonly id: string;
+  readonly shard: number;
   /** The time at which the first replica applied the entry. */
   readonly atMs: number;
   /** The number of entries that were logged before this one. */
@@ -164,6 +165,7 @@ export class ChangeLog {
     const piece = events.find((event) => event.kind === 'piece');
     const entry: LoggedEntry = {
       id,
+      shard,
       text,
       atMs: this.world.timeline.now,
       sequence: this.now,

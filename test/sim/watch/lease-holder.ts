@@ -45,6 +45,7 @@ export class LeaseHolder {
     const granted = await this.send(rpc.grant, { key, ttlMs }, key);
     if (granted?.applied !== true || !granted.lease) return;
     const lease = { key, revision: granted.lease.revision };
+    if (random.chance(0.4)) return this.outlastLeader(held, lease);
     for (const attached of listKeys(name)) {
       await this.send(rpc.put, { key: Buffer.from(attached), value: key, lease }, key);
       // Some pauses are about as long as the TTL, so that renewals and puts race with the expiry.
@@ -56,6 +57,34 @@ export class LeaseHolder {
     if (random.chance(0.7)) return;
     held.revokedAtMs = timeline.now;
     await this.send(rpc.revoke, { lease }, key);
+  }
+
+  /**
+   * Stays silent until the lease has a checkpoint, may then renew it while a transaction holds its slot,
+   * and moves the leadership. The next leader must not use a checkpoint from before the renewal (D567).
+   */
+  private async outlastLeader(held: HeldLease, lease: LeaseId): Promise<void> {
+    const { random, calls } = this;
+    const { key } = lease;
+    const attached = `${held.name}/0`;
+    await this.send(rpc.put, { key: Buffer.from(attached), value: key, lease }, key);
+    await calls.pause(
+      Math.max(
+        0,
+        held.renewedAtMs + random.between(0.6, 0.85) * ttlMs - this.world.sim.timeline.now,
+      ),
+    );
+    if (random.chance(0.7)) {
+      const then = [`${held.name}/near`, `far/${this.place}`].map((name) => ({
+        put: { key: Buffer.from(name), value: key },
+      }));
+      await Promise.all([
+        this.send(rpc.txn, { then }, key),
+        calls.pause(random.between(0, 20)).then(() => this.renew(held, lease)),
+      ]);
+    }
+    const groupId = this.world.log.listChanges(attached)[0]?.entry.shard;
+    if (groupId !== undefined) await this.send(rpc.transferLeader, { groupId }, key);
   }
 
   /** Describes a key that has outlived its lease, if there is one. */

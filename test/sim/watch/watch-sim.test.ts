@@ -24,6 +24,7 @@ describe('the simulation of watches, ranges and leases', () => {
       'expiry seen',
       'range ok',
       'lease expired',
+      'lease resumed from a checkpoint',
       'lock acquired',
       'slot handed over',
     ];

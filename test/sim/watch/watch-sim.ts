@@ -5,6 +5,7 @@
 import { KiB } from '../../../src/bytes.js';
 import { KvError } from '../../../src/errors.js';
 import type { HistoryRetention } from '../../../src/shard/watch/stored/history-retention.js';
+import { keyspaceCounts } from '../../../src/observe/keyspace-counts.js';
 import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { replicaWaitMsMax } from '../../../src/watch/replica-reader.js';
 import { rpc } from '../../../src/wire/rpc.js';
@@ -49,11 +50,14 @@ export const watchKind = {
   rare: ['watch unavailable'],
   run: async (options: NodeRunOptions) => {
     const coverage = new Coverage(watchCovered);
+    const { resumedLeases } = keyspaceCounts;
     const result = await runPlan(
       addForms(drawWatchPlan(options.seed)),
       options,
       (sim) => new WatchScript(new WatchWorld(sim, coverage), options.seconds * 1000),
     );
+    if (keyspaceCounts.resumedLeases > resumedLeases)
+      coverage.count('lease resumed from a checkpoint');
     return { ...result, coverage: { ...result.coverage, ...coverage.counts } };
   },
 };

@@ -29,6 +29,7 @@ export const watchCovered = [
   'lease renewed',
   'lease revoked',
   'lease expired',
+  'lease resumed from a checkpoint',
   'lock acquired',
   'lock found held',
 ] as const;
@@ -93,7 +94,8 @@ export function drawWatchPlan(seed: number): NodePlan {
     ...plan,
     ...(keepsAllEvents(seed) ? calm : {}),
     shards: Math.max(2, plan.shards),
-    isUpgraded: false,
+    isUpgraded: seed % 7 === 0,
+    levelBeforeUpgrade: 6,
     historyKib:
       flavour === 'tiny' || flavour === 'stored' ? (random.pick([1, 4, 16]) ?? 1) : wholeHistoryKib,
     watchRetain: random.pick(retentionChoices[flavour]),
