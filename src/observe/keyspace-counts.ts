@@ -19,6 +19,21 @@ export const keyspaceCounts = {
   notifications: 0,
 };
 
+/** The name, the count and the help text of each counter metric of leases. */
+export const leaseCounters = [
+  ['leases_expired_total', 'expiredLeases', 'Leases that this node has expired as a leader'],
+  [
+    'lease_checkpoints_total',
+    'leaseCheckpoints',
+    'Times that this node has logged the remaining time of a lease as a leader',
+  ],
+  [
+    'leases_resumed_total',
+    'resumedLeases',
+    'Leases that have kept their remaining time when this node began to time them',
+  ],
+] as const;
+
 /** What this process has told the clients that cache keys with CLIENT TRACKING. */
 export const trackingCounts = {
   /** The keys that were invalidated because they changed. */

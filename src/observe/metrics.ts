@@ -7,6 +7,7 @@ import { Counter, Gauge, Registry, collectDefaultMetrics } from 'prom-client';
 import {
   admissionCounts,
   keyspaceCounts,
+  leaseCounters,
   redisFlowCounts,
   trackingCounts,
 } from './keyspace-counts.js';
@@ -450,21 +451,8 @@ export class Metrics {
     };
     gauge('log_time_ahead', "How far log time is ahead of the voters' clocks", 'aheadMs');
     gauge('expiry_lag', 'Age of the oldest expired record that is still stored', 'expiryLagMs');
-    this.addCounter(
-      'leases_expired_total',
-      'Leases that this node has expired as a leader',
-      () => keyspaceCounts.expiredLeases,
-    );
-    this.addCounter(
-      'lease_checkpoints_total',
-      'Times that this node has logged the remaining time of a lease as a leader',
-      () => keyspaceCounts.leaseCheckpoints,
-    );
-    this.addCounter(
-      'leases_resumed_total',
-      'Leases that have kept their remaining time when this node began to time them',
-      () => keyspaceCounts.resumedLeases,
-    );
+    for (const [name, count, help] of leaseCounters)
+      this.addCounter(name, help, () => keyspaceCounts[count]);
     this.addGaugeFamily({
       name: 'shard_leases',
       help: 'Leases that have not ended; only the leader reports it',

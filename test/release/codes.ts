@@ -54,6 +54,7 @@ import { encodeIndexId } from '../../src/shard/values/field-expiry/field-index.j
 import { packScanParts } from '../shard/support/pack-scan-parts.js';
 import { encodeChunkId } from '../../src/shard/values/string/chunk-codec.js';
 import { encodeDelta } from '../../src/shard/values/string/string-delta.js';
+import { checkpointCommands } from './checkpoint-codes.js';
 
 /**
  * Maps names to encodings: constants as numbers, bytes as hexadecimal, and metadata commands as
@@ -181,8 +182,6 @@ const partWithWholeResult: Part = {
   ),
 };
 
-const checkpoint = { key, renewal: 5, generation: 2, remainingMs: 700 };
-
 const commands: Readonly<
   Record<Exclude<codec.Command['kind'], 'writes' | 'step' | 'pin'>, Uint8Array>
 > = {
@@ -192,13 +191,7 @@ const commands: Readonly<
   ),
   time: codec.encodeTimeCommand(timeMs),
   found: codec.encodeBootstrap([{ first: 0, last: 99 }], timeMs),
-  checkpoints: codec.encodeCheckpointsCommand(
-    [
-      { kind: 'save', ...checkpoint },
-      { kind: 'clear', key },
-    ],
-    timeMs,
-  ),
+  ...checkpointCommands,
   hash: codec.encodeHashCommand(timeMs),
   advance: codec.encodeAdvanceCommand([{ first: 0, last: 99 }], timeMs),
   flush: codec.encodeFlushCommand([{ first: 0, last: 99 }], timeMs),
@@ -513,12 +506,6 @@ export function codesNow(): Codes {
         : codec.encodeMigrationStep({ kind: 'chunk', id: 2, peer: 3, parts }, timeMs),
     ),
     'shard command runs: receipt': hex(codec.encodeCommitsCommand([commitWithReceipt], timeMs)),
-    'shard command step: checkpoints': hex(
-      codec.encodeMigrationStep(
-        { kind: 'checkpoints', id: 2, peer: 3, checkpoints: [checkpoint] },
-        timeMs,
-      ),
-    ),
     'shard command step: packedChunk': hex(
       codec.encodeMigrationStep(
         { kind: 'packedChunk', id: 2, peer: 3, ...packScanParts(parts.slice(0, 1)) },

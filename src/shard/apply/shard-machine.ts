@@ -386,15 +386,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const decoded = entries.map((entry) => ({ entry, command: decodeCommand(entry.data) }));
     const commands = decoded.map(({ command }) => command);
     if (entries.some(({ data }) => isPieceCommand(data))) await this.beginPiece(commands, nextTick);
-    const { engine, prefix, summary, initialSlots } = this;
+    const { engine, prefix, summary, initialSlots, oldBytesMax: keptBytesMax } = this;
     const needed = new PrefetchPlanner(this.live, this.locks, commands);
-    const overlay = new Overlay({
-      engine,
-      prefix,
-      nextTick,
-      keptBytesMax: this.oldBytesMax,
-      plan: needed,
-    });
+    const overlay = new Overlay({ engine, prefix, nextTick, keptBytesMax, plan: needed });
     let isLoaded = await prefetchRecords(overlay, needed.listRecords(commands), nextTick);
     const state = new WorkingState({
       prefix,

@@ -23,6 +23,7 @@ import type {
 import { collectionIdBytes } from '../../values/element-codec.js';
 import { isSettled, storeReceipt } from '../sessions/receipts.js';
 import { expireSession, SessionWrite } from '../sessions/stored-sessions.js';
+import type { MigrationStep } from '../../migration/migration-step.js';
 import { isServing } from '../../migration/slot-state.js';
 import { getCollectionId } from '../codecs/value-codec.js';
 import {
@@ -110,13 +111,7 @@ export class CommandApplier {
         this.state.initialSlots ??= command.slots;
         return { logTimeMs, results: [] };
       case 'step':
-        if (command.step.kind === 'checkpoints')
-          yield* this.state.leaseCheckpoints.applyImport(this.state, command.step);
-        return {
-          logTimeMs,
-          results: [],
-          mismatchedSlots: applyMigrationStep(this.state, command.step),
-        };
+        return { logTimeMs, results: [], mismatchedSlots: yield* this.applyStep(command.step) };
       case 'advance':
         return { logTimeMs, results: [], advancedSlots: applyAdvance(this.state, command.slots) };
       case 'checkpoints':
@@ -141,6 +136,12 @@ export class CommandApplier {
       case 'finishPiece':
         return { logTimeMs, results: [], votes: [yield* applyStagedCommand(this.state, command)] };
     }
+  }
+
+  private *applyStep(step: MigrationStep): ApplySteps<readonly Slot[]> {
+    if (step.kind === 'checkpoints')
+      yield* this.state.leaseCheckpoints.applyImport(this.state, step);
+    return applyMigrationStep(this.state, step);
   }
 
   // ---- single writes
