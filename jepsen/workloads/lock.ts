@@ -4,7 +4,7 @@
  *
  * Of every four clients, one uses the library, one calls the lock RPCs itself, and one uses the library
  * of `--old-client`, if that is given. The fourth renews leases by hand, often at the last moment, and
- * observes when they end.
+ * observes when they end. Its late renewals meet lease checkpoints, some of them in a locked slot.
  */
 import { randomUUID } from 'node:crypto';
 import { pathToFileURL } from 'node:url';
@@ -29,11 +29,13 @@ import {
 
 const lockNames = ['a', 'b', 'c', 'd'];
 const ttlMs = 1000;
+/** The longer of these leases have a checkpoint for long enough that leader changes often find one. */
+const observedTtlsMs = [ttlMs, 4 * ttlMs];
 const waitMs = 10_000;
 const stallChance = 0.02;
 const probeIntervalMs = 40;
-/** A lease that outlasts this wait, as during an outage, is checked again at the end of the run. */
-const leaseEndTimeoutMs = 3 * ttlMs;
+/** A lease that outlasts its TTL by this long, as during an outage, is checked again at the end of the run. */
+const leaseEndTimeoutMs = 2 * ttlMs;
 const finalLeaseEndTimeoutMs = 30_000;
 
 const formatCounterKey = (name: string): string => `{${name}}/counter`;
@@ -81,10 +83,11 @@ export class LockWorkload implements Workload {
     const { kv, random } = actor;
     const key = `{${name}}/leased/${this.leaseCount++}`;
     let lease: LeaseId | null | undefined;
-    const renewal = { op: 'renew', key, value: ttlMs } as const;
+    const ownTtlMs = random.pick(observedTtlsMs);
+    const renewal = { op: 'renew', key, value: ownTtlMs } as const;
     // The operation includes the put, so that the key exists for as long as the lease does.
     const isAttached = await actor.record(renewal, async () => {
-      ({ lease } = await kv.grant({ key: encodeUtf8(`${key}.lease`), ttlMs }));
+      ({ lease } = await kv.grant({ key: encodeUtf8(`${key}.lease`), ttlMs: ownTtlMs }));
       return (await kv.put({ key: encodeUtf8(key), value: encodeUtf8(''), lease })).applied;
     });
     if (isAttached !== true || !lease) return;
@@ -93,14 +96,18 @@ export class LockWorkload implements Workload {
     const waitForEnd = (ms: number): Promise<boolean> =>
       pollUntil(ms, () => this.probe(actor, key), probeIntervalMs);
     for (let left = random.integer(0, 4); left > 0; left--) {
-      if (await waitForEnd(random.pick([random.next(), 0.9 + 0.2 * random.next()]) * ttlMs)) return;
+      if (await waitForEnd(random.pick([random.next(), 0.9 + 0.2 * random.next()]) * ownTtlMs))
+        return;
+      const transaction = random.chance(0.5) ? holdSlot(actor, name) : undefined;
+      await sleep(random.integer(0, 5));
       await actor.record(renewal, async () => {
         const { error } = (await kv.renew({ leases })).results?.[0] ?? {};
         if (!error || error.code === 'KV_LEASE_GONE') return !error;
         throw new KvError(error.message, { code: 'KV_UNAVAILABLE', outcome: 'unknown' });
       });
+      await transaction;
     }
-    await waitForEnd(leaseEndTimeoutMs);
+    await waitForEnd(ownTtlMs + leaseEndTimeoutMs);
   }
 
   /** Returns true if the key's lease has ended. */
@@ -110,6 +117,13 @@ export class LockWorkload implements Workload {
     if (hasEnded) this.leasedKeys.delete(key);
     return hasEnded;
   }
+}
+
+/** Runs a transaction across slots, whose outcome does not matter. A renewal that meets it is not logged (L2). */
+async function holdSlot({ kv, client }: Actor, name: string): Promise<void> {
+  const keys = [`{${name}}/held`, ...lockNames.map((each) => `held/${client}/${each}`)];
+  const then = keys.map((key) => ({ put: { key: encodeUtf8(key), value: encodeUtf8('') } }));
+  await Promise.allSettled([kv.txn({ then })]);
 }
 
 async function connectOldClient(
