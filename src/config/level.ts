@@ -136,6 +136,10 @@ export const features = {
     summary: 'Large transactions run apart from small ones, and commit in several log entries',
   },
   rangeRpcs: { level: 7, summary: 'The RPCs RangePage, CountRange and DeleteRange' },
+  leaseCheckpoints: {
+    level: 7,
+    summary: 'A lease keeps its remaining time through elections and migrations',
+  },
 } as const;
 
 export type Feature = keyof typeof features;

@@ -11,9 +11,28 @@ export const keyspaceCounts = {
   expired: 0,
   /** The leases whose expiry this node has committed as a leader. */
   expiredLeases: 0,
+  /** The lease checkpoints that this node has committed as a leader. */
+  leaseCheckpoints: 0,
+  /** The leases whose timers this node has resumed from a checkpoint. */
+  resumedLeases: 0,
   /** The keyspace notifications that this node has published. */
   notifications: 0,
 };
+
+/** The name, the count and the help text of each counter metric of leases. */
+export const leaseCounters = [
+  ['leases_expired_total', 'expiredLeases', 'Leases that this node has expired as a leader'],
+  [
+    'lease_checkpoints_total',
+    'leaseCheckpoints',
+    'Times that this node has logged the remaining time of a lease as a leader',
+  ],
+  [
+    'leases_resumed_total',
+    'resumedLeases',
+    'Leases that have kept their remaining time when this node began to time them',
+  ],
+] as const;
 
 /** What this process has told the clients that cache keys with CLIENT TRACKING. */
 export const trackingCounts = {

@@ -7,6 +7,7 @@ import { Counter, Gauge, Registry, collectDefaultMetrics } from 'prom-client';
 import {
   admissionCounts,
   keyspaceCounts,
+  leaseCounters,
   redisFlowCounts,
   trackingCounts,
 } from './keyspace-counts.js';
@@ -453,11 +454,8 @@ export class Metrics {
     };
     gauge('log_time_ahead', "How far log time is ahead of the voters' clocks", 'aheadMs');
     gauge('expiry_lag', 'Age of the oldest expired record that is still stored', 'expiryLagMs');
-    this.addCounter(
-      'leases_expired_total',
-      'Leases that this node has expired as a leader',
-      () => keyspaceCounts.expiredLeases,
-    );
+    for (const [name, count, help] of leaseCounters)
+      this.addCounter(name, help, () => keyspaceCounts[count]);
     this.addGaugeFamily({
       name: 'shard_leases',
       help: 'Leases that have not ended; only the leader reports it',

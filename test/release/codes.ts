@@ -54,6 +54,7 @@ import { encodeIndexId } from '../../src/shard/values/field-expiry/field-index.j
 import { packScanParts } from '../shard/support/pack-scan-parts.js';
 import { encodeChunkId } from '../../src/shard/values/string/chunk-codec.js';
 import { encodeDelta } from '../../src/shard/values/string/string-delta.js';
+import { checkpointCommands } from './checkpoint-codes.js';
 
 /**
  * Maps names to encodings: constants as numbers, bytes as hexadecimal, and metadata commands as
@@ -190,6 +191,7 @@ const commands: Readonly<
   ),
   time: codec.encodeTimeCommand(timeMs),
   found: codec.encodeBootstrap([{ first: 0, last: 99 }], timeMs),
+  ...checkpointCommands,
   hash: codec.encodeHashCommand(timeMs),
   advance: codec.encodeAdvanceCommand([{ first: 0, last: 99 }], timeMs),
   flush: codec.encodeFlushCommand([{ first: 0, last: 99 }], timeMs),

@@ -25,6 +25,7 @@ describe('the simulation of watches, ranges and leases', () => {
       'range ok',
       'jobs paged',
       'lease expired',
+      'lease resumed from a checkpoint',
       'lock acquired',
       'slot handed over',
     ];
