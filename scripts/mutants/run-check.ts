@@ -77,6 +77,8 @@ async function runTests(check: TestCheck, folder: string): Promise<CheckResult> 
     '--no-config',
     '--require',
     join(folder, 'dist/test/support/property-seed.js'),
+    '--require',
+    join(folder, 'dist/test/support/aws-environment.js'),
     '--exit',
     '--bail',
     '--timeout',

@@ -13,6 +13,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { NodeProcesses } from '../../../src/testing/node-processes.js';
 import { freePortBlock } from '../../../src/testing/ports.js';
 import { quorate } from '../support/quorate-command.js';
+import { isolatedAwsEnvironment } from '../../support/aws-environment.js';
 import { execute, type Probe, type Variables, type Workload } from './deploy-files.js';
 import { resolveThrough } from './private-network.js';
 
@@ -201,6 +202,7 @@ export class Orchestrator {
         ]),
       ),
       ...(this.canMount ? {} : { TMPDIR: join(this.directory, 'missing') }),
+      ...isolatedAwsEnvironment,
       PATH: process.env['PATH'] ?? '',
       TEST_HOSTS_FILE: this.hostsFile,
       TEST_OWN_ADDRESS: this.findAddress(workload),

@@ -44,10 +44,10 @@ export function argv(
 export class QuorateCommand {
   protected readonly env: Readonly<Record<string, string | undefined>>;
 
-  /** `endpoints` replaces the CLI's default endpoints. */
-  constructor(endpoints?: readonly string[]) {
+  /** `endpoints` replaces the CLI's default endpoints, and `variables` are added to its environment. */
+  constructor(endpoints?: readonly string[], variables: NodeJS.ProcessEnv = {}) {
     const named = endpoints === undefined ? {} : { QUORATE_ENDPOINTS: endpoints.join(',') };
-    this.env = { ...process.env, ...named, NO_COLOR: '1' };
+    this.env = { ...process.env, ...named, ...variables, NO_COLOR: '1' };
   }
 
   /**
