@@ -86,12 +86,28 @@ async function readPacks<Run extends Pick<WrittenRun, 'places'>>(
 ): Promise<void> {
   const extents = runs.flatMap((run) => run.places.map((extent) => ({ run, extent })));
   const byPack = groupBy(extents, ({ extent: [pack] }) => pack);
+  const [largest] = packsByIndex.toSorted(([, a], [, b]) => b.bytes - a.bytes)[0] ?? [];
   for (const [index, { sha256 }] of packsByIndex) {
     const pack = await readAndVerifyPack(store, sha256);
+    if (index === largest) await verifyRangeRead(store, `${packDirectory}/${sha256}`, pack);
     for (const { run, extent } of byPack.get(index) ?? []) {
       const [, from, length] = extent;
       for await (const block of decompressBlocks(pack.subarray(from, from + length), sha256))
         onBlock(run, block);
     }
   }
+}
+
+/**
+ * Checks that the store serves byte ranges, which a restore reads instead of whole files (D581).
+ * The range omits only the first byte, so in the largest pack it is longer than any of a restore.
+ * The error is not Unhealthy, because the backup itself is intact.
+ */
+async function verifyRangeRead(store: BackupStore, path: string, content: Buffer): Promise<void> {
+  const range = await store.read(path, { from: 1, length: content.length - 1 });
+  if (range?.equals(content.subarray(1)) !== true)
+    throw new Error(
+      `${store.name} cannot serve a restore, because it returns ${path} correctly as a whole, but not in parts: ` +
+        'check that the service and any proxy support range requests, or copy the files to another location',
+    );
 }

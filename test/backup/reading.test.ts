@@ -66,7 +66,20 @@ describe('reading a backup', () => {
     expect(sum(store.packReads)).to.be.at.most(sum(packBytes));
     store.packReads = [];
     await verifyBackup(repository, manifest);
-    expect(store.packReads).to.deep.equal(packBytes);
+    expect(store.packReads).to.have.members([...packBytes, Math.max(...packBytes) - 1]);
+  });
+
+  it('D581: fails a verification and a new backup if the store returns wrong ranges of intact files', async () => {
+    const manifest = await create(slotsOfNight(0));
+    const read = store.read.bind(store);
+    store.read = (path, part) =>
+      read(path, part && path.startsWith('data/') ? { ...part, from: 0 } : part);
+    await rejects(verifyBackup(repository, manifest), /memory cannot serve a restore/);
+    await rejects(
+      writeBackup(repository, createFakeCut(slotsOfNight(1))),
+      /cannot serve a restore/,
+    );
+    expect(await repository.listCompleteBackups()).to.deep.equal([manifest.id]);
   });
 
   it('prefetches only a bounded amount of a data file, and skips large unneeded ranges', async () => {
