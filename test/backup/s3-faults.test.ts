@@ -4,9 +4,11 @@ import type { IncomingMessage } from 'node:http';
 import { BackupRepository } from '../../src/backup/repository.js';
 import { pruneBackups } from '../../src/backup/prune.js';
 import { createNetworkFailure } from '../../src/backup/stores/s3-replies.js';
+import { parseS3Settings } from '../../src/backup/stores/s3-settings.js';
 import { signRequest } from '../../src/backup/stores/s3-signature.js';
 import { S3Store } from '../../src/backup/stores/s3-store.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
+import { UsageError } from '../../src/command-errors.js';
 import { BucketServer, formatErrorXml, type Fault } from './support/bucket-server.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 
@@ -80,7 +82,8 @@ describe('the S3 client', () => {
   });
 
   it('prefers the more specific environment variable, and treats an empty one as unset', () => {
-    const url = (environment: object): string => open('s3://bucket', environment).bucketUrl;
+    const url = (environment: object): string =>
+      parseS3Settings('s3://bucket', { AWS_ENDPOINT_URL: service, ...environment }).bucketUrl;
     expect(url({ AWS_ENDPOINT_URL_S3: 'http://127.0.0.1:1/' })).to.equal(
       'http://127.0.0.1:1/bucket',
     );
@@ -90,6 +93,69 @@ describe('the S3 client', () => {
     );
     expect(() => url({ AWS_ENDPOINT_URL: 'http://' })).to.throw(/not a valid S3 endpoint/);
     expect(() => open('s3://bucket/a/../b')).to.throw(/must be s3:/);
+  });
+
+  it('rejects malformed settings before it sends anything', () => {
+    for (const [environment, message] of [
+      [{ QUORATE_S3_ADDRESSING: 'dns' }, /must be one of path, virtual/],
+      [{ QUORATE_S3_ADDRESSING: 'virtual' }, /needs an endpoint with a host name/],
+      [{ QUORATE_S3_SSE: 'kms' }, /must be one of AES256, aws:kms/],
+      [
+        { QUORATE_S3_SSE: 'AES256', QUORATE_S3_SSE_KMS_KEY_ID: 'k' },
+        /needs QUORATE_S3_SSE=aws:kms/,
+      ],
+      [{ HTTPS_PROXY: 'ftp://ann:secret@localhost' }, /^HTTPS_PROXY must be(?!.*secret)/],
+    ] as const)
+      expect(() => open('s3://bucket', environment)).to.throw(UsageError, message);
+  });
+
+  it('requests server-side encryption in every upload, and in no other request', async () => {
+    const seen = new Set<string>();
+    const name = 'x-amz-server-side-encryption';
+    server.fault = ({ method, headers }) => {
+      const isSigned = headers.authorization?.includes(name);
+      seen.add([method, headers[name], headers[`${name}-aws-kms-key-id`], isSigned].join());
+      return undefined;
+    };
+    const environment = { QUORATE_S3_SSE: 'aws:kms', QUORATE_S3_SSE_KMS_KEY_ID: 'alias/a' };
+    await writeBackup(new BackupRepository(open('s3://bucket', environment)), cut);
+    expect([...seen]).to.have.members([
+      'PUT,aws:kms,alias/a,true',
+      'GET,,,false',
+      'DELETE,,,false',
+    ]);
+  });
+
+  /** Requests the bytes 2 to 4 of an object, and answers with the given reply. */
+  async function readRange(status: number, range: string, body: string): Promise<string> {
+    server.fault = () => ({
+      status,
+      body,
+      headers: range === '' ? {} : { 'content-range': range },
+    });
+    return String(await open().read('digits', { from: 2, length: 3 }));
+  }
+
+  it('D580: finds a range in the reply by its Content-Range, whatever the status', async () => {
+    for (const status of [200, 206]) {
+      expect(await readRange(status, 'bytes 2-4/8', '234')).to.equal('234');
+      expect(await readRange(status, 'bytes 2-4/*', '234')).to.equal('234');
+      expect(await readRange(status, 'bytes 1-7/8', '1234567')).to.equal('234');
+      expect(await readRange(status, 'bytes 2-3/4', '23')).to.equal('23');
+    }
+    expect(await readRange(200, '', '01234567')).to.equal('234');
+    expect(await readRange(206, '', '234')).to.equal('234');
+  });
+
+  it('D580: rejects a reply that lacks requested bytes, or contradicts its Content-Range', async () => {
+    for (const [range, body] of [
+      ['bytes 3-5/8', '345'],
+      ['bytes 2-4/8', '01234567'],
+      ['nonsense', '234'],
+      ['bytes 2-3/8', '23'],
+    ] as const)
+      await rejects(readRange(206, range, body), /does not match the request/);
+    await rejects(open().read('digits'), /does not match the request/);
   });
 
   it('rejects a bucket that contains unrelated objects', async () => {
@@ -155,6 +221,7 @@ describe('the S3 client', () => {
   });
 
   const refusals: readonly (readonly [Fault, RegExp])[] = [
+    [{ status: 400, body: formatErrorXml('ExpiredToken') }, /400 ExpiredToken: .*use a role/],
     [
       { status: 403, body: formatErrorXml('SignatureDoesNotMatch', 'It isn&#39;t equal') },
       /403 SignatureDoesNotMatch: It isn't equal: check AWS_SECRET_ACCESS_KEY/,

@@ -14,7 +14,7 @@ describe('backups in an S3 bucket', function () {
   const server = new BucketServer();
   let service = '';
   before(async () => {
-    service = process.env['TEST_S3'] ?? (await server.start());
+    service = await server.start();
   });
   after(() => {
     server.close();
@@ -56,9 +56,11 @@ describe('backups in an S3 bucket', function () {
     expect(String(failure)).to.match(/is missing or incomplete/);
   });
 
-  it('require an existing bucket and credentials', async () => {
+  it('require an existing bucket and a whole access key', async () => {
     expect(() => new S3Store('s3://', keys)).to.throw(/must be s3:\/\/BUCKET or/);
-    expect(() => new S3Store('s3://bucket', {})).to.throw(/needs AWS_ACCESS_KEY_ID and/);
+    expect(() => new S3Store('s3://bucket', { AWS_ACCESS_KEY_ID: 'id' })).to.throw(
+      /set both AWS_ACCESS_KEY_ID and/,
+    );
     const reason: unknown = await storeOf('s3://other')
       .list('data')
       .catch((error: unknown) => error);

@@ -1,12 +1,13 @@
 /**
- * Parses S3 replies, both object listings and errors, and adds troubleshooting hints to error
+ * Parses S3 replies, which are listings, byte ranges or errors, and adds troubleshooting hints to error
  * messages.
  */
 import { messageOf } from '../../errors.js';
 
 export interface S3Reply {
   readonly status: number;
-  readonly headers: Headers;
+  /** The headers, by their names in lower case. */
+  readonly headers: ReadonlyMap<string, string>;
   readonly body: Buffer;
 }
 
@@ -54,6 +55,31 @@ export function parseListingPage(reply: S3Reply): ListingPage {
   return { entries: [...objects, ...prefixes], next };
 }
 
+/**
+ * Returns the requested bytes of a successful GET, and throws if the reply lacks some that the
+ * object has. Content-Range decides where the body starts, because some services send a range with
+ * status 200, and a proxy may send more than was requested (D580).
+ */
+export function extractRange(
+  { status, headers, body }: S3Reply,
+  from: number,
+  length: number,
+): Buffer {
+  const range = headers.get('content-range');
+  if (range === undefined) return body.subarray(status === 206 ? 0 : from).subarray(0, length);
+  const [, first, last, total] = /^bytes[ =](\d+)-(\d+)\/(\d+|\*)$/i.exec(range) ?? [];
+  const start = Number(first);
+  const objectBytes = total === '*' ? Number(last) + 1 : Number(total);
+  const end = Math.min(Number(last) + 1, objectBytes);
+  const coversRequest = start <= from && end >= Math.min(from + length, objectBytes);
+  if (coversRequest && body.length === end - start)
+    return body.subarray(from - start).subarray(0, length);
+  throw new S3Failure(
+    `the reply has ${body.length} bytes with Content-Range '${range}', which does not match the request`,
+    true,
+  );
+}
+
 export function parseErrorCode({ body }: S3Reply): string | undefined {
   return readElementText(findElements(body.toString(), 'Error')[0] ?? '', 'Code');
 }
@@ -75,9 +101,9 @@ const hintsByErrorCode: ReadonlyMap<string | undefined, string> = new Map([
   ['SignatureDoesNotMatch', 'check AWS_SECRET_ACCESS_KEY'],
   ['InvalidAccessKeyId', 'check AWS_ACCESS_KEY_ID; temporary credentials need AWS_SESSION_TOKEN'],
   ['InvalidToken', 'check AWS_SESSION_TOKEN'],
-  ['ExpiredToken', 'get credentials that last for the whole command'],
+  ['ExpiredToken', 'AWS_SESSION_TOKEN is never renewed, so use a role (docs/operate/s3.md)'],
   ['RequestTimeTooSkewed', "correct this machine's clock"],
-  ['AccessDenied', 'check the credentials, and their permissions (docs/operate/backup.md)'],
+  ['AccessDenied', 'check the credentials, and their permissions (docs/operate/s3.md)'],
 ]);
 
 /** Converts an error reply to an S3Failure with the service's code and message, and a remedy. */
@@ -106,7 +132,8 @@ export function createServiceFailure(reply: S3Reply): S3Failure {
  * in `cause`.
  */
 export function createNetworkFailure(error: unknown, origin: string): S3Failure {
-  const cause = error instanceof Error && error.cause !== undefined ? error.cause : error;
+  let cause = error;
+  while (cause instanceof Error && cause.cause !== undefined) cause = cause.cause;
   const code = String((cause as NodeJS.ErrnoException).code);
   const reason = `no reply from ${origin}: ${messageOf(cause).trim() || code}`;
   if (/SELF_SIGNED|UNABLE_TO_(VERIFY|GET_ISSUER)/.test(code))

@@ -6,8 +6,7 @@ export interface Credentials {
   readonly accessKeyId: string;
   readonly secretAccessKey: string;
   /** Set only for temporary AWS credentials. */
-  readonly sessionToken: string | undefined;
-  readonly region: string;
+  readonly sessionToken?: string | undefined;
 }
 
 export interface UnsignedRequest {
@@ -21,14 +20,21 @@ export interface UnsignedRequest {
 /** Returns the signed headers to send. The signature covers all headers and the body. */
 export async function signRequest(
   { method, url, headers, body }: UnsignedRequest,
-  { sessionToken = '', ...credentials }: Credentials,
+  {
+    sessionToken = '',
+    accessKeyId,
+    secretAccessKey,
+    region,
+  }: Credentials & { readonly region: string },
   nowMs: number,
 ): Promise<Headers> {
   const bodyHash = createHash('sha256')
     .update(body ?? '')
     .digest('hex');
   const signer = new AwsV4Signer({
-    ...credentials,
+    accessKeyId,
+    secretAccessKey,
+    region,
     sessionToken,
     service: 's3',
     method,

@@ -1,16 +1,18 @@
 /** Stores backups in a bucket of Amazon S3 or of an S3-compatible service. */
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { UsageError } from '../../command-errors.js';
+import { CredentialSource } from './s3-credentials.js';
+import { HttpClient } from './s3-http.js';
 import {
   parseErrorCode,
-  createNetworkFailure,
+  extractRange,
   parseListingPage,
   S3Failure,
   createServiceFailure,
   type S3Reply,
 } from './s3-replies.js';
-import { escapeUri, signRequest, type Credentials } from './s3-signature.js';
+import { parseS3Settings, type Environment, type S3Settings } from './s3-settings.js';
+import { escapeUri, signRequest } from './s3-signature.js';
 import type { BackupStore } from './store.js';
 
 /** How long a request is retried after its first failure. */
@@ -21,10 +23,6 @@ const retryMsMax = 5 * 60_000;
  */
 const shortRetryMsMax = 10_000;
 const [firstBackoffMs, backoffMsMax] = [100, 15_000];
-/** The timeout of a single HTTP request. */
-const requestTimeoutMs = 120_000;
-
-type Environment = Readonly<Record<string, string | undefined>>;
 
 /** The clock, timer and warning output that the retry loop uses. Tests replace them. */
 export interface RetryEnvironment {
@@ -53,50 +51,32 @@ interface S3Request {
 
 export class S3Store implements BackupStore {
   readonly name: string;
-  readonly bucketUrl: string;
-  /** The prefix of all object keys. It is empty or ends with a slash. */
-  private readonly objectKeyPrefix: string;
-  private readonly credentials: Credentials;
+  private readonly settings: S3Settings;
+  private readonly http: HttpClient;
+  private readonly credentials: CredentialSource;
   private readonly retryEnvironment: RetryEnvironment;
   private hasServiceReplied = false;
   private hasExhaustedRetries = false;
 
-  /**
-   * `name` is s3://BUCKET/PATH. Throws UsageError if it is malformed, or if the environment has no
-   * credentials.
-   */
+  /** `name` is s3://BUCKET/PATH. Throws UsageError if it or an environment variable is malformed. */
   constructor(name: string, environment: Environment, host = createRetryEnvironment()) {
-    const [, bucket, path = ''] = /^s3:\/\/([a-z0-9][a-z0-9.-]+)(?:\/(.*))?$/.exec(name) ?? [];
-    // Paths with '.' or '..' are rejected, because URLs resolve these segments and listings do not.
-    if (bucket === undefined || /(^|\/)\.\.?(\/|$)|^\//.test(path))
-      throw new UsageError(`'${name}' must be s3://BUCKET or s3://BUCKET/PATH`);
-    const readFirstVariable = (...names: readonly string[]): string | undefined =>
-      names.map((each) => environment[each]?.trim()).find((value) => (value ?? '') !== '');
-    const accessKeyId = readFirstVariable('AWS_ACCESS_KEY_ID');
-    const secretAccessKey = readFirstVariable('AWS_SECRET_ACCESS_KEY');
-    if (accessKeyId === undefined || secretAccessKey === undefined)
-      throw new UsageError(
-        `${name} needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY: profiles and instance roles are not read`,
-      );
-    const region = readFirstVariable('AWS_REGION', 'AWS_DEFAULT_REGION') ?? 'us-east-1';
-    const service =
-      readFirstVariable('AWS_ENDPOINT_URL_S3', 'AWS_ENDPOINT_URL') ?? `s3.${region}.amazonaws.com`;
-    const endpoint = service.includes('://') ? service : `https://${service}`;
-    if (!/^https?:\/\/[^/]/i.test(endpoint) || !URL.canParse(endpoint))
-      throw new UsageError(
-        `'${service}' is not a valid S3 endpoint: check AWS_ENDPOINT_URL and AWS_REGION`,
-      );
-    const sessionToken = readFirstVariable('AWS_SESSION_TOKEN');
     this.name = name;
-    this.bucketUrl = `${endpoint.replace(/\/+$/, '')}/${bucket}`;
-    this.objectKeyPrefix = path === '' ? '' : `${path.replace(/\/+$/, '')}/`;
-    this.credentials = { accessKeyId, secretAccessKey, sessionToken, region };
+    this.settings = parseS3Settings(name, environment);
+    this.http = new HttpClient(environment);
+    this.credentials = new CredentialSource(
+      environment,
+      this.settings.region,
+      this.http,
+      (line) => {
+        host.warn(line);
+      },
+    );
     this.retryEnvironment = host;
   }
 
   async list(directory: string): Promise<ReadonlyMap<string, number>> {
     const path = directory === '' ? '' : `${directory}/`;
-    const prefix = this.objectKeyPrefix + path;
+    const prefix = this.settings.objectKeyPrefix + path;
     const found = new Map<string, number>();
     const tokens = new Set<string>();
     for (let token: string | undefined; ;) {
@@ -125,11 +105,11 @@ export class S3Store implements BackupStore {
     part?: { readonly from: number; readonly length: number },
   ): Promise<Buffer | undefined> {
     const { from = 0, length = Infinity } = part ?? {};
-    const headers = part === undefined ? {} : { range: `bytes=${from}-${from + length - 1}` };
+    // HTTP cannot express an empty range.
+    const last = from + Math.max(length, 1) - 1;
+    const headers = part === undefined ? {} : { range: `bytes=${from}-${last}` };
     return this.sendWithRetries({ method: 'GET', path, headers }, (reply) => {
-      if (reply.status === 206) return reply.body;
-      // A proxy may ignore the Range header and return the whole object.
-      if (reply.status === 200) return reply.body.subarray(from, from + length);
+      if (reply.status === 200 || reply.status === 206) return extractRange(reply, from, length);
       // Status 416 means that the object ends before the requested range.
       if (reply.status === 416) return Buffer.alloc(0);
       if (isObjectNotFound(reply)) return undefined;
@@ -140,7 +120,11 @@ export class S3Store implements BackupStore {
   write(path: string, body: Uint8Array): Promise<void> {
     // Buckets with Object Lock reject an upload without this checksum.
     const md5 = createHash('md5').update(body).digest('base64');
-    const headers = { 'content-md5': md5, 'content-type': 'application/octet-stream' };
+    const headers = {
+      'content-md5': md5,
+      'content-type': 'application/octet-stream',
+      ...this.settings.encryptionHeaders,
+    };
     return this.sendWithRetries({ method: 'PUT', path, headers, body }, requireSuccess);
   }
 
@@ -182,27 +166,28 @@ export class S3Store implements BackupStore {
   }
 
   private async send({ method, path, query, headers = {}, body }: S3Request): Promise<S3Reply> {
-    const key = (this.objectKeyPrefix + path).split('/').map(escapeUri).join('/');
+    const { bucketUrl, objectKeyPrefix, region } = this.settings;
+    const key = (objectKeyPrefix + path).split('/').map(escapeUri).join('/');
     const pairs = Object.entries(query ?? {}).map(([name, value]) => `${name}=${escapeUri(value)}`);
-    const url = new URL(`${this.bucketUrl}/${query ? `?${pairs.join('&')}` : key}`);
-    const signed = await signRequest({ method, url, headers, body }, this.credentials, Date.now());
-    try {
-      const response = await fetch(url, {
-        method,
-        headers: signed,
-        body: body ?? null,
-        // Redirects are not followed: the signature is valid for one host, and the session token
-        // must not reach another.
-        redirect: 'manual',
-        signal: AbortSignal.timeout(requestTimeoutMs),
-      });
+    const url = new URL(`${bucketUrl}/${query ? `?${pairs.join('&')}` : key}`);
+    const request = { method, url, headers, body };
+    const credentials = await this.credentials.get();
+    const signed = await signRequest(request, { ...credentials, region }, Date.now());
+    const reply = await this.http.send({ ...request, headers: Object.fromEntries(signed) }, () => {
       this.hasServiceReplied = true;
-      const content = Buffer.from(await response.arrayBuffer());
-      return { status: response.status, headers: response.headers, body: content };
-    } catch (error) {
-      throw createNetworkFailure(error, url.origin);
-    }
+    });
+    // Credentials can expire unnoticed, for example if this machine's clock is behind.
+    if (isTokenExpired(reply) && this.credentials.discard())
+      throw new S3Failure('the credentials of the profile or role have expired', true);
+    return reply;
   }
+}
+
+function isTokenExpired(reply: S3Reply): boolean {
+  return (
+    reply.status >= 400 &&
+    ['ExpiredToken', 'TokenRefreshRequired'].includes(parseErrorCode(reply) ?? '')
+  );
 }
 
 function isObjectNotFound(reply: S3Reply): boolean {

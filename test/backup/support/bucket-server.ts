@@ -1,8 +1,8 @@
 /**
  * An in-memory S3 server with one bucket. Some requests fail, as they do under load. It also uses the
  * freedoms of the protocol, at random from a seed (D544): a page of a listing has any length, even 0, and
- * an opaque token; a range may be ignored; and a reply arrives in pieces, or breaks off after the
- * request has taken effect.
+ * an opaque token; a range may be ignored, or sent with status 200; and a reply arrives in pieces, or
+ * breaks off after the request has taken effect.
  */
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
@@ -87,7 +87,12 @@ export class BucketServer {
       else if (from === undefined || Number(to) < Number(from) || this.random.chance(0.1))
         end(200, found, 'application/octet-stream');
       else if (Number(from) >= found.byteLength) end(416, formatErrorXml('InvalidRange'));
-      else end(206, found.subarray(Number(from), Number(to) + 1), 'application/octet-stream');
+      else {
+        const last = Math.min(Number(to), found.length - 1);
+        response.setHeader('content-range', `bytes ${from}-${last}/${found.length}`);
+        const status = this.random.chance(0.3) ? 200 : 206;
+        end(status, found.subarray(Number(from), last + 1), 'application/octet-stream');
+      }
     }
   }
 

@@ -76,9 +76,12 @@ describe('the installed packages', function () {
     await execute('tar', ['-xzf', full.stdout.trim()], { cwd: directory });
     renameSync(join(directory, 'package'), join(app, 'node_modules/quorate'));
     const manifest = readFileSync(join(projectRoot, 'package.json'), 'utf8');
-    const { dependencies } = JSON.parse(manifest) as { readonly dependencies: object };
+    const { dependencies, bundleDependencies } = JSON.parse(manifest) as {
+      readonly dependencies: object;
+      readonly bundleDependencies: readonly string[];
+    };
     for (const name of [...Object.keys(dependencies), 'rocksdb']) {
-      if (sharedLibraries.includes(name)) continue;
+      if (sharedLibraries.includes(name) || bundleDependencies.includes(name)) continue;
       const link = join(app, 'node_modules/quorate/node_modules', name);
       mkdirSync(dirname(link), { recursive: true });
       symlinkSync(join(projectRoot, 'node_modules', name), link);
