@@ -66,7 +66,7 @@ services:
     volumes: ['q2:/data']
     ports: ['127.0.0.1:6381:6379', '127.0.0.1:7420:7400', '127.0.0.1:7422:7402']
   # Hourly backups go into a volume, which `docker compose down --volumes` deletes too. To keep them
-  # elsewhere, put BACKUP_TO=s3://BUCKET/PATH and the AWS variables into the file `.env`.
+  # elsewhere, put BACKUP_TO=s3://BUCKET/PATH and the variables of ../operate/s3.md into the file `.env`.
   backup:
     <<: *node
     command: [backup, run, '${BACKUP_TO:-/data}', --every=1h, --keep=24, --keep-daily=14]
@@ -74,8 +74,16 @@ services:
       QUORATE_ENDPOINTS: q0,q1,q2
       AWS_ACCESS_KEY_ID: ${AWS_ACCESS_KEY_ID:-}
       AWS_SECRET_ACCESS_KEY: ${AWS_SECRET_ACCESS_KEY:-}
+      AWS_SESSION_TOKEN: ${AWS_SESSION_TOKEN:-}
+      AWS_EC2_METADATA_DISABLED: ${AWS_EC2_METADATA_DISABLED:-}
       AWS_REGION: ${AWS_REGION:-}
       AWS_ENDPOINT_URL: ${AWS_ENDPOINT_URL:-}
+      AWS_ENDPOINT_URL_S3: ${AWS_ENDPOINT_URL_S3:-}
+      QUORATE_S3_ADDRESSING: ${QUORATE_S3_ADDRESSING:-}
+      QUORATE_S3_SSE: ${QUORATE_S3_SSE:-}
+      QUORATE_S3_SSE_KMS_KEY_ID: ${QUORATE_S3_SSE_KMS_KEY_ID:-}
+      HTTPS_PROXY: ${HTTPS_PROXY:-}
+      NO_PROXY: ${NO_PROXY:-}
     volumes: ['backup:/data']
     # The image's health check is for nodes. `quorate cluster status` reports failing backups.
     healthcheck:

@@ -44,6 +44,21 @@ backup:
   keepDaily: 14
   # The most bytes to read from the nodes per second, such as 20MiB.
   rate: ''
+  # If true, the pod takes no backups, and waits for `kubectl exec`. A restore needs that.
+  paused: false
+  # The pod's service account, through which EKS gives it an AWS role.
+  serviceAccount:
+    create: false
+    # The account to create, by default NAME-backup, or else an existing one.
+    name: ''
+    # The annotations of a created account, such as eks.amazonaws.com/role-arn.
+    annotations: {}
+  podAnnotations: {}
+  # Further environment variables, such as AWS_REGION. ../../operate/s3.md lists them.
+  extraEnv: []
+  # Further volumes and their mounts, for example with a private CA.
+  extraVolumes: []
+  extraVolumeMounts: []
   # A Secret with environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   envSecretName: ''
   # A PersistentVolumeClaim that you have created, so that it outlives the release.

@@ -173,6 +173,34 @@ describe('as processes', function () {
     });
   });
 
+  describe('the Helm chart with TLS, after the loss of its cluster', () => {
+    usePlatform('helm');
+
+    it('restores a backup from the paused backup pod', async () => {
+      const values = 'tls.secretName=tls,replicaCount=1,bootstrap.replicas=1,bootstrap.shards=1';
+      const [lost] = (await readChartWorkloads(values)) as [Workload];
+      await platform.createCertificates();
+      await platform.startAll([lost]);
+      await quorate(lost, 'put greeting hello');
+      await expectBackup(await readChartBackup(values));
+      await platform.stop(lost, 'SIGKILL');
+      platform.deleteVolume(lost);
+
+      const restoring =
+        'clusterId=restored,expectCluster=,bootstrap.enabled=false,backup.paused=true,backup.tlsSecretName=';
+      const [node] = (await readChartWorkloads(values, restoring)) as [Workload];
+      const backup = await readChartBackup(values, restoring);
+      platform.start(node);
+      await platform.waitFor('the pod is alive', () => platform.passes(node, 'liveness'));
+      await quorate(backup, 'backup verify /backup');
+      expect(await quorate(backup, 'backup restore /backup --shards 1 --replicas 1')).to.contain(
+        "'admin' may do everything",
+      );
+      await platform.waitFor('the pod is ready', () => platform.passes(node, 'readiness'));
+      expect(await quorate(node, 'get greeting')).to.contain('hello');
+    });
+  });
+
   // These tests are the steps of one story, during which no request may fail.
   describe('the Helm chart with TLS, under load', () => {
     usePlatform('helm');

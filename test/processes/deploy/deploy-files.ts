@@ -166,6 +166,7 @@ interface HttpProbe {
 }
 
 interface Container {
+  readonly command?: readonly string[];
   readonly args: readonly string[];
   readonly env: readonly {
     readonly name: string;
@@ -232,11 +233,14 @@ export async function readChartBackup(...values: string[]): Promise<Workload> {
     'the Deployment',
   );
   const { template } = spec as Pick<StatefulSet['spec'], 'template'>;
-  const { args, env, volumeMounts } = required(template.spec.containers[0], 'the container');
+  const { command, args, env, volumeMounts } = required(
+    template.spec.containers[0],
+    'the container',
+  );
   const mounts = new Map(volumeMounts.map(({ name, mountPath }) => [name, mountPath]));
   return {
     host: 'backup',
-    argv: [...readImage().entrypoint, ...args],
+    argv: command ?? [...readImage().entrypoint, ...args],
     env: Object.fromEntries(env.map(({ name, value = '' }) => [name, value])),
     volume: required(mounts.get('backups'), 'the volume'),
     certificate: mounts.get('tls'),

@@ -14,6 +14,7 @@ import {
   readChartWorkloads,
   readComposeServices,
   readDeployFile,
+  readUpgradeCheck,
   renderChart,
   toHelmFlags,
   type Manifest,
@@ -107,6 +108,19 @@ const allValues = [
   'podLabels.team=storage',
 ];
 
+const backupPodValues = [
+  'backup.to=s3://bucket/prod',
+  'backup.serviceAccount.create=true',
+  'backup.serviceAccount.annotations.role=archivist',
+  'backup.podAnnotations.team=storage',
+  'backup.extraEnv[0].name=NODE_EXTRA_CA_CERTS,backup.extraEnv[0].value=/ca/ca.crt',
+  'backup.extraVolumes[0].name=ca,backup.extraVolumes[0].configMap.name=s3-ca',
+  'backup.extraVolumeMounts[0].name=ca,backup.extraVolumeMounts[0].mountPath=/ca',
+];
+
+const findKind = (manifests: readonly Manifest[], wanted: string): Manifest | undefined =>
+  manifests.find(({ kind }) => kind === wanted);
+
 describe('the Helm chart', function () {
   this.timeout(180_000);
 
@@ -152,6 +166,45 @@ describe('the Helm chart', function () {
       'quorate backup run /backup --every=1h --keep=24 --keep-daily=0 --rate=20MiB',
     );
     expect(await readFailure(renderChart('backup.to=/backup'))).to.contain('backup.claimName');
+  });
+
+  it('gives the backup pod a service account, annotations, variables and volumes', async () => {
+    const manifests = await renderChart(...backupPodValues);
+    expect(findKind(manifests, 'ServiceAccount')?.metadata).to.deep.include({
+      name: 'db-quorate-backup',
+      annotations: { role: 'archivist' },
+    });
+    expect(findKind(manifests, 'Deployment')?.spec).to.nested.include({
+      'template.metadata.annotations.team': 'storage',
+      'template.spec.serviceAccountName': 'db-quorate-backup',
+      'template.spec.containers[0].env[1].value': '/ca/ca.crt',
+      'template.spec.containers[0].volumeMounts[0].mountPath': '/ca',
+      'template.spec.volumes[0].configMap.name': 's3-ca',
+    });
+    const unused = renderChart(...backupPodValues, 'backup.serviceAccount.create=false');
+    expect(await readFailure(unused)).to.contain('needs backup.serviceAccount.create');
+  });
+
+  it('runs a paused backup pod under an existing service account', async () => {
+    const manifests = await renderChart(
+      'backup.to=s3://bucket,backup.serviceAccount.name=own,backup.paused=true',
+    );
+    expect(findKind(manifests, 'ServiceAccount')).to.equal(undefined);
+    expect(findKind(manifests, 'Deployment')?.spec)
+      .to.nested.include({
+        'template.spec.serviceAccountName': 'own',
+        'template.spec.containers[0].command[0]': 'sleep',
+      })
+      .and.not.to.have.nested.property('template.spec.containers[0].args');
+  });
+
+  it('passes options.tls-name to everything that checks the certificate of a node', async () => {
+    const values = 'tls.secretName=tls,options.tls-name=db.example,serviceMonitor.enabled=true';
+    for (const { env } of [await readUpgradeCheck(values), await readChartBackup(values)])
+      expect(env).to.include({ QUORATE_TLS_NAME: 'db.example' });
+    expect(findKind(await renderChart(values), 'ServiceMonitor')?.spec).to.nested.include({
+      'endpoints[0].tlsConfig.serverName': 'db.example',
+    });
   });
 
   it('lets a ServiceMonitor scrape the headless Service, with TLS and a token', async () => {
@@ -201,7 +254,8 @@ describe('the Helm chart', function () {
 
     it('accepts the backup Deployment for a bucket and for a volume', async () => {
       for (const values of [
-        ['backup.to=s3://bucket/prod', 'backup.envSecretName=aws'],
+        ['backup.to=s3://bucket/prod', 'backup.envSecretName=aws', 'backup.serviceAccount=null'],
+        [...backupPodValues, 'backup.paused=true'],
         [
           ...allValues,
           'backup.to=/backup',
@@ -209,11 +263,9 @@ describe('the Helm chart', function () {
           'backup.tlsSecretName=user',
         ],
       ]) {
-        const deployments = (await renderChart(...values)).filter(
-          ({ kind }) => kind === 'Deployment',
-        );
-        expect(deployments).to.have.length(1);
-        for (const deployment of deployments) await api.dryRun(deployment);
+        const manifests = await renderChart(...values);
+        expect(manifests.map(({ kind }) => kind)).to.include('Deployment');
+        for (const manifest of manifests) await api.dryRun(manifest);
       }
     });
 

@@ -4,6 +4,28 @@
 {{- fail "backup.to must be s3://BUCKET/PATH without backup.claimName, or the path at which to mount that claim" }}
 {{- end }}
 {{- $tls := $backup.tlsSecretName | default .Values.tls.secretName }}
+{{- /* After `helm upgrade --reuse-values`, values that an older chart lacked are missing. */}}
+{{- $account := $backup.serviceAccount | default dict }}
+{{- $accountName := $account.name }}
+{{- if $account.create }}
+{{- $accountName = $accountName | default (printf "%s-backup" (include "quorate.name" .)) }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ quote $accountName }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "quorate.labels" . | nindent 4 }}
+  {{- with $account.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+# EKS mounts a token of its own for AWS. The pod needs none for the Kubernetes API.
+automountServiceAccountToken: false
+---
+{{- else if $account.annotations }}
+{{- fail "backup.serviceAccount.annotations needs backup.serviceAccount.create" }}
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -26,11 +48,27 @@ spec:
       labels:
         app.kubernetes.io/name: quorate-backup
         app.kubernetes.io/instance: {{ .Release.Name | quote }}
+      annotations:
+        # EKS reads the account's role only when it creates a pod, so a new role must replace the pod.
+        checksum/service-account: {{ toJson $account | sha256sum | quote }}
+        {{- with $backup.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
       {{- include "quorate.podSettings" . | nindent 6 }}
+      {{- with $accountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      {{- if $backup.paused }}
+      # As process 1, sleep ignores SIGTERM.
+      terminationGracePeriodSeconds: 1
+      {{- end }}
       containers:
         - name: backup
           {{- include "quorate.containerSettings" . | nindent 10 }}
+          {{- if $backup.paused }}
+          command: [sleep, infinity]
+          {{- else }}
           args:
             - backup
             - run
@@ -40,6 +78,7 @@ spec:
             - {{ printf "--%s=%s" (kebabcase $name) . | quote }}
             {{- end }}
             {{- end }}
+          {{- end }}
           env:
             - name: QUORATE_ENDPOINTS
               value: {{ include "quorate.seeds" . | quote }}
@@ -50,6 +89,9 @@ spec:
             {{- with get .Values.options "tls-name" }}
             - name: QUORATE_TLS_NAME
               value: {{ quote . }}
+            {{- end }}
+            {{- with $backup.extraEnv }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
           {{- with $backup.envSecretName }}
           envFrom:
@@ -64,7 +106,13 @@ spec:
             {{- if $backup.claimName }}
             - { name: backups, mountPath: {{ quote $backup.to }} }
             {{- end }}
+            {{- with $backup.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
+        {{- with $backup.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         {{- with $tls }}
         {{- include "quorate.tlsVolume" . | nindent 8 }}
         {{- end }}

@@ -20,7 +20,7 @@ spec:
       {{- with .Values.tls.secretName }}
       scheme: https
       tlsConfig:
-        serverName: node.quorate
+        serverName: {{ get $.Values.options "tls-name" | default "node.quorate" | quote }}
         ca:
           secret: { name: {{ quote . }}, key: ca.crt }
       {{- end }}

@@ -45,6 +45,10 @@ spec:
           {{- if .Values.tls.secretName }}
             - name: QUORATE_TLS
               value: /etc/quorate/tls
+            {{- with get .Values.options "tls-name" }}
+            - name: QUORATE_TLS_NAME
+              value: {{ quote . }}
+            {{- end }}
           volumeMounts:
             - name: tls
               mountPath: /etc/quorate/tls
