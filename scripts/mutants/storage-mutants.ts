@@ -170,6 +170,22 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('backup/store-comparison', 'sync the directories')],
   },
   {
+    name: 's3-range-decided-by-status',
+    breaks: 'A range that arrives with status 200 is cut a second time (D580)',
+    file: 'src/backup/stores/s3-replies.ts',
+    find: 'if (range === undefined)',
+    replace: 'if (range === undefined || status === 200)',
+    checks: [tests('backup/s3-faults', 'D580')],
+  },
+  {
+    name: 'verify-reads-no-range',
+    breaks: 'A backup passes verification in a store that cannot serve a restore (D581)',
+    file: 'src/backup/verify.ts',
+    find: 'if (index === largest)',
+    replace: 'if (index === largest && index < 0)',
+    checks: [tests('backup/reading', 'D581')],
+  },
+  {
     name: 'torn-tail-not-cut',
     breaks: 'A torn write stays in the file before new ones (D11)',
     file: 'storage/raft-log/recovery.ts',
