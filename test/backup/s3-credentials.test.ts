@@ -1,8 +1,9 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
-import { writeFileSync } from 'node:fs';
+import { copyFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { mock } from 'node:test';
+import { pathToFileURL } from 'node:url';
 import { S3Store } from '../../src/backup/stores/s3-store.js';
 import { UsageError } from '../../src/command-errors.js';
 import { resetAwsEnvironment } from '../support/aws-environment.js';
@@ -88,6 +89,16 @@ describe('the credentials for S3', () => {
       upload(open(roles.getVariables('container'))),
       /with AWS_CONTAINER_CREDENTIALS_FULL_URI/,
     );
+  });
+
+  it('come from a bundle that needs no installed SDK', async () => {
+    const copy = join(roles.directory, 'provider.mjs');
+    copyFileSync(new URL('../../src/backup/stores/aws-provider.js', import.meta.url), copy);
+    const bundle = (await import(pathToFileURL(copy).href)) as {
+      defaultProvider(): () => Promise<object>;
+    };
+    resetAwsEnvironment(roles.getVariables('container'));
+    expect(await bundle.defaultProvider()()).to.include({ accessKeyId: 'key1' });
   });
 
   it('come from an access key first, and then from the current content of a profile', async () => {

@@ -81,9 +81,9 @@ export class CredentialSource {
 
   private async loadChain(): Promise<() => Promise<Credentials>> {
     // On Node 20, the SDK warns that its later versions need Node 22. That does not concern users,
-    // because the package includes this version (`bundleDependencies`).
+    // because the build bundles this version.
     process.env['AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED'] = 'true';
-    const { defaultProvider } = await import('@aws-sdk/credential-provider-node');
+    const { defaultProvider } = await import('./aws-provider.js');
     const ignore = (): void => undefined;
     const warn = (line: unknown): void => {
       this.warn(`warning: ${String(line)}`);

@@ -76,12 +76,9 @@ describe('the installed packages', function () {
     await execute('tar', ['-xzf', full.stdout.trim()], { cwd: directory });
     renameSync(join(directory, 'package'), join(app, 'node_modules/quorate'));
     const manifest = readFileSync(join(projectRoot, 'package.json'), 'utf8');
-    const { dependencies, bundleDependencies } = JSON.parse(manifest) as {
-      readonly dependencies: object;
-      readonly bundleDependencies: readonly string[];
-    };
+    const { dependencies } = JSON.parse(manifest) as { readonly dependencies: object };
     for (const name of [...Object.keys(dependencies), 'rocksdb']) {
-      if (sharedLibraries.includes(name) || bundleDependencies.includes(name)) continue;
+      if (sharedLibraries.includes(name)) continue;
       const link = join(app, 'node_modules/quorate/node_modules', name);
       mkdirSync(dirname(link), { recursive: true });
       symlinkSync(join(projectRoot, 'node_modules', name), link);
