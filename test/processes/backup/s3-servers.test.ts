@@ -115,7 +115,7 @@ describe('backups of a cluster in S3', function () {
   }
 
   before(async () => {
-    source = await startCluster({ shards: 2 });
+    source = await startCluster({ shards: 2, startMsMax: 120_000 });
   });
 
   afterEach(async () => {
