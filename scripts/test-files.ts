@@ -122,6 +122,7 @@ const releaseOnlyFiles: readonly string[] = [
   'release/downtime-upgrade',
   'processes/security/moving-to-tls',
   // Slow files about features that other files test in CI.
+  'processes/backup/s3-servers',
   'processes/backup/streams',
   'processes/cli/bench-command',
   'processes/cli/dev-command',
