@@ -67,6 +67,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   RangeRequest: 'all',
   ReadEventsReply: 'all',
   ReadEventsRequest: ['storedWatches'],
+  ReadHistoryReply: 'all',
   RelayPosition: 'all',
   RenewReply: 'all',
   RenewRequest: 'all',

@@ -56,6 +56,7 @@ export const rpc = {
   shardView: defineRpc('KV/ShardView', { permission: 'node' }),
   watch: defineRpc('KV/Watch', { permission: 'keys' }),
   readEvents: defineRpc('KV/ReadEvents', { permission: 'node' }),
+  readHistory: defineRpc('KV/ReadHistory', { permission: 'node' }),
   grant: defineRpc('KV/Grant', { permission: 'keys', mayWrite: true }),
   renew: defineRpc('KV/Renew', { permission: 'keys', mayWrite: true, isIdempotent: true }),
   revoke: defineRpc('KV/Revoke', { permission: 'keys', mayWrite: true }),

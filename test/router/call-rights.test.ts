@@ -24,6 +24,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'KV/ShardView': 'node',
   'KV/Watch': 'keys',
   'KV/ReadEvents': 'node',
+  'KV/ReadHistory': 'node',
   'KV/Grant': 'keys',
   'KV/Renew': 'keys',
   'KV/Revoke': 'keys',

@@ -360,6 +360,7 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
   shardView: rangeRequests,
   watch: watchRequests,
   readEvents: watchRequests,
+  readHistory: watchRequests,
   renew: [
     defineCall(
       rpc.renew,
