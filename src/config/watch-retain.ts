@@ -48,7 +48,7 @@ function findProblem(texts: readonly string[]): string | undefined {
     const rule = parseRule(text);
     if (rule === undefined)
       return (
-        `must be off, or rules like config/=7d,256: a prefix of up to ${prefixBytesMax} bytes, an age of ` +
+        `must be off, or rules like {config}/=7d,256: a prefix of up to ${prefixBytesMax} bytes, an age of ` +
         `at least 1s and a positive size in MiB, got ${JSON.stringify(text)}`
       );
     if (prefixes.has(rule.prefix.join())) return `names the prefix "${rule.name}" twice`;

@@ -11,6 +11,7 @@ export interface WatchReply {
   readonly resumeToken?: Uint8Array;
   readonly listingToken?: Uint8Array;
   readonly catchingUp?: boolean;
+  readonly retained?: boolean;
 }
 
 /** The destination of a watch's replies. `send` and `end` must not throw. */

@@ -62,6 +62,7 @@ export class Watcher implements Watch, ListingOwner {
   private readonly sinkWaiters: (() => void)[] = [];
   /** The first of these replies waits for the value of an expanded string. The watch stalls until all are sent. */
   private readonly delayedReplies: WatchReply[] = [];
+  private hasReplied = false;
 
   constructor(options: WatcherOptions, host: WatcherHost) {
     this.options = options;
@@ -232,7 +233,11 @@ export class Watcher implements Watch, ListingOwner {
   private writeToSink(reply: WatchReply): void {
     if (this.ended || !this.checkAccess()) return;
     this.host.counts.events += reply.events.length;
-    if (this.options.sink.send(reply)) return;
+    const sent = this.hasReplied
+      ? reply
+      : { ...reply, retained: this.host.reader.isRetained(this.subscription) };
+    this.hasReplied = true;
+    if (this.options.sink.send(sent)) return;
     this.stalledSinceMs ??= this.host.clock.monotonicMs();
     this.lastReplyBytes = reply.events.reduce((sum, event) => sum + measureEvent(event), 0);
   }

@@ -71,6 +71,12 @@ function runWatch(key: string | undefined, flags: WatchFlags): Promise<void> {
     });
     try {
       await watch.ready;
+      if (watch.isRetained !== undefined)
+        console.error(
+          watch.isRetained
+            ? 'history: on disk'
+            : 'history: in memory only, because no rule of --watch-retain covers this watch',
+        );
       console.error('watching; Ctrl-C stops');
       for await (const event of watch) {
         if (flags.output === 'json')

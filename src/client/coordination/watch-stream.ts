@@ -31,6 +31,8 @@ export interface WatchBatch {
   readonly token: Uint8Array | undefined;
   /** The error that broke the watch. It is set in every batch until the watch has caught up again. */
   readonly outage?: KvError | undefined;
+  /** Says whether a retention rule covers the watch, according to the latest node that has reported it. */
+  readonly isRetained?: boolean | undefined;
 }
 
 export interface WatchStreamContext {
@@ -127,6 +129,7 @@ export async function* streamWatchBatches(
   let failures = 0;
   let isEstablished = false;
   let outage: KvError | undefined;
+  let isRetained: boolean | undefined;
   // The leader learns of a commit first. After a failure, any node will do.
   let endpoint =
     slot === undefined ? routes.pickReplicaEndpoint() : routes.pickLeaderEndpoint(slot);
@@ -144,7 +147,8 @@ export async function* streamWatchBatches(
         [deadline, failures, isEstablished] = [Infinity, 0, true];
         if (reply.catchingUp !== true) outage = undefined;
         const { events, token } = position.onReply(reply);
-        yield { events, token, outage };
+        isRetained = reply.retained ?? isRetained;
+        yield { events, token, outage, isRetained };
       }
     } catch (reason) {
       error = asKvError(reason);
@@ -155,7 +159,7 @@ export async function* streamWatchBatches(
     routes.onFailure(undefined, endpoint, error);
     if (isEstablished) {
       outage = error;
-      yield { ...position.onBreak(), outage };
+      yield { ...position.onBreak(), outage, isRetained };
     }
     const backoffMs =
       Math.random() * Math.min(retryDelayMsMax, 25 * 2 ** failures++, deadline - clock.wallMs());

@@ -125,6 +125,18 @@ export class Watch<Event> implements AsyncIterable<Event> {
     return this.cursor.isConnected;
   }
 
+  /**
+   * Whether a rule of its node's `--watch-retain` covers the watch, so that it can resume after restarts and long
+   * absences. It is undefined before `ready`, and with nodes before 0.5.0.
+   *
+   * @example
+   *     await watch.ready;
+   *     if (watch.isRetained === false) console.warn('a rolling restart can reset this watch');
+   */
+  get isRetained(): boolean | undefined {
+    return this.cursor.isRetained;
+  }
+
   /** Omits the events of the keys that `accepts` rejects, and returns this watch. Keys include their namespace. */
   filterKeys(accepts: KeyPredicate): this {
     this.cursor.keyFilters.push(accepts);
@@ -167,6 +179,7 @@ export class WatchCursor {
   readonly ready: Promise<void>;
   resumeToken: string | undefined;
   isConnected = false;
+  isRetained: boolean | undefined;
   readonly keyFilters: KeyPredicate[] = [];
   private readonly listeners: ConnectionListeners;
   private readonly controller = new AbortController();
@@ -189,6 +202,7 @@ export class WatchCursor {
     this.first = this.batches.next();
     this.ready = this.first.then(({ value }) => {
       this.isConnected = !this.controller.signal.aborted;
+      this.isRetained = value.isRetained;
       if (value.events.length === 0)
         this.resumeToken = formatToken(value.token) ?? this.resumeToken;
     });
@@ -211,8 +225,9 @@ export class WatchCursor {
     const { signal } = this.controller;
     try {
       for (let next = this.first; ; next = this.batches.next()) {
-        const { events: all, token, outage } = (await next).value;
+        const { events: all, token, outage, isRetained } = (await next).value;
         if (signal.aborted) return;
+        this.isRetained = isRetained;
         this.reportConnection(outage);
         // Filter first, so that the last remaining event carries the token.
         const events = all.filter(
@@ -251,7 +266,7 @@ export class WatchCursor {
 }
 
 function toWatchRequest(request: KeyWatch): KeyWatchRequest {
-  const usage = "watch({ prefix: 'config/', current: true })";
+  const usage = "watch({ prefix: '{config}/', current: true })";
   checkOptions(request, keyWatchRules, usage);
   const { key, prefix, resumeToken, current = false, strict = false, keysOnly = false } = request;
   const target = key ?? prefix;

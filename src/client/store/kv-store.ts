@@ -307,12 +307,12 @@ export class KvStore<V> {
    * Starts watching a key or prefix; see `Watch`. A value that this view cannot decode ends the watch with
    * KV_WRONG_TYPE, unless `yieldUndecodable` is set. The keys of locks are skipped.
    *
-   *     for await (const event of kv.watch({ prefix: 'config/', current: true })) console.log(event);
+   *     for await (const event of kv.watch({ prefix: '{config}/', current: true })) console.log(event);
    */
   watch(options: TolerantWatchOptions): Watch<StoreEvent<V> | UndecodableEvent>;
   watch(options?: WatchOptions): Watch<StoreEvent<V>>;
   watch(options: Partial<TolerantWatchOptions> = {}): Watch<StoreEvent<V> | UndecodableEvent> {
-    const usage = "watch({ prefix: 'config/', current: true })";
+    const usage = "watch({ prefix: '{config}/', current: true })";
     const { scope } = this;
     checkOptions(options, watchRules, usage);
     const {

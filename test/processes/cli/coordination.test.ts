@@ -100,7 +100,9 @@ describe('quorate kv watch, lease, lock and elect, as a user with prefix permiss
     });
     expect(deleted).to.have.keys('event', 'key', 'revision', 'resume_token');
     watch.child.kill('SIGINT');
-    expect((await watch.ended).err).to.contain('continue with --from ');
+    expect((await watch.ended).err)
+      .to.contain('continue with --from ')
+      .and.contain('history: in memory only');
     expect(watch.child.signalCode).to.equal('SIGINT');
 
     const { revision } = await kv.put('{app}w/b', 'two\nlines');
