@@ -514,12 +514,23 @@ export class LocalShards {
       group.transferLeadership(step.to);
     } else if (step?.kind === 'change') {
       const { addLearners, remove } = step.change;
+      if (this.needsHistoryFrom(group, remove)) return;
       const fields = { group: id, add: addLearners.map((member) => member.id), remove };
       group.changeMembership(step.change, (outcome) => {
         // The outcome is only logged, because the next round checks the actual membership again.
         log('info', { ...fields, outcome: outcome.kind }, 'changed the members of a group');
       });
     }
+  }
+
+  /**
+   * Returns true if this leader is still copying the watch history, and one of the leaving replicas
+   * could supply it. The leader stays in the group, so one whole copy survives every removal (D574).
+   */
+  private needsHistoryFrom(group: LocalReplica, leaving: readonly ReplicaId[]): boolean {
+    if (this.shards.get(group.id)?.shard.history.stored?.isBackfilling !== true) return false;
+    const { members } = group.membership.membership;
+    return members.some(({ id, node }) => leaving.includes(id) && this.options.isConnected(node));
   }
 
   /**

@@ -159,6 +159,7 @@ export class ClientPort {
     this.grpc?.health.close();
     this.redis.tracker.markDraining();
     this.options.services.watches.close();
+    this.options.services.backfill.close();
     await Promise.all([
       this.grpc?.close(drainTimeoutMs),
       this.options.services.peerEndpoint.drain(drainTimeoutMs),

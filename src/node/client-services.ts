@@ -33,12 +33,14 @@ import { KvError, noClusterMessage } from '../errors.js';
 import type { NodeComponents } from './components.js';
 import { KeyspaceNotifications } from './keyspace-notifications.js';
 import type { MetadataCalls } from '../router/metadata-calls.js';
+import { startHistoryBackfill } from './backfill-setup.js';
 import { KeyCounts } from './key-counts.js';
 import type { Slot } from '../slots/slot.js';
 import { iterateSlots, mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { awaitAllParts } from '../resp/execution/partial-failure.js';
 import { findScanStart } from '../shard/reads/scan-cursor.js';
 import { ReadOnlyRunner } from '../shard/transactions/coordinator/read-only-runner.js';
+import type { HistoryBackfill } from '../watch/history-backfill.js';
 import { WatchService } from '../watch/watch-service.js';
 import { WatchStarts } from '../watch/watch-starts.js';
 import { rpc } from '../wire/rpc.js';
@@ -87,6 +89,7 @@ export class ClientServices {
   /** Opens the views of shards that ranges and watches read. */
   readonly views: RangeViews;
   readonly watches: WatchService;
+  readonly backfill: HistoryBackfill;
   readonly locks: LockService;
   private readonly options: ClientServicesOptions;
   /** Returns this node's sections of INFO for forwarded scripts. The Redis ports set it. */
@@ -119,6 +122,7 @@ export class ClientServices {
     const ranges = { views, limits, clusterLevel, mapVersion: dispatch.mapVersion };
     this.views = views;
     this.watches = createWatchService(components, views, limits);
+    this.backfill = startHistoryBackfill(components);
     this.messages = messages;
     this.notifications = new KeyspaceNotifications(components, messages, options.metadataCalls);
     this.limits = limits;
@@ -134,6 +138,7 @@ export class ClientServices {
       [rpc.scanPage.path, scans.handleScanPage] as const,
       [rpc.shardView.path, views.server.handle] as const,
       [rpc.readEvents.path, this.watches.handleReadEvents] as const,
+      [rpc.readHistory.path, this.backfill.handleReadHistory] as const,
       [
         rpc.command.path,
         createCommandMethod({

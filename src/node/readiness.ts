@@ -21,6 +21,7 @@ type Peer = Pick<PeerState, 'node' | 'connected' | 'rejection'>;
 
 export interface ReadinessSources {
   readonly clock: Clock;
+  readonly retention: { readonly isBackfilling: boolean };
   readonly infrastructure: {
     readonly host: { allGroups(): readonly Replica[] };
     readonly transport: { peers(): readonly Peer[] };
@@ -73,7 +74,8 @@ export class Readiness {
     const reason =
       this.describeExclusion() ??
       (this.hasBeenReady ? this.describeIsolation() : this.status.describeStartup()) ??
-      this.describeCatchUp();
+      this.describeCatchUp() ??
+      this.describeBackfill();
     this.hasBeenReady ||= reason === undefined;
     return reason;
   }
@@ -136,6 +138,12 @@ export class Readiness {
         return 'its replica of the metadata group is catching up';
     }
     return undefined;
+  }
+
+  /** The next node of a rolling replacement may have the only copy of the events that this one lacks (D574). */
+  private describeBackfill(): string | undefined {
+    if (this.hasBeenReady || !this.sources.retention.isBackfilling) return undefined;
+    return 'it is copying the watch history from other replicas';
   }
 
   /** One confused peer must not make a node unready, so the peers that accept it can outvote it. */

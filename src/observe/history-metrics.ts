@@ -14,6 +14,7 @@ export interface StoredHistorySample {
   readonly rules: readonly RuleSample[];
   readonly isDiskLow: boolean;
   readonly writtenBytes: number;
+  readonly copiedBytes: number;
   readonly reads: number;
   readonly damagedRecords: number;
 }
@@ -22,6 +23,7 @@ export const emptyHistorySample: StoredHistorySample = {
   rules: [],
   isDiskLow: false,
   writtenBytes: 0,
+  copiedBytes: 0,
   reads: 0,
   damagedRecords: 0,
 };
@@ -77,6 +79,11 @@ export function listHistoryMetrics(
     ],
     counters: [
       perNode('written_bytes_total', 'Bytes added to the watch history on disk', 'writtenBytes'),
+      perNode(
+        'copied_bytes_total',
+        'Bytes of events that were copied from the watch history of other replicas',
+        'copiedBytes',
+      ),
       perNode('reads_total', 'Pages read from the watch history on disk', 'reads'),
       perNode(
         'damaged_records_total',

@@ -47,7 +47,7 @@ export interface Gap {
    * of the query's `storedWatches`.
    */
   readonly watchFloors?: readonly number[];
-  /** A gap is provisional if some replica has not answered, and may still have the events. */
+  /** A gap is provisional if some replica may still supply the events: it has not answered, or is copying them. */
   readonly isProvisional?: boolean;
 }
 
@@ -113,10 +113,11 @@ export class EventSource {
     }));
     const result = await this.read(Object.assign(request, { storedWatches }), request.node, filter);
     if (result.kind === 'gap') {
-      const { floor, watchFloors } = result;
+      const { floor, watchFloors, isProvisional } = result;
       return {
         isGap: true,
         floor,
+        ...(isProvisional === true && { isProvisional }),
         ...(watchFloors && { isStored: true, watchFloors: [...watchFloors] }),
       };
     }
@@ -205,7 +206,7 @@ async function readFromDisk(
     return { ...page, kind: 'page', generation, isAtHead: page.through >= until };
   if (history.isClosed) throw unavailableError('its replica was closed');
   const watchFloors = storedWatches.map((watch) => Math.min(floor, stored.findFloor(watch)));
-  return { kind: 'gap', floor, watchFloors };
+  return { kind: 'gap', floor, watchFloors, isProvisional: stored.isBackfilling };
 }
 
 /** Returns an empty page that ends at the log entry in which this shard activated the slot. */
@@ -217,9 +218,10 @@ async function findActivation(replica: Replica, query: SlotActivation): Promise<
   // The slot's state may be ahead of the history while a batch is being written.
   await confirm(replica);
   const { stored } = shard.history;
+  const isProvisional = stored?.isBackfilling === true;
   const through =
     shard.history.findActivation(slot, query.epoch) ?? (await stored?.findActivation(query));
-  if (through === undefined) return totalGap;
+  if (through === undefined) return { ...totalGap, isProvisional };
   return { kind: 'page', generation: group.generation, entries: [], through, isAtHead: false };
 }
 

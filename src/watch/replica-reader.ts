@@ -214,7 +214,9 @@ export class ReplicaReader {
       return this.readRemotely(node, query, deadlineMs);
     }
     const { floor = 0, isStored = false, watchFloors = [], retainedPrefix = noBytes } = reply;
-    if (reply.isGap === true) return { kind: 'gap', floor, ...(isStored && { watchFloors }) };
+    const isProvisional = reply.isProvisional === true;
+    if (reply.isGap === true)
+      return { kind: 'gap', floor, isProvisional, ...(isStored && { watchFloors }) };
     const { generation = 0, through = 0, isAtHead = false, entries: encoded = [] } = reply;
     const entries = encoded.map(({ index, events }) => ({ index, events: decodeEvents(events) }));
     return {
@@ -247,5 +249,11 @@ function mergeGaps(a: Gap, b: Gap): Gap {
   const watchFloors = (a.watchFloors ?? b.watchFloors)?.map((_, n) =>
     Math.min(a.watchFloors?.[n] ?? a.floor, b.watchFloors?.[n] ?? b.floor),
   );
-  return { kind: 'gap', floor: Math.min(a.floor, b.floor), ...(watchFloors && { watchFloors }) };
+  const isProvisional = a.isProvisional === true || b.isProvisional === true;
+  return {
+    kind: 'gap',
+    floor: Math.min(a.floor, b.floor),
+    isProvisional,
+    ...(watchFloors && { watchFloors }),
+  };
 }

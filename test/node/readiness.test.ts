@@ -32,6 +32,7 @@ function start(
   states: readonly string[] = [],
   removal?: string,
   describeStartup: () => string | undefined = () => undefined,
+  retention = { isBackfilling: false },
 ): { readonly readiness: Readiness; readonly clock: ManualClock } {
   const clock = new ManualClock();
   const peers = states.map((code, at) => ({
@@ -41,7 +42,7 @@ function start(
   }));
   const infrastructure = { host: { allGroups: () => replicas }, transport: { peers: () => peers } };
   const status = { describeRemoval: () => removal, describeStartup };
-  const readiness = new Readiness({ clock, infrastructure }, status);
+  const readiness = new Readiness({ clock, infrastructure, retention }, status);
   readiness.start();
   return { readiness, clock };
 }
@@ -59,6 +60,18 @@ describe('the readiness of a node', () => {
       leaderless.leaderNode = leader;
       expect(readiness.notServingReason()).to.equal(undefined);
       expect(readiness.notReadyReason()).to.contain('shard 2');
+    }
+  });
+
+  it('D574: waits for the watch history only after its start, and serves clients after 10 s of that', () => {
+    const retention = { isBackfilling: true };
+    const { readiness, clock } = start([], [], undefined, undefined, retention);
+    clock.jump(10_000);
+    expect(readiness.notReadyReason()).to.contain('watch history');
+    expect(readiness.notServingReason()).to.equal(undefined);
+    for (const isBackfilling of [false, true]) {
+      retention.isBackfilling = isBackfilling;
+      expect(readiness.notReadyReason()).to.equal(undefined);
     }
   });
 

@@ -13,6 +13,7 @@ export class FakeDisk {
   readonly reserveBytes = 100 * MiB;
   /** False stands for a cluster level that has no stored history. */
   isSupported = true;
+  readBytesMax = 2 * MiB;
   readonly warnings: string[] = [];
   private readonly clock: Clock;
 
@@ -42,7 +43,7 @@ export class FakeDisk {
       engine: this.engine,
       clock: this.clock,
       disk: this,
-      readBytesMax: 2 * MiB,
+      readBytesMax: this.readBytesMax,
       isSupported: () => this.isSupported,
       log: (severity, _fields, message) => {
         if (severity === 'warn') this.warnings.push(message);

@@ -7,14 +7,16 @@ import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import type { UserPermissions } from '../../src/auth/access.js';
 import { MiB } from '../../src/bytes.js';
 import { defaultLimits } from '../../src/config/limits.js';
-import type { KvError } from '../../src/errors.js';
+import { KvError } from '../../src/errors.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { absentSlotState } from '../../src/shard/migration/slot-state.js';
+import type { EventBatch } from '../../src/shard/watch/event-batch.js';
 import { EventHistory } from '../../src/shard/watch/event-history.js';
 import { HistoryRing } from '../../src/shard/watch/history-ring.js';
 import type { Mark, PieceMark } from '../../src/shard/watch/shard-event.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { Replica } from '../../src/watch/event-source.js';
+import { HistoryBackfill } from '../../src/watch/history-backfill.js';
 import type { WatchPosition } from '../../src/watch/resume-token.js';
 import { noSlotsInTransit } from '../../src/watch/slots-in-transit.js';
 import { WatchService } from '../../src/watch/watch-service.js';
@@ -29,8 +31,9 @@ export type Change = string | Mark | PieceMark;
 
 export class FakeReplica implements Replica {
   history: EventHistory;
-  /** A lagging replica applies entries only when it is asked for a read index. */
-  state: 'current' | 'lagging' | 'cutOff' = 'current';
+  /** A lagging replica applies entries only when it is asked for a read index. An outdated one lacks KV.ReadHistory. */
+  state: 'current' | 'lagging' | 'cutOff' | 'outdated' = 'current';
+  entriesPerBatch = 1;
   readonly group: { -readonly [K in keyof Replica['group']]: Replica['group'][K] };
   private readonly log: readonly (readonly Change[])[];
   private readonly epochs = new Map<Slot, number>();
@@ -62,19 +65,10 @@ export class FakeReplica implements Replica {
   }
 
   apply(): void {
-    for (let index = this.history.lastIndex + 1; index <= this.log.length; index++) {
+    while (this.history.lastIndex < this.log.length) {
       const batch = this.history.beginBatch();
-      for (const change of this.log[index - 1] ?? []) {
-        if (typeof change !== 'string') {
-          batch?.addMark(change);
-          if (change.kind === 'activate') this.epochs.set(change.slot, change.epoch);
-          continue;
-        }
-        const [key = noBytes, bytes = noBytes] = change.split('=').map((part) => Buffer.from(part));
-        const value = change.endsWith('=lost') ? lostString : { bytes };
-        batch?.addPut(slotOf(key), key, { revision: index, expiresAtMs: 0, ...value }, 'set', true);
-      }
-      batch?.endEntry({ index, term: 1 });
+      const index = Math.min(this.history.lastIndex + this.entriesPerBatch, this.log.length);
+      for (let at = this.history.lastIndex + 1; at <= index; at++) this.applyEntry(at, batch);
       const writes = this.disk.engine.batch();
       if (batch !== undefined) this.history.stored?.record(batch, writes, index);
       putAppliedMarker(writes, this.prefix, { index, term: 1 });
@@ -82,6 +76,17 @@ export class FakeReplica implements Replica {
       void this.disk.engine.write(writes, { sync: false });
       this.history.publish(batch, index);
     }
+  }
+
+  /** Skips to the end of the log without recording any event. */
+  async installSnapshot(): Promise<void> {
+    const index = this.log.length;
+    for (let at = this.history.lastIndex + 1; at <= index; at++) this.applyEntry(at, undefined);
+    const writes = this.disk.engine.batch();
+    putAppliedMarker(writes, this.prefix, { index, term: 1 });
+    await this.disk.engine.write(writes, { sync: true });
+    await this.load(index);
+    this.state = 'current';
   }
 
   forget(): void {
@@ -100,6 +105,20 @@ export class FakeReplica implements Replica {
     this.history = this.openHistory();
     await this.load((await readAppliedMarker(this.disk.engine, this.prefix)).index);
     this.apply();
+  }
+
+  private applyEntry(index: number, batch: EventBatch | undefined): void {
+    for (const change of this.log[index - 1] ?? []) {
+      if (typeof change !== 'string') {
+        batch?.addMark(change);
+        if (change.kind === 'activate') this.epochs.set(change.slot, change.epoch);
+        continue;
+      }
+      const [key = noBytes, bytes = noBytes] = change.split('=').map((part) => Buffer.from(part));
+      const value = change.endsWith('=lost') ? lostString : { bytes };
+      batch?.addPut(slotOf(key), key, { revision: index, expiresAtMs: 0, ...value }, 'set', true);
+    }
+    batch?.endEntry({ index, term: 1 });
   }
 
   private openHistory(): EventHistory {
@@ -191,6 +210,8 @@ export class FakeCluster {
     read: () => Promise.resolve({ events: [], done: true }),
     close: () => undefined,
   });
+  /** Is called whenever a replica has received a page of the other's history. */
+  onCopy = (): unknown => undefined;
   private readonly shards = new Map<number, FakeShard>();
   readonly services = [1, 2, 3].map((node) => this.createService(node));
   /** The disks of nodes 1 and 2. */
@@ -201,6 +222,7 @@ export class FakeCluster {
   constructor(rules = 'off') {
     this.rules = rules;
     this.disks = [new FakeDisk(this.clock, rules), new FakeDisk(this.clock, rules)];
+    if (rules !== 'off') for (const side of [0, 1] as const) this.createBackfill(side).start();
   }
 
   /** Cuts the power of all nodes, and starts them again. */
@@ -209,9 +231,13 @@ export class FakeCluster {
       service.close();
       this.restart(n + 1);
     }
-    for (const disk of this.disks) disk.reboot(rules, lostWrites);
-    for (const { replicas } of this.shards.values())
-      for (const replica of replicas) await replica.reopen();
+    for (const side of [0, 1] as const) await this.rebootNode(side, rules, lostWrites);
+  }
+
+  /** Cuts the power of one of the two disks, and opens its replicas again. */
+  async rebootNode(side: 0 | 1, rules = this.rules, lostWrites = 0): Promise<void> {
+    this.disks[side].reboot(rules, lostWrites);
+    for (const { replicas } of this.shards.values()) await replicas[side].reopen();
   }
 
   /** Adds a shard. The first two begin with slots. */
@@ -263,6 +289,32 @@ export class FakeCluster {
         index: log.length,
       }));
     return { slot, shards: slot ? shards.slice(0, 1) : shards, inTransit: noSlotsInTransit };
+  }
+
+  private createBackfill(side: 0 | 1): HistoryBackfill {
+    return new HistoryBackfill({
+      clock: this.clock,
+      log: (_severity, _fields, message) => this.disks[side].warnings.push(message),
+      onFatal: (error) => {
+        throw error;
+      },
+      listShards: () => [...this.shards.keys()],
+      findHistory: (shard) => this.shards.get(shard)?.replicas[side].history.stored,
+      listPeers: () => [2 - side],
+      call: (node, request) => {
+        const { state, history } = this.shards.get(request.shard)?.replicas[node - 1] ?? {};
+        if (history?.stored && state !== 'cutOff' && state !== 'outdated')
+          return history.stored.readCopy(request);
+        const code = state === 'outdated' ? 'KV_UNIMPLEMENTED' : 'KV_UNAVAILABLE';
+        return Promise.reject(
+          new KvError(`the replica is ${state}`, { code, outcome: 'notApplied' }),
+        );
+      },
+      waitForBulkLimits: () => {
+        this.onCopy();
+        return Promise.resolve();
+      },
+    });
   }
 
   private createService(node: number): WatchService {

@@ -246,8 +246,10 @@ describe('the watch history on disk', () => {
       const after = await leave('k');
       shard.commit('k=new');
       await cluster.reboot();
+      await cluster.run(500);
       expect(await resume([before, after])).to.deep.equal(['KV_COMPACTED', 'k=new']);
-      expect(disk.listPairs('wr')).to.have.length(1);
+      // The record before a hole stays until it is trimmed.
+      expect(disk.listPairs('wr')).to.have.length(name === 'a snapshot install' ? 2 : 1);
     });
 
   it('W2: reports a gap at a flush or restore, and at an entry that is too large to store', async () => {
@@ -284,6 +286,20 @@ describe('the watch history on disk', () => {
       expect(disk.listPairs('wr')).to.have.length(shard.log.length - 1);
       expect(disk.listPairs('ws')).to.have.length(Math.min(1, shard.log.length - 1));
     }
+  });
+
+  it('says in its first reply whether a rule covers the whole watch', async () => {
+    start('{config}/=7d,1');
+    const sinks = ['{config}/', '{config}/db', '{con', 'config/'].map((key) =>
+      cluster.open(3, { key: Buffer.from(key) }),
+    );
+    await cluster.run();
+    expect(sinks.map(({ replies }) => replies[0]?.retained)).to.deep.equal([
+      true,
+      true,
+      false,
+      false,
+    ]);
   });
 
   it('H3: serves 1,500 watches of different keys with two reads', async () => {
@@ -367,6 +383,7 @@ describe('the watch history on disk', () => {
     target.commit('k=1');
     for (const { group } of target.replicas) group.generation = 1;
     await cluster.reboot();
+    await cluster.run(500);
     expect(await resume([request])).to.deep.equal(['KV_COMPACTED']);
   });
 

@@ -2,13 +2,15 @@
  * Encodes the keys and values of a replica's stored history. The keys lie among the replica's markers,
  * which snapshots, backups and state hashes exclude.
  *
- *   "ws"                          = generation u64, applied index u64, count u32, then each: prefix, the numbers of `Chain` as u64
+ *   "ws"                          = generation u64, applied index u64, count u32, then each: prefix, the numbers of `Chain` as u64;
+ *                                   then for each chain: base u64, count u32, the numbers of each `Hole` as u64
  *   "wr" rule "e" last index u64  = previous index u64, time u64, activations, then each entry: index u64, events
  *   "wr" rule "a" slot, epoch     = the log index of that activation u64
  *   rule                          = length u8, prefix
  *   activations                   = count u32, then each: slot u16, epoch u64
  *
- * Every value begins with a version u8, and ends with a CRC-32 of its other bytes.
+ * Every value begins with a version u8, and ends with a CRC-32 of its other bytes. Release 0.4.0 ignores
+ * the bases and holes, and omits them when it writes. That is safe, because it reads nothing below a floor.
  */
 import { crc32 } from 'node:zlib';
 import type { LogIndex } from '../../../../raft/index.js';
@@ -29,17 +31,33 @@ export interface Chain {
   readonly prefix: Uint8Array;
   /** The chain has every event after this log index (H1). */
   floor: LogIndex;
+  /** The events up to this log index are gone for good. It equals `floor` unless there are holes. */
+  base: LogIndex;
+  /** Lists the holes between `base` and `floor`, in log order (chain-holes.ts). */
+  holes: readonly Hole[];
   /**
-   * The records up to this log index have been deleted. It is below `floor` while unusable records
+   * The records up to this log index have been deleted. It is below `base` while unusable records
    * await deletion.
    */
   trimmedIndex: LogIndex;
-  /** The newest record ends at this log index, which becomes the next record's `previousIndex`. */
+  /** The newest record or hole ends at this log index, which becomes the next record's `previousIndex`. */
   headIndex: LogIndex;
   /** The records take this many bytes, including their keys. */
   bytes: number;
   /** The oldest record was written at this wall-clock time. */
   oldestMs: number;
+}
+
+/** A hole is a span of log entries that the replica has not recorded, and may copy from another one. */
+export interface Hole {
+  readonly after: LogIndex;
+  readonly through: LogIndex;
+  /** This was the chain's `headIndex` before the hole. */
+  readonly previousIndex: LogIndex;
+  /** No event of the hole happened after this wall-clock time. */
+  readonly timeMs: number;
+  /** True while no replica supplies the events, so that nothing should wait for them. It is not stored. */
+  isPostponed?: boolean;
 }
 
 export interface HistoryState {
@@ -74,6 +92,15 @@ export interface HistoryRecord {
    */
   readonly activations: readonly Activation[];
   readonly entries: readonly EncodedEntry[];
+}
+
+export interface RecordedEntry extends EncodedEntry {
+  readonly activations: readonly Activation[];
+}
+
+/** Holds a record that is about to be written. */
+export interface NewRecord extends Pick<HistoryRecord, 'previousIndex' | 'timeMs'> {
+  readonly entries: readonly RecordedEntry[];
 }
 
 // ---- Keys
@@ -125,6 +152,12 @@ export function encodeState({ generation, appliedIndex, chains }: HistoryState):
     writer.lengthPrefixed(prefix);
     for (const number of [floor, trimmedIndex, headIndex, bytes, oldestMs]) writer.u64(number);
   }
+  for (const { base, holes } of chains) {
+    writer.u64(base);
+    writer.u32(holes.length);
+    for (const { after, through, previousIndex, timeMs } of holes)
+      for (const number of [after, through, previousIndex, timeMs]) writer.u64(number);
+  }
   return finishValue(writer);
 }
 
@@ -133,7 +166,7 @@ export function decodeState(value: Uint8Array): HistoryState | undefined {
   if (reader === undefined) return undefined;
   const generation = reader.u64();
   const appliedIndex = reader.u64();
-  const chains = reader.list(() => ({
+  const heads = reader.list(() => ({
     prefix: copyBytes(reader.lengthPrefixed()),
     floor: reader.u64(),
     trimmedIndex: reader.u64(),
@@ -141,6 +174,16 @@ export function decodeState(value: Uint8Array): HistoryState | undefined {
     bytes: reader.u64(),
     oldestMs: reader.u64(),
   }));
+  const readHole = (): Hole => ({
+    after: reader.u64(),
+    through: reader.u64(),
+    previousIndex: reader.u64(),
+    timeMs: reader.u64(),
+  });
+  const chains: Chain[] = [];
+  for (const head of heads)
+    if (reader.remaining === 0) chains.push({ ...head, base: head.floor, holes: [] });
+    else chains.push({ ...head, base: reader.u64(), holes: reader.list(readHole) });
   return { generation, appliedIndex, chains };
 }
 

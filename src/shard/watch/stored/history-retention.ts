@@ -72,7 +72,7 @@ export class HistoryRetention {
   private readonly options: RetentionOptions;
   private readonly histories = new Set<StoredHistory>();
   private readonly readTurns: ReadTurns;
-  private readonly counts = { writtenBytes: 0, reads: 0, damagedRecords: 0 };
+  private readonly counts = { writtenBytes: 0, copiedBytes: 0, reads: 0, damagedRecords: 0 };
   private stopTimer: Cancel | undefined;
   /** Holds the prefixes of the rules that are suspended for lack of disk space. */
   private readonly suspended = new Set<Uint8Array>();
@@ -87,6 +87,15 @@ export class HistoryRetention {
   /** Returns the size of the records of all rules and replicas. */
   get bytes(): number {
     return [...this.histories].reduce((sum, { bytes }) => sum + bytes, 0);
+  }
+
+  get hasRules(): boolean {
+    return this.options.rules.length > 0;
+  }
+
+  /** True while any replica expects events from other replicas (D574). */
+  get isBackfilling(): boolean {
+    return [...this.histories].some(({ isBackfilling }) => isBackfilling);
   }
 
   /**
@@ -109,6 +118,8 @@ export class HistoryRetention {
       readTurns: this.readTurns,
       counts: this.counts,
       mayBeginChain: (prefix) => !this.suspended.has(prefix) && isSupported(),
+      // Copies stop well before a suspension, which would delete them only to have them copied again.
+      hasRoomForCopies: () => this.countFreeReserves() >= resumeAboveReserves,
       wallMs: () => this.readWallMs(),
       onDamage: () => {
         this.counts.damagedRecords++;
@@ -149,8 +160,8 @@ export class HistoryRetention {
   private checkDiskSpace(): void {
     const { disk, clock, log, isSupported } = this.options;
     if (!isSupported()) return;
-    const { freeBytes, reserveBytes } = disk;
-    const reserves = freeBytes / Math.max(reserveBytes, assumedDiskReserveBytesMin);
+    const { freeBytes } = disk;
+    const reserves = this.countFreeReserves();
     const nowMs = clock.monotonicMs();
     if (reserves < suspendAllBelowReserves) this.suspendLargestRules(Infinity);
     else if (reserves < suspendBelowReserves) {
@@ -161,6 +172,12 @@ export class HistoryRetention {
       log('info', { freeBytes }, 'this node keeps a watch history on disk again');
     }
     this.nextSuspensionAtMs = nowMs + suspendIntervalMs;
+  }
+
+  /** Returns the free disk space as a multiple of the disk reserve. */
+  private countFreeReserves(): number {
+    const { freeBytes, reserveBytes } = this.options.disk;
+    return freeBytes / Math.max(reserveBytes, assumedDiskReserveBytesMin);
   }
 
   private suspendLargestRules(count: number): void {

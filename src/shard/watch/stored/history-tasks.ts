@@ -2,14 +2,16 @@
  * These engine tasks read the watch history on disk. They run in a worker thread unless there are
  * few records, fill neither the record cache nor the block cache, and write nothing.
  */
+import type { CopiedRecord } from '../../../../proto/messages.js';
 import type { LogIndex } from '../../../../raft/index.js';
 import type { EngineTask, KeyRange } from '../../../../storage/engine.js';
-import { copyIfShared, KiB, MiB } from '../../../bytes.js';
+import { asBuffer, copyIfShared, KiB, MiB } from '../../../bytes.js';
 import { PrefixTree, type WatchedKeys } from '../prefix-tree.js';
-import { copyWantedEvents, decodeEvents } from '../shard-event.js';
+import { copyWantedEvents, decodeEvents, selectEventsByPrefix } from '../shard-event.js';
 import {
   decodeLastIndex,
   decodeRecord,
+  encodeRecordKey,
   type Activation,
   type EncodedEntry,
 } from './history-codec.js';
@@ -23,6 +25,8 @@ export const scannedBytesMax = 4 * MiB;
 export const pageBytesMax = 256 * KiB;
 /** One step of trimming deletes about this many keys, which takes the event loop a few milliseconds. */
 const trimmedKeysMax = 1000;
+/** A page for another replica covers at most this many records, which that replica writes in one batch. */
+const copiedRecordsMax = 500;
 
 interface PageRequest {
   /** This range contains the records whose log indexes are above `after`, up to `headIndex`. */
@@ -73,6 +77,50 @@ export const readHistoryPage: EngineTask<PageRequest, PageResult> = {
     }
     if (through < headIndex) return { kind: 'broken', floor: headIndex };
     return { kind: 'page', entries, through: until };
+  },
+};
+
+interface CopyRequest extends Pick<PageRequest, 'range' | 'after' | 'scanBytes'> {
+  readonly chainKey: Uint8Array;
+  /** The page ends at this log index, which must lie within a record. */
+  readonly through: LogIndex;
+  /** The page omits the changes of keys without this prefix. */
+  readonly prefix: Uint8Array;
+}
+
+interface CopyResult {
+  readonly records: CopiedRecord[];
+  /** The page has every event after this log index. */
+  readonly after: LogIndex;
+}
+
+/**
+ * Reads the newest events of a span for another replica, by following the links of the records backwards.
+ * It stops at a record that is missing or damaged (H1).
+ */
+export const readCopiedRecords: EngineTask<CopyRequest, CopyResult> = {
+  module: import.meta.url,
+  name: 'readCopiedRecords',
+  run: (store, { range, chainKey, after, through, prefix, scanBytes }) => {
+    const records: CopiedRecord[] = [];
+    let [position, scannedBytes, pageBytes] = [through, 0, 0];
+    for (let count = 0; position > after && count < copiedRecordsMax; count++) {
+      const [pair] = store.read({ start: encodeRecordKey(chainKey, position), end: range.end });
+      const record = pair && decodeRecord(pair.value);
+      if (record === undefined || record.previousIndex >= position) break;
+      const entries: EncodedEntry[] = [];
+      for (const { index, events } of record.entries) {
+        scannedBytes += events.length;
+        if (index <= after || index > through) continue;
+        const wanted = selectEventsByPrefix(asBuffer(events), prefix);
+        if (wanted.length > 0) entries.push({ index, events: copyIfShared(wanted) });
+        pageBytes += wanted.length;
+      }
+      if (entries.length > 0) records.push({ timeMs: record.timeMs, entries });
+      position = record.previousIndex;
+      if (pageBytes >= pageBytesMax || scannedBytes >= scanBytes) break;
+    }
+    return { records: records.reverse(), after: Math.max(after, position) };
   },
 };
 

@@ -6,17 +6,19 @@
  * Invariant (H1): a chain has every event after the log index `floor`. Records join the engine batch
  * that holds the applied index, so a crash loses both or neither, and the replay writes them again.
  *
- * Invariant (H2): a chain never continues across entries that it has not seen. For example, if the
- * history has recorded up to entry 90 and the replica loads a snapshot of entry 120, the chains are
- * deleted, and new ones begin with the floor 120. A forced recovery deletes them too, because it may
- * have lost entries that followed the recorded ones (D416).
+ * Invariant (H2): a watch never reads across entries that a chain has not seen. For example, if the
+ * history has recorded up to entry 90 and the replica loads a snapshot of entry 120, the floor is 120
+ * until that hole is filled from another replica (chain-holes.ts). A forced recovery deletes the chains,
+ * because it may have lost entries that followed the recorded ones (D416).
  */
+import type { ReadHistoryReply, ReadHistoryRequest } from '../../../../proto/messages.js';
 import type { LogIndex } from '../../../../raft/index.js';
 import type { Engine, EngineBatch, EngineTask, KeyRange } from '../../../../storage/index.js';
 import { KiB, startsWith } from '../../../bytes.js';
 import type { EventBatch } from '../event-batch.js';
 import type { WatchedKeys } from '../prefix-tree.js';
 import { decodeEvents, selectEventsByPrefix, type EntryEvents } from '../shard-event.js';
+import { addHole, findRun, raiseBase, shrinkHole } from './chain-holes.js';
 import {
   decodeActivationIndex,
   decodeState,
@@ -31,8 +33,17 @@ import {
   type Activation,
   type Chain,
   type EncodedEntry,
+  type Hole,
+  type NewRecord,
+  type RecordedEntry,
 } from './history-codec.js';
-import { listOldRecords, readHistoryPage, type TrimLimits } from './history-tasks.js';
+import type { HistoryCopy } from './history-copy.js';
+import {
+  listOldRecords,
+  readCopiedRecords,
+  readHistoryPage,
+  type TrimLimits,
+} from './history-tasks.js';
 import type { ReadTurns } from './read-turns.js';
 
 /** A record ends once it reaches this size. It can be larger, because a log entry is never split. */
@@ -51,9 +62,11 @@ export interface HistoryHost {
    */
   readonly entryBytesMax: number;
   readonly readTurns: ReadTurns;
-  readonly counts: { writtenBytes: number; reads: number };
+  readonly counts: { writtenBytes: number; copiedBytes: number; reads: number };
   /** Returns whether the cluster level and the free disk space allow a new chain for one of `prefixes`. */
   mayBeginChain(prefix: Uint8Array): boolean;
+  /** Returns whether the disk has room for the events of other replicas. */
+  hasRoomForCopies(): boolean;
   wallMs(): number;
   onDamage(): void;
   onClosed(): void;
@@ -75,6 +88,11 @@ export class StoredHistory {
    * be deleted too.
    */
   private runningRangeDeletes = 0;
+  /** Settles when the running step of trimming has listed its records. */
+  private trimListing: Promise<unknown> | undefined;
+  /** True while the end of a backfill is being synced to disk. */
+  private isSyncing = false;
+  private isLoaded = false;
   private isClosed = false;
   private readonly host: HistoryHost;
   /** All engine keys of the replica start with this prefix. */
@@ -102,6 +120,10 @@ export class StoredHistory {
     return this.host.prefixes.length > 0 ? this.host.entryBytesMax : Infinity;
   }
 
+  get generation(): number {
+    return this.host.generation;
+  }
+
   get bytes(): number {
     return this.chains.reduce((sum, { bytes }) => sum + bytes, 0);
   }
@@ -114,8 +136,15 @@ export class StoredHistory {
     return this.chains.find((chain) => chain.prefix === prefix);
   }
 
-  /** Called after a restart or a snapshot install. Deletes the chains that cannot continue (H2). */
+  /** Called after a restart or a snapshot install. */
   async load(appliedIndex: LogIndex): Promise<void> {
+    this.isLoaded = false;
+    await this.loadChains(appliedIndex);
+    this.isLoaded = true;
+  }
+
+  /** Gives the chains a hole for the entries that they have missed, and deletes those that cannot continue (H2). */
+  private async loadChains(appliedIndex: LogIndex): Promise<void> {
     const { engine, prefixes, generation } = this.host;
     const isBeingDropped = this.runningRangeDeletes > 0;
     this.chains = [];
@@ -124,17 +153,20 @@ export class StoredHistory {
     if (value === undefined) return;
     const state = decodeState(value);
     if (state === undefined) this.host.onDamage();
-    const canContinue = state?.appliedIndex === appliedIndex && state.generation === generation;
-    const continued = canContinue && !isBeingDropped ? state.chains : [];
+    const canContinue =
+      state !== undefined && state.appliedIndex <= appliedIndex && state.generation === generation;
+    if (!canContinue || isBeingDropped) return engine.clear(getHistoryRange(this.replica));
+    const missed = { after: state.appliedIndex, through: appliedIndex, timeMs: this.host.wallMs() };
     const kept: Chain[] = [];
-    for (const chain of continued) {
+    for (const chain of state.chains) {
+      addHole(chain, missed);
       const prefix = prefixes.find((each) => Buffer.compare(each, chain.prefix) === 0);
       if (prefix === undefined) await engine.clear(getHistoryRange(this.replica, chain));
       else kept.push({ ...chain, prefix });
     }
     if (kept.length === 0) return engine.clear(getHistoryRange(this.replica));
     this.chains = kept;
-    if (kept.length < continued.length) await this.writeWithState(engine.batch());
+    if (kept.length < state.chains.length) await this.writeWithState(engine.batch());
   }
 
   /** Deletes a chain. A new one begins with the first batch for which the host allows it. */
@@ -158,7 +190,7 @@ export class StoredHistory {
 
   /** Adds the events of an apply batch to its engine batch, which the caller must write at once. */
   record(events: EventBatch, batch: EngineBatch, appliedIndex: LogIndex): void {
-    if (this.chains.length < this.host.prefixes.length) this.beginChains();
+    this.beginChains();
     this.appliedIndex = appliedIndex;
     if (this.chains.length === 0) return;
     for (const chain of this.chains) this.extendChain(chain, events, batch);
@@ -166,13 +198,19 @@ export class StoredHistory {
   }
 
   private beginChains(): void {
-    if (this.runningRangeDeletes > 0) return;
-    const floor = this.appliedIndex;
-    const empty = { floor, trimmedIndex: floor, headIndex: floor, bytes: 0, oldestMs: 0 };
+    if (this.chains.length === this.host.prefixes.length || this.runningRangeDeletes > 0) return;
     this.chains = this.host.prefixes.flatMap(
       (prefix) =>
-        this.findChain(prefix) ?? (this.host.mayBeginChain(prefix) ? { prefix, ...empty } : []),
+        this.findChain(prefix) ?? (this.host.mayBeginChain(prefix) ? this.createChain(prefix) : []),
     );
+  }
+
+  /** Returns a chain without records, for which all entries so far are a hole. */
+  private createChain(prefix: Uint8Array): Chain {
+    const indexes = { floor: 0, base: 0, trimmedIndex: 0, headIndex: 0 };
+    const chain = { prefix, ...indexes, holes: [], bytes: 0, oldestMs: 0 };
+    addHole(chain, { after: 0, through: this.appliedIndex, timeMs: this.host.wallMs() });
+    return chain;
   }
 
   private extendChain(chain: Chain, source: EventBatch, batch: EngineBatch): void {
@@ -181,17 +219,29 @@ export class StoredHistory {
     let recordBytes = 0;
     for (const { index, from, to, activations } of source.entries) {
       const events = selectEventsByPrefix(bytes.subarray(from, to), chain.prefix);
-      if (events.length > this.host.entryBytesMax) chain.floor = index;
+      if (events.length > this.host.entryBytesMax) raiseBase(chain, index);
       else if (events.length > 0) entries.push({ index, events, activations });
       recordBytes += events.length;
       if (recordBytes < recordBytesTarget) continue;
-      this.putRecord(chain, entries, batch);
+      this.appendRecord(chain, entries, batch);
       [entries, recordBytes] = [[], 0];
     }
-    this.putRecord(chain, entries, batch);
+    this.appendRecord(chain, entries, batch);
   }
 
-  private putRecord(chain: Chain, entries: readonly RecordedEntry[], batch: EngineBatch): void {
+  private appendRecord(chain: Chain, entries: readonly RecordedEntry[], batch: EngineBatch): void {
+    this.putRecord(
+      chain,
+      { previousIndex: chain.headIndex, timeMs: this.host.wallMs(), entries },
+      batch,
+    );
+  }
+
+  private putRecord(
+    chain: Chain,
+    { previousIndex, timeMs, entries }: NewRecord,
+    batch: EngineBatch,
+  ): void {
     const last = entries.at(-1);
     if (last === undefined) return;
     const chainKey = encodeChainKey(this.replica, chain);
@@ -201,12 +251,11 @@ export class StoredHistory {
         activations.push(activation);
         batch.put(encodeActivationKey(chainKey, activation), encodeActivationIndex(entry.index));
       }
-    const timeMs = this.host.wallMs();
     const key = encodeRecordKey(chainKey, last.index);
-    const value = encodeRecord({ previousIndex: chain.headIndex, timeMs, activations, entries });
+    const value = encodeRecord({ previousIndex, timeMs, activations, entries });
     batch.put(key, value);
     if (chain.bytes === 0) chain.oldestMs = timeMs;
-    chain.headIndex = last.index;
+    chain.headIndex = Math.max(chain.headIndex, last.index);
     chain.bytes += key.length + value.length;
     this.host.counts.writtenBytes += key.length + value.length;
   }
@@ -222,9 +271,88 @@ export class StoredHistory {
     );
   }
 
-  private writeWithState(batch: EngineBatch): Promise<void> {
+  private writeWithState(batch: EngineBatch, options = { sync: false }): Promise<void> {
     this.putState(batch);
-    return this.host.engine.write(batch, { sync: false });
+    return this.host.engine.write(batch, options);
+  }
+
+  // ---- Backfill
+
+  /** True while the replica expects events from other replicas, which should stay available until then (D574). */
+  get isBackfilling(): boolean {
+    const isExpected = (chain: Chain): boolean => this.findHole(chain)?.isPostponed !== true;
+    return this.isSyncing || this.listIncompleteChains().some(isExpected);
+  }
+
+  /** Lists the chains that have a hole to fill. It first begins the missing chains, because an idle shard records nothing. */
+  listIncompleteChains(): readonly Chain[] {
+    if (this.isLoaded) this.beginChains();
+    return this.chains.filter((chain) => this.findHole(chain) !== undefined);
+  }
+
+  /** Returns a chain's newest hole, if it may be filled now. */
+  findHole(chain: Chain): Hole | undefined {
+    return this.isCurrent(chain) && this.host.hasRoomForCopies() ? chain.holes.at(-1) : undefined;
+  }
+
+  /** Writes copied records, and lowers the floor in the same batch (H1). Does nothing if the hole has changed. */
+  async fillHole(chain: Chain, hole: Hole, { records, rest, bytes }: HistoryCopy): Promise<void> {
+    // Trimming would pass over records that were inserted after its listing, and never delete them.
+    while (this.trimListing !== undefined) await this.trimListing;
+    if (this.findHole(chain) !== hole) return;
+    const { engine, entryBytesMax, counts } = this.host;
+    const batch = engine.batch();
+    const oversized = records.findLastIndex(({ entries }) =>
+      entries.some(({ events }) => events.length > entryBytesMax),
+    );
+    for (const record of records.slice(oversized + 1)) this.putRecord(chain, record, batch);
+    chain.oldestMs = Math.min(chain.oldestMs, rest.timeMs);
+    counts.copiedBytes += bytes;
+    shrinkHole(chain, rest);
+    raiseBase(chain, records[oversized]?.entries.at(-1)?.index ?? 0);
+    await this.writeBackfill(chain, batch);
+  }
+
+  /** Gives up a hole that no replica can fill, and with it all earlier events. */
+  async abandonHole(chain: Chain, hole: Hole): Promise<void> {
+    raiseBase(chain, hole.through);
+    await this.writeBackfill(chain, this.host.engine.batch());
+  }
+
+  /** Syncs a chain's last batch, because the Raft log cannot replay copies, and their source may now be removed. */
+  private async writeBackfill(chain: Chain, batch: EngineBatch): Promise<void> {
+    this.isSyncing = chain.holes.length === 0;
+    await this.writeWithState(batch, { sync: this.isSyncing });
+    this.isSyncing = false;
+  }
+
+  /** Reads the newest events of another replica's hole. Unlike a watch, it also uses the records below a hole. */
+  async readCopy(request: ReadHistoryRequest): Promise<ReadHistoryReply> {
+    const { prefix, generation } = request;
+    if (generation !== this.generation) return { hasEvents: false };
+    if (!this.isLoaded || this.appliedIndex < request.through) return { isUnavailable: true };
+    for (const chain of this.listChains({ key: prefix })) {
+      const run = findRun(chain, request.through);
+      if (run === undefined) continue;
+      const after = Math.max(request.after, run.floor);
+      const through = Math.min(request.through, run.headIndex);
+      if (through <= after) return { hasEvents: true, after };
+      const range = this.getRecordRange(chain, after);
+      const input = {
+        range,
+        chainKey: encodeChainKey(this.replica, chain),
+        after,
+        through,
+        prefix,
+      };
+      const page = await this.host.readTurns.run((scanBytes) =>
+        this.runTask(readCopiedRecords, { ...input, scanBytes }, chain),
+      );
+      if (page === undefined || !this.isCurrent(chain)) return { isUnavailable: true };
+      if (page.after < request.through) return { hasEvents: true, ...page };
+      this.handleMissingRecord(chain, through);
+    }
+    return { hasEvents: false };
   }
 
   // ---- Trimming
@@ -238,7 +366,10 @@ export class StoredHistory {
     const { headIndex, oldestMs, bytes: bytesBefore } = chain;
     const range = this.getRecordRange(chain, chain.trimmedIndex);
     const request = { ...limits, range, oldestMs, nowMs: this.host.wallMs() };
-    const old = await this.runTask(listOldRecords, request, chain);
+    const listing = this.runTask(listOldRecords, request, chain);
+    this.trimListing = listing;
+    const old = await listing;
+    this.trimListing = undefined;
     if (!this.isCurrent(chain)) return 0;
     const chainKey = encodeChainKey(this.replica, chain);
     const batch = this.host.engine.batch();
@@ -247,10 +378,14 @@ export class StoredHistory {
     // If no record remains in the range, its whole recorded size is subtracted. That corrects the
     // size of a chain that has lost records to damage.
     const isEmptied = old.nextMs === undefined;
-    chain.trimmedIndex = isEmptied ? headIndex : (old.indexes.at(-1) ?? chain.trimmedIndex);
+    // A hole after the last record remains, because its events may be recent.
+    chain.trimmedIndex =
+      isEmptied && chain.holes.length === 0
+        ? headIndex
+        : (old.indexes.at(-1) ?? chain.trimmedIndex);
     const freedBytes = isEmptied ? bytesBefore : Math.min(old.bytes, bytesBefore);
     chain.bytes -= freedBytes;
-    chain.floor = Math.max(chain.floor, chain.trimmedIndex);
+    raiseBase(chain, chain.trimmedIndex);
     chain.oldestMs = old.nextMs ?? this.host.wallMs();
     await this.writeWithState(batch);
     return freedBytes;
@@ -299,12 +434,16 @@ export class StoredHistory {
           through: result.through,
           retainedPrefix,
         };
-      // A record that is missing below the floor was trimmed during the read, which is no damage.
-      if (result.floor <= chain.floor) continue;
-      chain.floor = result.floor;
-      this.host.onDamage();
+      this.handleMissingRecord(chain, result.floor);
     }
     return undefined;
+  }
+
+  private handleMissingRecord(chain: Chain, index: LogIndex): void {
+    // A record that is missing below the base was trimmed during the read, which is no damage.
+    if (index <= chain.base) return;
+    raiseBase(chain, index);
+    this.host.onDamage();
   }
 
   /** Returns the log index at which this shard began to serve a slot in an epoch, if a chain has it. */
@@ -321,7 +460,7 @@ export class StoredHistory {
   }
 
   /** Lists the chains that hold all keys of a watch, the one with the longest prefix first (H3). */
-  private listChains({ key }: WatchedKeys): readonly Chain[] {
+  private listChains({ key }: Pick<WatchedKeys, 'key'>): readonly Chain[] {
     return this.chains
       .filter(({ prefix }) => startsWith(key, prefix))
       .sort((a, b) => b.prefix.length - a.prefix.length);
@@ -350,10 +489,6 @@ export class StoredHistory {
   ): Promise<O> {
     return this.host.engine.runTask(task, input, { range: input.range, writtenRanges: [], bytes });
   }
-}
-
-interface RecordedEntry extends EncodedEntry {
-  readonly activations: readonly Activation[];
 }
 
 function decodeEntry({ index, events }: EncodedEntry): EntryEvents {

@@ -1,0 +1,57 @@
+/**
+ * Turns another replica's events into the records that fill the end of a hole. Replicas divide the same
+ * events into different records, so the copies are linked anew to their neighbours in this chain (H1).
+ */
+import type { ReadHistoryReply } from '../../../../proto/messages.js';
+import type { LogIndex } from '../../../../raft/index.js';
+import { noBytes } from '../../../bytes.js';
+import { decodeEvents } from '../shard-event.js';
+import type { Hole, NewRecord, RecordedEntry } from './history-codec.js';
+
+export interface HistoryCopy {
+  /** Lists the records in log order. The last one ends where the hole does. */
+  readonly records: readonly NewRecord[];
+  /** This part of the hole remains. It may be empty. */
+  readonly rest: Hole;
+  /** The events of all records have this size. */
+  readonly bytes: number;
+}
+
+/** Throws if the reply has malformed events, or does not fit the hole. */
+export function parseCopy(
+  { after = 0, records: sent = [] }: ReadHistoryReply,
+  hole: Hole,
+): HistoryCopy {
+  const requireInHole = (index: LogIndex, indexMin: LogIndex): void => {
+    if (index < indexMin || index > hole.through)
+      throw new RangeError(`a copy of the watch history has the unexpected log index ${index}`);
+  };
+  requireInHole(after + 1, hole.after + 1);
+  const records: NewRecord[] = [];
+  const addRecord = (entries: readonly RecordedEntry[], timeMs: number): void => {
+    const firstLink = after === hole.after ? hole.previousIndex : after;
+    const previousIndex = records.at(-1)?.entries.at(-1)?.index ?? firstLink;
+    if (entries.length > 0) records.push({ previousIndex, timeMs, entries });
+  };
+  let lastIndex = after;
+  let bytes = 0;
+  for (const record of sent) {
+    const entries: RecordedEntry[] = [];
+    for (const { index, events } of record.entries) {
+      requireInHole(index, lastIndex + 1);
+      lastIndex = index;
+      bytes += events.length;
+      const activations = decodeEvents(events).flatMap((each) =>
+        each.kind === 'activate' ? [each] : [],
+      );
+      entries.push({ index, events, activations });
+    }
+    addRecord(entries, Math.min(record.timeMs, hole.timeMs));
+  }
+  // The record after the hole links to the hole's end, so an entry without events must stand there. It
+  // has its own record, because trimming it with an old event would take recent positions away.
+  if (lastIndex < hole.through)
+    addRecord([{ index: hole.through, events: noBytes, activations: [] }], hole.timeMs);
+  const timeMs = records[0]?.timeMs ?? hole.timeMs;
+  return { records, bytes, rest: { ...hole, through: after, timeMs, isPostponed: false } };
+}

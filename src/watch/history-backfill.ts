@@ -1,0 +1,178 @@
+/**
+ * Backfills the watch history on disk: a replica copies the events that it has not recorded itself,
+ * such as those that a snapshot has skipped, from the shard's other replicas (KV.ReadHistory).
+ *
+ * Invariant (D573): a hole is given up only after every other replica has answered that it lacks the
+ * events. For example, if node 2 lacks them and node 3 is down, the hole stays until node 3 returns.
+ */
+import type { ReadHistoryReply, ReadHistoryRequest } from '../../proto/messages.js';
+import { EngineClosed } from '../../storage/index.js';
+import { copyBytes } from '../bytes.js';
+import type { KvError } from '../errors.js';
+import type { Cancel, Clock } from '../observe/clock.js';
+import type { Log } from '../observe/log.js';
+import type { UnaryMethod } from '../router/unary.js';
+import type { Chain, Hole } from '../shard/watch/stored/history-codec.js';
+import { parseCopy, type HistoryCopy } from '../shard/watch/stored/history-copy.js';
+import type { StoredHistory } from '../shard/watch/stored/stored-history.js';
+import { rpc } from '../wire/rpc.js';
+import { toKvError } from '../wire/status.js';
+import { replicaWaitMsMax } from './replica-reader.js';
+
+const passIntervalMs = 250;
+/** A postponed hole is tried again at this interval. */
+const postponedRetryMs = 5000;
+
+const postponedWarning =
+  'a replica that may have missing events of the watch history does not supply them: this node stops waiting for it, and keeps asking';
+
+export interface BackfillOptions {
+  readonly clock: Clock;
+  readonly log: Log;
+  readonly onFatal: (error: Error) => void;
+  /** Lists the shards of which this node has a replica. */
+  readonly listShards: () => readonly number[];
+  /** Returns the history of a local replica, even of one that is joining or leaving its shard. */
+  readonly findHistory: (shard: number) => StoredHistory | undefined;
+  /** Lists the other nodes that have a replica of a shard, or returns undefined while they are unknown. */
+  readonly listPeers: (shard: number) => readonly number[] | undefined;
+  /** Calls KV.ReadHistory on a node, with a timeout. */
+  readonly call: (node: number, request: ReadHistoryRequest) => Promise<ReadHistoryReply>;
+  readonly waitForBulkLimits: (bytes: number) => Promise<void>;
+}
+
+/** Identifies the chain whose newest hole is to be filled. */
+interface Target {
+  readonly shard: number;
+  readonly history: StoredHistory;
+  readonly chain: Chain;
+}
+
+/** Says why a node has supplied nothing. An `outdated` node runs a release without KV.ReadHistory. */
+type Refusal = 'lacking' | 'unavailable' | 'outdated';
+
+export class HistoryBackfill {
+  private readonly options: BackfillOptions;
+  /** Has the times of each hole's first and last failed attempt. Progress replaces the hole, which resets them. */
+  private readonly stalls = new WeakMap<Hole, { firstMs: number; lastMs: number }>();
+  /** Has the nodes whose call has failed in this pass, so that each costs at most one timeout. */
+  private readonly failures = new Map<number, KvError>();
+  private cancelTimer: Cancel | undefined;
+  private isClosed = false;
+
+  constructor(options: BackfillOptions) {
+    this.options = options;
+  }
+
+  /** Starts the periodic passes over all holes. A node without retention rules needs none. */
+  start(): void {
+    if (this.isClosed) return;
+    this.cancelTimer = this.options.clock.after(passIntervalMs, () => {
+      this.runPass().then(
+        () => this.start(),
+        (error: unknown) => {
+          if (!(error instanceof EngineClosed))
+            this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
+        },
+      );
+    });
+  }
+
+  close(): void {
+    this.isClosed = true;
+    this.cancelTimer?.();
+  }
+
+  readonly handleReadHistory: UnaryMethod = (bytes, call, done) => {
+    const serve = async (): Promise<Uint8Array> => {
+      call.access?.require('node');
+      const request = rpc.readHistory.request.decode(copyBytes(bytes));
+      const reply = await this.options.findHistory(request.shard)?.readCopy(request);
+      return rpc.readHistory.reply.encode(reply ?? { isUnavailable: true });
+    };
+    serve().then(
+      (reply) => done(undefined, reply),
+      (error: unknown) => done(toKvError(error), undefined),
+    );
+  };
+
+  private async runPass(): Promise<void> {
+    this.failures.clear();
+    for (const shard of this.options.listShards()) {
+      const history = this.options.findHistory(shard);
+      if (history === undefined) continue;
+      for (const chain of history.listIncompleteChains())
+        await this.fillChain({ shard, history, chain });
+    }
+  }
+
+  /** Copies from one node for as long as it has events, then from the next, until all have refused the same hole. */
+  private async fillChain(target: Target): Promise<void> {
+    const { shard, history, chain } = target;
+    const refusals = new Map<number, Refusal>();
+    let supplier: number | undefined;
+    for (let hole = history.findHole(chain); hole !== undefined && this.isDue(hole);) {
+      const peers = this.options.listPeers(shard);
+      if (this.isClosed || peers === undefined) return;
+      const node = supplier ?? peers.find((each) => !refusals.has(each));
+      if (node === undefined) return this.handleRefusals(target, hole, refusals);
+      const copy = await this.fetchCopy(node, target, hole);
+      supplier = typeof copy === 'string' ? undefined : node;
+      if (typeof copy === 'string') refusals.set(node, copy);
+      else {
+        await this.options.waitForBulkLimits(copy.bytes);
+        await history.fillHole(chain, hole, copy);
+      }
+      if (history.findHole(chain) !== hole) refusals.clear();
+      hole = history.findHole(chain);
+    }
+  }
+
+  private isDue(hole: Hole): boolean {
+    const lastMs = this.stalls.get(hole)?.lastMs ?? -Infinity;
+    return (
+      hole.isPostponed !== true || this.options.clock.monotonicMs() - lastMs >= postponedRetryMs
+    );
+  }
+
+  private async fetchCopy(
+    node: number,
+    { shard, history: { generation }, chain: { prefix } }: Target,
+    hole: Hole,
+  ): Promise<HistoryCopy | Refusal> {
+    const { after, through } = hole;
+    if (!this.failures.has(node))
+      try {
+        const reply = await this.options.call(node, { shard, generation, prefix, after, through });
+        if (reply.isUnavailable === true) return 'unavailable';
+        return reply.hasEvents === true ? parseCopy(reply, hole) : 'lacking';
+      } catch (error) {
+        this.failures.set(node, toKvError(error));
+      }
+    return this.failures.get(node)?.code === 'KV_UNIMPLEMENTED' ? 'outdated' : 'unavailable';
+  }
+
+  private async handleRefusals(
+    { shard: group, history, chain }: Target,
+    hole: Hole,
+    refusals: ReadonlyMap<number, Refusal>,
+  ): Promise<void> {
+    const { clock, log } = this.options;
+    if ([...refusals.values()].every((refusal) => refusal === 'lacking'))
+      return history.abandonHole(chain, hole);
+    const lastMs = clock.monotonicMs();
+    const firstMs = this.stalls.get(hole)?.firstMs ?? lastMs;
+    this.stalls.set(hole, { firstMs, lastMs });
+    // An outdated node is not worth a wait, because it is upgraded only after this one is ready.
+    const [node] = [...refusals].find(([, refusal]) => refusal === 'unavailable') ?? [];
+    if (node !== undefined && hole.isPostponed !== true) {
+      if (lastMs - firstMs < replicaWaitMsMax) return;
+      log(
+        'warn',
+        { group, peer: node, reason: this.failures.get(node)?.message },
+        postponedWarning,
+      );
+    }
+    hole.isPostponed = true;
+  }
+}
