@@ -1,5 +1,6 @@
 /** Connects the backfill of the watch history to this node's replicas, and to the other nodes. */
 import { groupId } from '../../raft/index.js';
+import { EngineClosed } from '../../storage/index.js';
 import { findShard } from '../meta/topology/topology.js';
 import { unavailableError } from '../watch/event-source.js';
 import { HistoryBackfill } from '../watch/history-backfill.js';
@@ -15,7 +16,10 @@ export function startHistoryBackfill(components: NodeComponents): HistoryBackfil
   const backfill = new HistoryBackfill({
     clock,
     log,
-    onFatal,
+    onFailure: (error) => {
+      if (!(error instanceof EngineClosed))
+        onFatal(error instanceof Error ? error : new Error(String(error)));
+    },
     listShards: () => shards.all().map(({ id }) => id),
     findHistory: (shard) => shards.get(groupId(shard))?.shard.history.stored,
     listPeers: (shard) => {

@@ -6,7 +6,6 @@
  * events. For example, if node 2 lacks them and node 3 is down, the hole stays until node 3 returns.
  */
 import type { ReadHistoryReply, ReadHistoryRequest } from '../../proto/messages.js';
-import { EngineClosed } from '../../storage/index.js';
 import { copyBytes } from '../bytes.js';
 import type { KvError } from '../errors.js';
 import type { Cancel, Clock } from '../observe/clock.js';
@@ -29,7 +28,8 @@ const postponedWarning =
 export interface BackfillOptions {
   readonly clock: Clock;
   readonly log: Log;
-  readonly onFatal: (error: Error) => void;
+  /** Is called with an error of the engine, which ends the backfill. */
+  readonly onFailure: (error: unknown) => void;
   /** Lists the shards of which this node has a replica. */
   readonly listShards: () => readonly number[];
   /** Returns the history of a local replica, even of one that is joining or leaving its shard. */
@@ -68,13 +68,7 @@ export class HistoryBackfill {
   start(): void {
     if (this.isClosed) return;
     this.cancelTimer = this.options.clock.after(passIntervalMs, () => {
-      this.runPass().then(
-        () => this.start(),
-        (error: unknown) => {
-          if (!(error instanceof EngineClosed))
-            this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
-        },
-      );
+      this.runPass().then(() => this.start(), this.options.onFailure);
     });
   }
 

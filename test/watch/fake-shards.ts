@@ -295,7 +295,7 @@ export class FakeCluster {
     return new HistoryBackfill({
       clock: this.clock,
       log: (_severity, _fields, message) => this.disks[side].warnings.push(message),
-      onFatal: (error) => {
+      onFailure: (error) => {
         throw error;
       },
       listShards: () => [...this.shards.keys()],

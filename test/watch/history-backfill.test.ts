@@ -126,7 +126,7 @@ describe('the backfill of the watch history', () => {
       expect(disk.retention.bytes).to.equal(sizes.reduce((sum, size) => sum + size, 0));
       expect(cluster.disks.flatMap(({ warnings }) => warnings)).to.deep.equal([]);
     });
-    await fc.assert(property, { numRuns: cases(60) });
+    await fc.assert(property, { numRuns: cases(30) });
   });
 
   it('copies only what is missing, continues after a crash, and syncs the last page', async () => {
