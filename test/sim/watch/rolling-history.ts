@@ -2,6 +2,7 @@
  * A script that takes every replica's own history away in turn, as fast as an operator may. A strict
  * watch from before the first step must then still get every change, which `Replay` checks.
  */
+import { KiB } from '../../../src/bytes.js';
 import { KvError } from '../../../src/errors.js';
 import { Readiness } from '../../../src/node/readiness.js';
 import { rpc } from '../../../src/wire/rpc.js';
@@ -83,6 +84,9 @@ export class RollingHistory implements Script {
     await this.write();
     this.replay.restart(true);
     await this.follow();
+    // A removed replica still answers for about ten seconds, so its copy must take longer than that.
+    const largePuts = this.step === 'move the only replica' ? 25 : 0;
+    for (let n = 0; n < largePuts; n++) await this.put(`${keys.key}large`, 60 * KiB);
     for (const node of this.world.nodes.slice()) {
       await this.write();
       if (this.step === 'restart') await this.restart(node);
@@ -136,16 +140,19 @@ export class RollingHistory implements Script {
 
   /** Writes more than the Raft log keeps, mostly to other keys. */
   private async write(): Promise<void> {
-    for (let n = 0; n < 30; n++) {
-      const key = Buffer.from(this.random.chance(0.3) ? `${keys.key}${n % 3}` : 'other');
-      const value = Buffer.alloc(2048, this.random.integer(48, 57));
-      try {
-        await this.calls.call(rpc.put, { key, value }, { key, isRead: false, withinMs: 5000 });
-      } catch (error) {
-        if (!(error instanceof KvError)) throw error;
-      }
-      await this.calls.pause(100);
+    for (let n = 0; n < 30; n++)
+      await this.put(this.random.chance(0.3) ? `${keys.key}${n % 3}` : 'other', 2 * KiB);
+  }
+
+  private async put(name: string, bytes: number): Promise<void> {
+    const key = Buffer.from(name);
+    const value = Buffer.alloc(bytes, this.random.integer(48, 57));
+    try {
+      await this.calls.call(rpc.put, { key, value }, { key, isRead: false, withinMs: 5000 });
+    } catch (error) {
+      if (!(error instanceof KvError)) throw error;
     }
+    await this.calls.pause(100);
   }
 
   /** Starts or resumes the watch, and leaves it once it is up to date. */
