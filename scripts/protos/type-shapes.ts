@@ -70,6 +70,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   RangeRequest: 'all',
   ReadEventsReply: 'all',
   ReadEventsRequest: ['storedWatches'],
+  ReadHistoryReply: 'all',
   RelayPosition: 'all',
   RenewReply: 'all',
   RenewRequest: 'all',
