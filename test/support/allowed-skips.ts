@@ -4,11 +4,6 @@
  */
 const allowedSkips: readonly { readonly title: string; readonly reason: string }[] = [
   {
-    title: 'a node whose disk is nearly full leads no shard',
-    reason:
-      'The test sets --disk-reserve-mib above the free space, which is impossible from 1 TiB on.',
-  },
-  {
     title: 'grpcurl',
     reason: 'grpcurl is not in Debian, and a machine may have no access to conda-forge.',
   },

@@ -1,11 +1,12 @@
 /** Replaces the disk of a real node with one that is too small, and then with one that has room. */
 import { expect } from 'chai';
-import { statfsSync } from 'node:fs';
 import { KiB, MiB } from '../../../src/bytes.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { listProblems } from '../../../src/overview/problems.js';
+import { fixedDisk } from '../support/fixed-disk.js';
 import { bytes } from '../support/fixture.js';
+import { quorate } from '../support/quorate-command.js';
 import { SeedNodes } from '../support/seed-nodes.js';
 
 describe('a repair that lacks disk space', function () {
@@ -15,7 +16,7 @@ describe('a repair that lacks disk space', function () {
 
   function start(node: number, reserveMib = 16): void {
     const flags = `--bootstrap --bootstrap-shards 1 --tick-ms 75 --engine-memory-mib 32 --disk-reserve-mib ${reserveMib}`;
-    nodes.start(node, [...nodes.seeds(3), ...flags.split(' ')]);
+    nodes.start(node, [...nodes.seeds(3), ...flags.split(' ')], [fixedDisk, quorate, 'server']);
   }
 
   async function describeProblems(): Promise<string> {
@@ -46,8 +47,7 @@ describe('a repair that lacks disk space', function () {
 
     await nodes.wipe(2);
     // This reserve leaves the node working, but a new replica needs twice as much free space.
-    const { bavail, bsize } = statfsSync(nodes.directory);
-    start(2, Math.min(1024 * 1024, Math.floor((0.9 * bavail * bsize) / MiB)));
+    start(2, 60 * 1024);
     await nodes.until(
       2,
       /cannot rebuild .* repair_blocked: the repair of shard 1 waits for \S+ .iB more free disk space on node 4/,

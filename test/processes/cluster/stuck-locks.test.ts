@@ -5,12 +5,11 @@ import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { DashboardClient } from '../../support/dashboard-client.js';
 import { parseMetrics, valueOf } from '../../support/prometheus-text.js';
 import { RedisClient } from '../../support/redis-client.js';
+import { fixedDisk, nearlyFull } from '../support/fixed-disk.js';
 import { bytes, withCluster, type Fixture } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
 const waitMsMax = 30_000;
-/** With the maximum reserve of 1 TiB, every disk with less free space counts as nearly full. */
-const nearlyFull = { 'disk-reserve-mib': String(1024 * 1024) };
 const incrementBoth = "redis.call('incr',KEYS[1]);redis.call('incr',KEYS[2])";
 
 /** A shard with one replica. */
@@ -95,7 +94,7 @@ describe('a lock whose coordinator is down', function () {
       expect(coordinator.node).not.to.equal(participant.node);
       await killWhileLocked(cluster, coordinator, participant);
       await cluster.kill(participant.node);
-      cluster.startNode(participant.node, nearlyFull);
+      cluster.startNode(participant.node, nearlyFull, { NODE_OPTIONS: fixedDisk });
       await cluster.waitFor('an old lock', waitMsMax, async () => {
         return (await readLocks(cluster, participant)).oldestLockMs > 5000;
       });

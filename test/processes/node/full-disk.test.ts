@@ -1,11 +1,7 @@
 import { expect } from 'chai';
-import { statfsSync } from 'node:fs';
-import { tmpdir } from 'node:os';
 import { KvError } from '../../../src/errors.js';
+import { fixedDisk, nearlyFull } from '../support/fixed-disk.js';
 import { bytes, withCluster, type Fixture } from '../support/fixture.js';
-
-/** With the maximum reserve of 1 TiB, every disk with less free space counts as nearly full. */
-const nearlyFull = { 'disk-reserve-mib': String(1024 * 1024) };
 
 /** Writes keys in all shards, and returns the set of results. */
 async function putMany({ client }: Fixture): Promise<ReadonlySet<string>> {
@@ -21,9 +17,7 @@ async function putMany({ client }: Fixture): Promise<ReadonlySet<string>> {
 describe('a node whose disk is nearly full', function () {
   this.timeout(120_000);
 
-  it('leads no shard, and writes succeed until the disks of a majority are nearly full', async function () {
-    const { bavail, bsize } = statfsSync(tmpdir());
-    if (bavail * bsize >= 2 ** 40) this.skip();
+  it('leads no shard, and writes succeed until the disks of a majority are nearly full', async () => {
     await withCluster({ shards: 3 }, async (fixture) => {
       const { cluster, client } = fixture;
       const restart = async (
@@ -31,7 +25,7 @@ describe('a node whose disk is nearly full', function () {
         flags: Readonly<Record<string, string>>,
       ): Promise<void> => {
         await cluster.terminate(node);
-        cluster.startNode(node, flags);
+        cluster.startNode(node, flags, { NODE_OPTIONS: fixedDisk });
         await cluster.waitUntilReady(30_000);
       };
       const leaders = (): Promise<readonly (number | undefined)[]> =>
