@@ -104,9 +104,19 @@ describe('the S3 client', () => {
         { QUORATE_S3_SSE: 'AES256', QUORATE_S3_SSE_KMS_KEY_ID: 'k' },
         /needs QUORATE_S3_SSE=aws:kms/,
       ],
-      [{ HTTPS_PROXY: 'ftp://ann:secret@localhost' }, /^HTTPS_PROXY must be(?!.*secret)/],
     ] as const)
       expect(() => open('s3://bucket', environment)).to.throw(UsageError, message);
+  });
+
+  it('rejects an unusable HTTPS_PROXY only for an endpoint with HTTPS', async () => {
+    const plain = { HTTPS_PROXY: 'socks5://ann:secret@localhost' };
+    expect((await open('s3://bucket', plain).list('')).size).to.equal(0);
+    const secure = { ...plain, AWS_ENDPOINT_URL: service.replace('http:', 'https:') };
+    const failure: unknown = await open('s3://bucket', secure)
+      .list('')
+      .catch((error: unknown) => error);
+    expect(failure).to.be.instanceOf(UsageError);
+    expect(String(failure)).to.match(/HTTPS_PROXY must be(?!.*secret)/);
   });
 
   it('requests server-side encryption in every upload, and in no other request', async () => {

@@ -21,17 +21,15 @@ export interface HttpRequest {
 
 export class HttpClient {
   private readonly dispatcher: EnvHttpProxyAgent;
+  private readonly isProxyMalformed: boolean;
 
-  /** Throws UsageError if the proxy's address is malformed. */
   constructor(environment: Environment) {
     const proxy = readVariable(environment, 'https_proxy', 'HTTPS_PROXY');
     const httpsProxy = proxy === undefined ? '' : parseHttpUrl(proxy, 'http')?.href;
-    // The message omits the value, which may contain a password.
-    if (httpsProxy === undefined)
-      throw new UsageError('HTTPS_PROXY must be http://HOST:PORT or https://HOST:PORT');
+    this.isProxyMalformed = httpsProxy === undefined;
     this.dispatcher = new EnvHttpProxyAgent({
       httpProxy: '',
-      httpsProxy,
+      httpsProxy: httpsProxy ?? '',
       noProxy: readVariable(environment, 'no_proxy', 'NO_PROXY') ?? '',
       headersTimeout: requestTimeoutMs,
       bodyTimeout: requestTimeoutMs,
@@ -40,12 +38,15 @@ export class HttpClient {
 
   /**
    * Returns the whole reply, whatever its status, or rejects with S3Failure. Calls `onHeaders` when
-   * the reply begins.
+   * the reply begins. An HTTPS request rejects with UsageError if the proxy's address is malformed.
    */
   async send(
     { method, url, headers, body }: HttpRequest,
     onHeaders?: () => void,
   ): Promise<S3Reply> {
+    // The message omits the value, which may contain a password.
+    if (this.isProxyMalformed && url.protocol === 'https:')
+      throw new UsageError('HTTPS_PROXY must be http://HOST:PORT or https://HOST:PORT');
     const timeout = new AbortController();
     const timeoutMs = method === 'GET' ? downloadTimeoutMs : requestTimeoutMs;
     const timer = setTimeout(() => {
