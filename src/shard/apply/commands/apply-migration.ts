@@ -186,6 +186,8 @@ function applyImportBegin(
   slot.pins = pins;
   slot.lastPin = lastPin;
   slot.migration = createMigrationState(target, change);
+  // After a pin or unpin elsewhere, a lease can return before the slot in which it left is dropped.
+  target.state.leaseCheckpoints.dropSlot(target.state, target.slot);
 }
 
 function importChunkPart(target: StepContext, { progress, records }: ChunkPart): void {

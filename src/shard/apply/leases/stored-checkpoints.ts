@@ -86,7 +86,7 @@ export class StoredCheckpoints {
     }
   }
 
-  /** Called when this shard drops its copy of a slot. Only the leases that it still serves keep theirs. */
+  /** Called when this shard drops or begins a copy of a slot. Only the leases that it serves keep theirs. */
   dropSlot(state: BatchState, slot: Slot): void {
     for (const { key } of this.listAround(state, slot))
       if (!isServing(state.slotState(findSlotOfKey(state, key)))) this.remove(state, key);

@@ -207,6 +207,8 @@ export class LeaseCheckpointer {
   }
 
   private save(timer: LeaseTimer): void {
+    // The timer could still resume from this checkpoint, and would then count its elapsed time twice.
+    if (timer.phase === 'inherited') return;
     const { group, clock } = this.options;
     const { key, renewal, endMs } = timer;
     const nowMs = clock.monotonicMs();

@@ -11,6 +11,7 @@ import { pinAt, unpinAt } from '../../support/pinning.js';
 import { lock, store } from '../../support/planted-locks.js';
 import { Replica } from '../../support/replica.js';
 import { ServedShard } from '../../support/served-shard.js';
+import { emptyStepArgs } from '../../support/step-args.js';
 import { sourceShard, targetShard, TwoShards } from '../../support/two-shards.js';
 
 const ttlMs = 60_000;
@@ -206,6 +207,25 @@ describe('the checkpoints of leases', () => {
     expect(findRemainingMs()).to.equal(ttlMs - 1000);
   });
 
+  it('L1: does not shorten a timer by its own checkpoint after a slow renewal', async () => {
+    await served.pass(40_000);
+    await lockSlot();
+    served.group.stepDown(unknown);
+    served.group.atOnce = false;
+    served.group.lead();
+    const renewal = served.write(renew(lease));
+    await applyFirstEntry(served);
+    const clearing = served.group.waiting.splice(0);
+    await served.pass(10_000);
+    const later = served.group.waiting.splice(0, Infinity, ...clearing);
+    await served.group.applyWaiting();
+    await served.settle();
+    expect(renewal.result.results).to.deep.equal([{ kind: 'renew', ttlMs }]);
+    // A checkpoint is visible before its proposal is answered.
+    await served.replica.apply(later.map(({ data }) => data));
+    expect(findRemainingMs()).to.equal(ttlMs - 10_000);
+  });
+
   it('D568: uses no checkpoint before the entries of earlier leaders are applied', async () => {
     await served.pass(40_000);
     served.group.stepDown(unknown);
@@ -226,6 +246,23 @@ describe('the checkpoints of leases', () => {
     await unpinAt(served.replica, pin);
     await served.settle();
     expect(findRemainingMs()).to.equal(10_000);
+  });
+
+  it('D569: drops a checkpoint whose lease returns in a pin before the old copy is deleted', async () => {
+    const pin = { slot: toSlotOrPin(16_384), key: bytes('{a}'), isPrefix: true };
+    await served.pass(40_000);
+    await shards.begin();
+    await shards.copyAll();
+    await shards.say(shards.source, 'freeze');
+    await shards.seal();
+    await shards.handover();
+    await shards.activate();
+    await pinAt(shards.target, pin, 2);
+    expect(countStored(served)).to.equal(1);
+    const { pins } = shards.stateAt(shards.target, pin.slot);
+    shards.id = 3;
+    await shards.tell(shards.source, 'importBegin', [{ ...emptyStepArgs, slot: pin.slot, pins }]);
+    expect(countStored(served)).to.equal(0);
   });
 
   it('D569: moves with its slot, leaves nothing behind, and is not imported a second time', async () => {
