@@ -199,6 +199,15 @@ describe('the backfill of the watch history', () => {
       ).to.equal(false);
     });
 
+  it('does not wait for a node without rules, whose history may never advance', async () => {
+    await cluster.rebootNode(1, 'off');
+    shard.replicas[1].state = 'lagging';
+    await miss(0, 'k=1');
+    expect(isBackfilling()).to.equal(true);
+    await cluster.run(500);
+    expect(isBackfilling()).to.equal(false);
+  });
+
   it('D416: copies nothing from another generation of the log', async () => {
     await miss(0, 'k=1');
     shard.replicas[0].group.generation = 1;

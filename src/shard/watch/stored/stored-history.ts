@@ -330,6 +330,8 @@ export class StoredHistory {
   async readCopy(request: ReadHistoryRequest): Promise<ReadHistoryReply> {
     const { prefix, generation } = request;
     if (generation !== this.generation) return { hasEvents: false };
+    // A node without rules answers at once, because `appliedIndex` stands still with --watch-history-mib 0.
+    if (this.host.prefixes.length === 0) return { hasEvents: false };
     if (!this.isLoaded || this.appliedIndex < request.through) return { isUnavailable: true };
     for (const chain of this.listChains({ key: prefix })) {
       const run = findRun(chain, request.through);
