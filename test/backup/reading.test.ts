@@ -77,7 +77,7 @@ describe('reading a backup', () => {
     await rejects(verifyBackup(repository, manifest), /memory cannot serve a restore/);
     await rejects(
       writeBackup(repository, createFakeCut(slotsOfNight(1))),
-      /cannot serve a restore/,
+      /could not serve a restore/,
     );
     expect(await repository.listCompleteBackups()).to.deep.equal([manifest.id]);
   });

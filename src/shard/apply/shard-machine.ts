@@ -346,6 +346,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     await this.rounds.load(this.engine, pause);
     await this.sessionBuffer.load(this.engine, pause);
     await this.leaseCheckpoints.load(this.engine, pause);
+    await pause();
     const states = await this.journal.load(this.engine, pause);
     this.removals = new RecentRemovals(states);
     for (const [slot, state] of states) {

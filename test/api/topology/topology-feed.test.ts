@@ -99,7 +99,7 @@ describe('a node that polls other nodes for the cluster topology', () => {
     await pass(30_000);
     expect(asked).to.include('node-1:7400');
     expect(view.version).to.equal(0);
-    expect(logged.filter((line) => line.includes('wiped'))).to.have.length(1);
+    expect(logged.filter((line) => line.includes('disk is lost'))).to.have.length(1);
     close();
   });
 

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { decodeCommand } from '../../../src/shard/apply/codecs/command-codec.js';
 import type { Job } from '../../../src/shard/shard.js';
 import { slotWaitMsMax } from '../../../src/shard/locks/slot-turns.js';
 import { bytes, increment, put, write } from '../support/command-texts.js';
@@ -85,7 +86,9 @@ describe('single-slot work between rounds', () => {
     const { length } = served.group.proposed;
     await served.pass(150);
     await served.pass(150);
-    expect(served.group.proposed).to.have.length(length);
+    // Only the checkpoint of the lease passes the lock.
+    const kinds = served.group.proposed.slice(length).map((data) => decodeCommand(data).kind);
+    expect(kinds).to.deep.equal(['checkpoints']);
     const next = track(round(5).reserve('{a}ttl', '{a}lease'));
     await served.settle();
     await first.finish();

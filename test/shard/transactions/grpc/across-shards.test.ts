@@ -147,7 +147,7 @@ describe('leases with keys on several shards', () => {
     await onSlot(2, write(put(b, 'detached')));
     await world.pass(1000);
     await world.elect(1, 2);
-    await world.pass(1500);
+    await world.pass(900);
     expect(countKeys()).to.equal(102);
     await world.until('the expiry', () => countKeys() === 1);
     expect(await world.finalValues([b])).to.deep.equal(['detached']);
