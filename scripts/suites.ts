@@ -72,7 +72,7 @@ const withRedisServer = ['--fgrep', 'redis-server'];
 const withoutRedisServer = [...withRedisServer, '--invert'];
 
 const quickFiles = listFilesInTier('quick');
-const fullFiles = listFilesInTier('full');
+const fullFiles = listFilesInTier('full').filter((file) => !isReleaseOnly(file));
 
 /** Runs files as `npm test` does: with a tenth of the random cases, and without a real Redis. */
 export const defineQuickTests = (files: readonly string[]): Part => ({
