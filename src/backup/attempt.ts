@@ -6,14 +6,23 @@
  *
  * A failed attempt deletes its packs, whose random names no other backup shares. It keeps them
  * once it has sent its manifest, because that write may have succeeded without a reply (D562).
+ *
+ * The marker `NAME.pending` outlasts the lease. It stays until the attempt has deleted its packs, or
+ * has confirmed that it still held the lease after writing its manifest. Until then, that manifest
+ * displaces no backup (D565), and the marker proves that the packs are leftovers (D566).
  */
 import { randomBytes } from 'node:crypto';
 import { Unhealthy } from '../command-errors.js';
 import { messageOf } from '../errors.js';
 import type { Cancel } from '../observe/clock.js';
 import type { Manifest } from './manifest.js';
-import { packDirectory } from './packs.js';
-import { heartbeatPath, inProgressMarkerPath, type BackupRepository } from './repository.js';
+import { computeSaltPrefix, packDirectory } from './packs.js';
+import {
+  heartbeatPath,
+  inProgressMarkerPath,
+  pendingMarkerPath,
+  type BackupRepository,
+} from './repository.js';
 
 const heartbeatIntervalMs = 60_000;
 /** An attempt counts as killed after this time without a heartbeat. It outlasts the retries of S3. */
@@ -21,11 +30,13 @@ export const attemptLeaseMs = 10 * 60_000;
 
 export class BackupAttempt {
   readonly id: string;
+  readonly saltPrefix: Buffer;
   private readonly repository: BackupRepository;
   private readonly stopHeartbeats: Cancel;
   /** The paths of the packs that no manifest can refer to. */
   private uncommittedPacks: string[] = [];
   private hasSentHeartbeat = false;
+  private hasSentManifest = false;
   private isCommitted = false;
   private hasEnded = false;
 
@@ -33,12 +44,17 @@ export class BackupAttempt {
   constructor(repository: BackupRepository, id: string) {
     this.repository = repository;
     this.id = id;
+    this.saltPrefix = computeSaltPrefix(id);
     this.stopHeartbeats = repository.clock.every(heartbeatIntervalMs, () => {
       this.hasSentHeartbeat = true;
       repository.writeTimestamp(heartbeatPath(id)).catch((error: unknown) => {
         repository.warn(`warning: backup ${id} missed a heartbeat: ${messageOf(error)}`);
       });
     });
+  }
+
+  async markPending(): Promise<void> {
+    await this.repository.store.write(pendingMarkerPath(this.id), new Uint8Array());
   }
 
   /**
@@ -78,6 +94,7 @@ export class BackupAttempt {
   async commit(manifest: Manifest): Promise<void> {
     await this.repository.requireInProgress(this.id);
     this.uncommittedPacks = [];
+    this.hasSentManifest = true;
     await this.repository.commit(manifest);
     this.isCommitted = true;
   }
@@ -88,9 +105,10 @@ export class BackupAttempt {
     this.hasEnded = true;
     this.stopHeartbeats();
     // The marker goes first, because a process that has got SIGTERM may soon be killed.
-    if (!this.isCommitted) await repository.removeInProgressMarker(id);
+    const isReleased = this.isCommitted || (await repository.tryRemove(inProgressMarkerPath(id)));
     if (this.hasSentHeartbeat) await repository.tryRemove(heartbeatPath(id));
     for (const path of this.uncommittedPacks) if (!(await repository.tryRemove(path))) return;
+    if (isReleased && !this.hasSentManifest) await repository.tryRemove(pendingMarkerPath(id));
   }
 }
 

@@ -2,7 +2,8 @@
  * Reads and writes packs, the content-addressed data files of a backup. A pack is stored as
  * `data/SHA256`, so no file is ever overwritten.
  *
- * - A pack is 16 random bytes followed by blocks.
+ * - A pack is a salt of 16 bytes followed by blocks. The salt's first 6 bytes identify the attempt
+ *   that wrote it, except in version 0.4.0 and earlier, and the rest is random.
  * - A block is a u32 length followed by whole records (records.ts), compressed with gzip.
  *
  * The random bytes give each pack a new name, because `prune` may be about to delete an old pack
@@ -32,6 +33,7 @@ export interface PackSizes {
 export const defaultPackSizes: PackSizes = { packBytesMax: 16 * MiB, blockBytes: MiB };
 const blockHeaderBytes = 4;
 export const saltBytes = 16;
+const saltPrefixBytes = 6;
 /**
  * The limit for decompressing a block. It exceeds any valid block, and keeps a damaged one from
  * exhausting memory.
@@ -59,8 +61,12 @@ const gzipMagic = Buffer.of(0x1f, 0x8b, 0x08);
 
 const [gzipAsync, gunzipAsync] = [promisify(gzip), promisify(gunzip)];
 
+interface PackTarget extends Pick<BackupStore, 'write'> {
+  readonly saltPrefix?: Buffer;
+}
+
 export class PackWriter {
-  private readonly store: Pick<BackupStore, 'write'>;
+  private readonly store: PackTarget;
   /** All packs of the backup. The list is shared by all writers, and each appends its own packs. */
   private readonly packs: Pack[];
   private readonly sizes: PackSizes;
@@ -69,7 +75,7 @@ export class PackWriter {
   /** The index in `packs` of the pack that is being filled. */
   private packIndex = -1;
 
-  constructor(store: Pick<BackupStore, 'write'>, packs: Pack[], sizes = defaultPackSizes) {
+  constructor(store: PackTarget, packs: Pack[], sizes = defaultPackSizes) {
     this.store = store;
     this.packs = packs;
     this.sizes = sizes;
@@ -107,7 +113,9 @@ export class PackWriter {
     if (buffer.size + size > this.sizes.packBytesMax) await this.flushPack();
     if (buffer.size === 0) {
       this.packIndex = this.packs.push({ sha256: '', bytes: 0 }) - 1;
-      buffer.raw(randomBytes(saltBytes));
+      const salt = randomBytes(saltBytes);
+      this.store.saltPrefix?.copy(salt);
+      buffer.raw(salt);
     }
     buffer.lengthPrefixed(compressed);
     return [this.packIndex, buffer.size - size, size];
@@ -289,6 +297,20 @@ export function isPackName(name: string): boolean {
 export async function hasPackHeader(store: BackupStore, name: string): Promise<boolean> {
   const part = { from: saltBytes + blockHeaderBytes, length: gzipMagic.byteLength };
   return (await store.read(`${packDirectory}/${name}`, part))?.equals(gzipMagic) === true;
+}
+
+export function computeSaltPrefix(attemptId: string): Buffer {
+  return createHash('sha256').update(attemptId).digest().subarray(0, saltPrefixBytes);
+}
+
+/** Returns true if one of the named attempts has written a pack. */
+export async function isPackOf(
+  store: BackupStore,
+  name: string,
+  attemptIds: readonly string[],
+): Promise<boolean> {
+  const prefix = await store.read(`${packDirectory}/${name}`, { from: 0, length: saltPrefixBytes });
+  return prefix !== undefined && attemptIds.some((id) => prefix.equals(computeSaltPrefix(id)));
 }
 
 /** Throws Unhealthy unless the listing of `data/` contains every pack with its expected length. */

@@ -22,12 +22,13 @@ import {
   manifestPath,
   inProgressMarkerPath,
   parseStartTime,
+  pendingMarkerPath,
   type BackupRepository,
   type BackupListing,
 } from './repository.js';
 import type { Manifest, Pack } from './manifest.js';
 import { isSameCluster } from './origin.js';
-import { hasPackHeader, isPackName, packDirectory, requirePacks } from './packs.js';
+import { hasPackHeader, isPackName, isPackOf, packDirectory, requirePacks } from './packs.js';
 import { stripTemporarySuffix } from './stores/store.js';
 
 const dayMs = 86_400_000;
@@ -48,9 +49,12 @@ export interface PruneResult {
 
 interface ListedBackup {
   readonly name: string;
+  /** The id in the manifest, which a copy shares with its original. */
+  readonly id: string;
   readonly takenMs: number;
   /** True for a manifest that an operator has copied to another name. It is never pruned. */
   readonly isCopy: boolean;
+  readonly isConfirmed: boolean;
   readonly hasIdentity: boolean;
   /** True if the latest backup is from another cluster than this one. */
   readonly isForeign: boolean;
@@ -78,7 +82,7 @@ export async function pruneBackups(
   const files = await store.list(packDirectory);
   // Older backups must not be deleted if the latest one cannot be restored.
   requirePacks(files, originals.at(-1)?.packs ?? []);
-  const unused = await findUnusedPacks(repository, [...files.keys()], { old, kept });
+  const unused = await findUnusedPacks(repository, [...files.keys()], first.pending, { old, kept });
 
   const backups = old.map(({ name }) => name);
   for (const name of backups) {
@@ -96,7 +100,10 @@ export async function sweepLeftovers(repository: BackupRepository): Promise<Prun
   const first = await repository.list();
   const kept = await readBackups(repository, first.manifests);
   const files = await repository.store.list(packDirectory);
-  const unused = await findUnusedPacks(repository, [...files.keys()], { old: [], kept });
+  const unused = await findUnusedPacks(repository, [...files.keys()], first.pending, {
+    old: [],
+    kept,
+  });
   const { packs, running } = await removeUnusedFiles(repository, first, kept, unused);
   return { backups: [], packs, running: unused.length > 0 ? running : undefined };
 }
@@ -120,8 +127,12 @@ async function removeUnusedFiles(
       for (const { sha256 } of (await repository.readListedManifest(name)).packs) used.add(sha256);
   const removed = unused.filter((name) => !used.has(name));
   for (const name of removed) await store.remove(`${packDirectory}/${name}`);
-  for (const name of first.damagedPacks)
-    if (!used.has(name)) await store.remove(damageMarkerPath(name));
+  for (const name of first.damageMarkers)
+    if (!used.has(name) && !kept.some(({ id }) => id === name))
+      await store.remove(damageMarkerPath(name));
+  // A revoked attempt may yet write its manifest, so its marker stays while that could displace a backup.
+  const oldest = kept.find(({ isCopy }) => !isCopy)?.name ?? '';
+  for (const name of first.pending) if (name < oldest) await store.remove(pendingMarkerPath(name));
   for (const path of first.temporaryFiles) await store.remove(path);
   return { packs: removed.length, running: undefined };
 }
@@ -160,8 +171,11 @@ function chooseOldBackups(
     );
     return [...backups.slice(-keep), ...[...lastByDay.values()].reverse().slice(0, keepDaily)];
   };
+  // An unconfirmed manifest may be withdrawn, so it must not displace any backup (D565).
+  const confirmed = own.filter(({ isConfirmed }) => isConfirmed);
   // A damaged or inconsistent backup must not displace a sound one.
-  const retained = new Set([own, own.filter(({ isSound }) => isSound)].flatMap(listRetained));
+  const sound = confirmed.filter(({ isSound }) => isSound);
+  const retained = new Set([own, confirmed, sound].flatMap(listRetained));
   const old = own.filter((backup) => !retained.has(backup));
   // Change numbers cannot prove that two clusters are the same, so one such backup always stays.
   const unproven = own.findLast(({ hasIdentity }) => !hasIdentity);
@@ -187,15 +201,17 @@ async function readBackups(
   // The latest manifest is read first, so that the slots of the others need not stay in memory.
   for await (const backup of repository.readBackups(names)) {
     if (backup.kind === 'unreadable') throw new Unhealthy(backup.damage);
-    const { name, manifest, damage } = backup;
-    const { identity, takenMs, packs } = manifest;
+    const { name, manifest, damage, isConfirmed } = backup;
+    const { id, identity, takenMs, packs } = manifest;
     const isCopy = backup.kind === 'copy';
     if (!isCopy) latest ??= manifest;
     const isForeign = latest !== undefined && !isSameCluster(manifest, latest);
     const isSound = manifest.isConsistent && damage === undefined;
     backups.push({
       name,
+      id,
       takenMs,
+      isConfirmed,
       isCopy,
       isSound,
       hasIdentity: identity !== undefined,
@@ -214,9 +230,13 @@ function collectPackNames(backups: readonly ListedBackup[]): Set<string> {
 async function findUnusedPacks(
   { store }: BackupRepository,
   files: readonly string[],
+  pending: readonly string[],
   { old, kept }: Readonly<Record<'old' | 'kept', readonly ListedBackup[]>>,
 ): Promise<readonly string[]> {
   const [used, freed] = [collectPackNames(kept), collectPackNames(old)];
+  // A location without backups may be a copy whose manifests have yet to arrive. It loses only the
+  // packs of attempts that are known to be unfinished (D566).
+  const hasBackups = kept.some(({ isCopy }) => !isCopy);
   const unused: string[] = [];
   for (const name of files) {
     if (used.has(name) || !isPackName(stripTemporarySuffix(name))) continue;
@@ -225,7 +245,7 @@ async function findUnusedPacks(
     if (
       freed.has(name) ||
       name !== stripTemporarySuffix(name) ||
-      (await hasPackHeader(store, name))
+      (await (hasBackups ? hasPackHeader(store, name) : isPackOf(store, name, pending)))
     )
       unused.push(name);
   }

@@ -5,6 +5,9 @@
  * `backups/NAME.begun` shows that the backup is in progress (attempt.ts). Whoever finds a pack
  * damaged writes the marker `backups/SHA256.damaged`, so that all other commands know of it.
  *
+ * The markers `.damaged` and `.pending` count only while they are empty, so that credentials that
+ * forbid deletion can clear them too.
+ *
  * Names sort in the order in which the backups started (D61). A manifest whose file name differs
  * from its id is a copy that an operator wants to keep. Such a copy can be read by its file name,
  * and never counts as the latest backup.
@@ -19,7 +22,7 @@ import { stripTemporarySuffix, type BackupStore } from './stores/store.js';
 
 const manifestDirectory = 'backups';
 const [manifestSuffix, markerSuffix] = ['.json', '.begun'];
-const [heartbeatSuffix, damageSuffix] = ['.alive', '.damaged'];
+const [heartbeatSuffix, damageSuffix, pendingSuffix] = ['.alive', '.damaged', '.pending'];
 const idPattern = /^(\d{4})(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)-(\d{3})-[0-9a-f]{6}$/;
 
 export const manifestPath = (name: string): string =>
@@ -28,8 +31,11 @@ export const inProgressMarkerPath = (name: string): string =>
   `${manifestDirectory}/${name}${markerSuffix}`;
 export const heartbeatPath = (name: string): string =>
   `${manifestDirectory}/${name}${heartbeatSuffix}`;
-export const damageMarkerPath = (sha256: string): string =>
-  `${manifestDirectory}/${sha256}${damageSuffix}`;
+export const pendingMarkerPath = (name: string): string =>
+  `${manifestDirectory}/${name}${pendingSuffix}`;
+/** `name` is the hash of a pack, or the id of a backup. */
+export const damageMarkerPath = (name: string): string =>
+  `${manifestDirectory}/${name}${damageSuffix}`;
 
 /** The result of one listing of `backups/`. The lists are sorted. */
 export interface BackupListing {
@@ -37,10 +43,16 @@ export interface BackupListing {
   readonly manifests: readonly string[];
   /** The names of the backups that have a `.begun` file, which marks a backup as in progress. */
   readonly begun: readonly string[];
+  /** The names of the attempts that have neither confirmed a manifest nor deleted their packs. */
+  readonly pending: readonly string[];
+  /** The ids of the backups whose content differs from their manifest. */
+  readonly mismatched: readonly string[];
   /** The names of the packs that are marked as damaged. */
   readonly damagedPacks: ReadonlySet<string>;
-  /** The paths of heartbeats and half-written manifests, which only a running backup needs. */
+  /** The paths of heartbeats, half-written manifests and cleared `.pending` markers. */
   readonly temporaryFiles: readonly string[];
+  /** The packs and backups that have a `.damaged` marker, even a cleared one. */
+  readonly damageMarkers: readonly string[];
 }
 
 /** A backup whose manifest is intact. */
@@ -49,6 +61,8 @@ export interface ReadableBackup {
   /** The name of the manifest's file, which differs from its id if it is a copy. */
   readonly name: string;
   readonly manifest: Manifest;
+  /** False if its attempt may have been revoked, and may still withdraw the manifest. */
+  readonly isConfirmed: boolean;
   /** Why the backup cannot be restored, if any damage is known. */
   readonly damage: string | undefined;
 }
@@ -79,15 +93,23 @@ export class BackupRepository {
   }
 
   async list(): Promise<BackupListing> {
-    const files = [...(await this.store.list(manifestDirectory)).keys()].sort();
+    const sizes = await this.store.list(manifestDirectory);
+    const files = [...sizes.keys()].sort();
     const namesWith = (suffix: string): readonly string[] =>
       files.filter((file) => file.endsWith(suffix)).map((file) => file.slice(0, -suffix.length));
+    const markedWith = (suffix: string): readonly string[] =>
+      namesWith(suffix).filter((name) => sizes.get(name + suffix) === 0);
+    const isTemporary = (file: string): boolean =>
+      file.endsWith(pendingSuffix) ? sizes.get(file) !== 0 : /\.(alive|json\.)/.test(file);
     return {
       manifests: namesWith(manifestSuffix),
       begun: namesWith(markerSuffix).filter(isBackupId),
-      damagedPacks: new Set(namesWith(damageSuffix).filter(isPackName)),
+      pending: markedWith(pendingSuffix).filter(isBackupId),
+      mismatched: markedWith(damageSuffix).filter(isBackupId),
+      damageMarkers: namesWith(damageSuffix).filter((name) => isOwnFile(name + damageSuffix)),
+      damagedPacks: new Set(markedWith(damageSuffix).filter(isPackName)),
       temporaryFiles: files
-        .filter((file) => isOwnFile(file) && /\.(alive|json\.)/.test(file))
+        .filter((file) => isOwnFile(file) && isTemporary(file))
         .map((file) => `${manifestDirectory}/${file}`),
     };
   }
@@ -102,7 +124,7 @@ export class BackupRepository {
    * comes first, and those with an operator's names last. It reads no packs.
    */
   async *readBackups(names?: readonly string[]): AsyncGenerator<StoredBackup> {
-    const { manifests, damagedPacks } = await this.list();
+    const { manifests, pending, mismatched, damagedPacks } = await this.list();
     // The packs are listed after the manifests, and before those are read. So a concurrent backup
     // or prune cannot make a pack seem lost.
     const files = await this.store.list(packDirectory);
@@ -113,6 +135,7 @@ export class BackupRepository {
           return `${packDirectory}/${sha256} is missing or incomplete`;
         if (damagedPacks.has(sha256)) return `${packDirectory}/${sha256} has failed a check`;
       }
+      if (mismatched.includes(id)) return `its data does not match ${manifestPath(id)}`;
       return reported.has(id) ? 'one of its files has failed a check' : undefined;
     };
     const all = (names ?? manifests).toReversed();
@@ -121,7 +144,8 @@ export class BackupRepository {
         const manifest = await this.readListedManifest(name);
         for (const earlier of manifest.damagedBackups ?? []) reported.add(earlier);
         const kind = manifest.id === name ? 'original' : 'copy';
-        yield { kind, name, manifest, damage: describeDamage(manifest) };
+        const isConfirmed = !pending.includes(name);
+        yield { kind, name, manifest, isConfirmed, damage: describeDamage(manifest) };
       } catch (error) {
         if (!(error instanceof Unhealthy)) throw error;
         const isPruned = !(await this.list()).manifests.includes(name);
@@ -190,8 +214,17 @@ export class BackupRepository {
     return { lastGood, damaged };
   }
 
-  async markDamaged(sha256: string): Promise<void> {
-    await this.store.write(damageMarkerPath(sha256), new Uint8Array());
+  async markDamaged(name: string): Promise<void> {
+    await this.store.write(damageMarkerPath(name), new Uint8Array());
+  }
+
+  /** Deletes a `.damaged` or `.pending` marker, or else overwrites it. A failure only warns. */
+  async clearMarker(path: string): Promise<void> {
+    try {
+      await this.store.remove(path).catch(() => this.store.write(path, Buffer.from('cleared')));
+    } catch (error) {
+      this.warn(`warning: the outdated marker ${path} cannot be cleared: ${messageOf(error)}`);
+    }
   }
 
   /**
@@ -258,8 +291,10 @@ export class BackupRepository {
     // The in-progress marker is checked after the manifest is written. Thus either a concurrent
     // `prune` sees the manifest and keeps the data, or this read detects that `prune` has removed
     // the marker.
-    if ((await store.read(inProgressMarkerPath(manifest.id))) !== undefined)
+    if ((await store.read(inProgressMarkerPath(manifest.id))) !== undefined) {
+      await this.clearMarker(pendingMarkerPath(manifest.id));
       return this.removeInProgressMarker(manifest.id);
+    }
     // If the manifest is gone too, `prune` saw a complete backup and deleted it in favour of newer
     // ones.
     if ((await store.read(path)) === undefined) return;
@@ -298,8 +333,11 @@ function createRevokedError(): Unhealthy {
 /** Returns true if Quorate gives a file in `backups/` such a name. */
 function isOwnFile(file: string): boolean {
   const [, name = '', suffix = ''] = /^([^.]*)(.*)$/.exec(stripTemporarySuffix(file)) ?? [];
-  if (suffix === damageSuffix) return isPackName(name);
-  return isBackupId(name) && [manifestSuffix, markerSuffix, heartbeatSuffix].includes(suffix);
+  if (suffix === damageSuffix) return isPackName(name) || isBackupId(name);
+  return (
+    isBackupId(name) &&
+    [manifestSuffix, markerSuffix, heartbeatSuffix, pendingSuffix].includes(suffix)
+  );
 }
 
 function isBackupId(name: string): boolean {

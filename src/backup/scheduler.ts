@@ -152,7 +152,9 @@ export class BackupScheduler {
     }
     onPruned(result);
     const { running } = result;
-    if (running !== undefined && (await readLeaseState(repository, running)) === 'held')
+    // This process's own attempt has ended, even if its marker cannot be deleted.
+    if (running === undefined || running === this.lastAttempt) return;
+    if ((await readLeaseState(repository, running)) === 'held')
       throw new Error(
         `waiting for backup ${running}, which is being written, or was killed less than ${attemptLeaseMs / 60_000} minutes ago`,
       );
@@ -168,13 +170,13 @@ export class BackupScheduler {
     if (this.scrub === undefined) {
       this.scrub = await scrubRepository(repository, wallMs(), signal);
       onScrubbed(this.scrub);
-      if (this.scrub.hasNewDamage) this.health = await repository.assessBackups();
+      if (this.scrub.hasNewFailure) this.health = await repository.assessBackups();
     }
-    const { hasNewDamage, untilMs } = this.scrub;
+    const { hasNewFailure, untilMs } = this.scrub;
     const existing = await repository.listCompleteBackups();
     this.mayHaveLeftovers = true;
     const { manifest, unreadablePacks } = await cluster.takeBackup(repository, {
-      since: hasNewDamage || !isLastIntact ? undefined : 'latest',
+      since: hasNewFailure || !isLastIntact ? undefined : 'latest',
       scrubbedUntilMs: untilMs,
       damagedBackups: (newest?.damagedBackups ?? []).filter((name) => existing.includes(name)),
       signal,
@@ -205,7 +207,7 @@ export class BackupScheduler {
       name: own?.id ?? '',
       takenMs: own?.takenMs ?? 0,
       intervalMs: this.options.intervalMs,
-      failure: encodeBackupFailure(damaged, failure),
+      failure: encodeBackupFailure(damaged, failure, own !== undefined),
     });
     this.hasAnnounced = true;
   }

@@ -9,7 +9,7 @@ import type { Manifest } from './manifest.js';
 import { packDirectory, readAndVerifyPack, UnreadablePack } from './packs.js';
 import { damageMarkerPath, type BackupRepository } from './repository.js';
 import { isPackDue } from './rotation.js';
-import { verifyBackup } from './verify.js';
+import { ContentMismatch, verifyBackup } from './verify.js';
 
 export const scrubPeriodMs = 7 * 86_400_000;
 
@@ -18,7 +18,7 @@ export interface ScrubResult {
   readonly untilMs: number;
   readonly packsRead: number;
   /** True if a pack could not be read, and was not yet marked as damaged. */
-  readonly hasNewDamage: boolean;
+  readonly hasNewFailure: boolean;
 }
 
 /**
@@ -36,12 +36,12 @@ export async function scrubRepository(
     ([sha256]) =>
       damagedPacks.has(sha256) || isPackDue(sha256, scrubPeriodMs, { sinceMs, untilMs: nowMs }),
   );
-  let hasNewDamage = false;
+  let hasNewFailure = false;
   for (const [sha256, backups] of due) {
     signal.throwIfAborted();
     try {
       await readAndVerifyPack(repository.store, sha256);
-      if (damagedPacks.has(sha256)) await repository.tryRemove(damageMarkerPath(sha256));
+      if (damagedPacks.has(sha256)) await repository.clearMarker(damageMarkerPath(sha256));
     } catch (error) {
       signal.throwIfAborted();
       // The failure may not mean damage, so the backups are listed again. In an outage the listing
@@ -49,36 +49,47 @@ export async function scrubRepository(
       const { manifests } = await repository.list();
       const affected = backups.filter((name) => manifests.includes(name));
       if (affected.length === 0 || damagedPacks.has(sha256)) continue;
+      hasNewFailure = true;
+      // A refused or failed request proves nothing about the pack.
+      if (!(error instanceof UnreadablePack)) {
+        repository.warn(
+          `warning: ${affected.join(', ')} could not be checked: ${messageOf(error)}`,
+        );
+        continue;
+      }
       repository.warn(`warning: ${affected.join(', ')} cannot be restored: ${messageOf(error)}`);
       await repository.markDamaged(sha256);
-      hasNewDamage = true;
     }
   }
-  return { untilMs: nowMs, packsRead: due.length, hasNewDamage };
+  return { untilMs: nowMs, packsRead: due.length, hasNewFailure };
 }
 
-/** Verifies a whole backup, and sets or clears the damage markers of its packs accordingly. */
+/** Verifies a whole backup, and sets or clears the damage markers of it and its packs accordingly. */
 export async function verifyAndMark(
   repository: BackupRepository,
   manifest: Manifest,
   onProgress?: (slots: number) => void,
 ): Promise<void> {
-  const { damagedPacks } = await repository.list();
+  const { damagedPacks, mismatched } = await repository.list();
   const files = await repository.store.list(packDirectory);
   try {
     await verifyBackup(repository, manifest, onProgress);
   } catch (error) {
     // A missing pack needs no marker, because every listing shows that.
-    if (error instanceof UnreadablePack && files.has(error.sha256))
-      await repository.markDamaged(error.sha256).catch((reason: unknown) => {
-        repository.warn(
-          `warning: other commands will not know of this damage: ${messageOf(reason)}`,
-        );
-      });
+    const isPackDamaged = error instanceof UnreadablePack && files.has(error.sha256);
+    if (isPackDamaged || error instanceof ContentMismatch)
+      await repository
+        .markDamaged(error instanceof UnreadablePack ? error.sha256 : manifest.id)
+        .catch((reason: unknown) => {
+          repository.warn(
+            `warning: other commands will not know of this damage: ${messageOf(reason)}`,
+          );
+        });
     throw error;
   }
+  if (mismatched.includes(manifest.id)) await repository.clearMarker(damageMarkerPath(manifest.id));
   for (const { sha256 } of manifest.packs)
-    if (damagedPacks.has(sha256)) await repository.tryRemove(damageMarkerPath(sha256));
+    if (damagedPacks.has(sha256)) await repository.clearMarker(damageMarkerPath(sha256));
 }
 
 /** Finds the backups that use each pack, and the time at which the previous scrub ended. */

@@ -12,6 +12,9 @@ import type { RecordTotals } from './records.js';
 import { SlotChainReader } from './slot-chain-reader.js';
 import type { BackupStore } from './stores/store.js';
 
+/** Thrown if the packs of a backup are intact, but a slot's content differs from the manifest. */
+export class ContentMismatch extends Unhealthy {}
+
 /**
  * Verifies all slots of a backup. Rejects with an Unhealthy error that names what is missing or
  * damaged.
@@ -37,7 +40,7 @@ export async function verifyBackup(
   for (const slot of slots) {
     const content = found.get(slot) ?? emptyTotals;
     if (!areTotalsEqual(content, slot))
-      throw new Unhealthy(
+      throw new ContentMismatch(
         `slot ${slot.slot} of backup ${manifest.id} has ${content.keys} keys, and should have ${slot.keys} with the same ` +
           'content: use another backup, and check the disk that holds the backups',
       );

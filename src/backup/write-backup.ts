@@ -119,6 +119,7 @@ async function runAttempt(
   const ended = new AbortController();
   try {
     options.onBegun?.(attempt.id);
+    await attempt.markPending();
     const work = readBaseManifest(repository, cut, options.since).then(async (base) => {
       await attempt.probeStore();
       return new BackupWriter(repository, { attempt, base }, cut, options).run();
@@ -265,7 +266,8 @@ class BackupWriter {
     if (this.base === undefined) return [];
     const { packs, slots } = this.base;
     const files = await this.repository.store.list(packDirectory);
-    const { damagedPacks } = await this.repository.list();
+    const { damagedPacks, mismatched } = await this.repository.list();
+    if (mismatched.includes(this.base.id)) return [];
     for (const { sha256, bytes } of packs)
       if (files.get(sha256) !== bytes || damagedPacks.has(sha256)) this.unreadablePacks.add(sha256);
     return slots.filter((slot) => !this.usesUnreadablePack(slot, packs));

@@ -7,7 +7,7 @@
 import type { RecordBackupRequest } from '../../proto/messages.js';
 
 const failureLengthMax = 1000;
-const damagePattern = /^damaged backups: (\d+), the newest is (.*?)(?:; |$)/;
+const damagePattern = /^damaged backups: (\d+), the newest is .*?(, no good one is left)?(?:; |$)/;
 
 export interface BackupHealth {
   /** The newest backup without known damage, or null if there is none. */
@@ -19,18 +19,23 @@ export interface BackupHealth {
 }
 
 /** `damaged` has the names of the damaged backups, newest first. */
-export function encodeBackupFailure(damaged: readonly string[], failure: string): string {
+export function encodeBackupFailure(
+  damaged: readonly string[],
+  failure: string,
+  hasGoodBackup: boolean,
+): string {
   const [newest] = damaged;
-  const damage = newest && `damaged backups: ${damaged.length}, the newest is ${newest}`;
+  const suffix = hasGoodBackup ? '' : ', no good one is left';
+  const damage = newest && `damaged backups: ${damaged.length}, the newest is ${newest}${suffix}`;
   const text = [damage, failure].filter(Boolean).join('; ');
   return text.replaceAll(/\p{Cc}+/gu, ' ').slice(0, failureLengthMax);
 }
 
 export function decodeBackupHealth({ name, takenMs, failure }: RecordBackupRequest): BackupHealth {
-  const [prefix = '', count = 0, newestDamaged] = damagePattern.exec(failure) ?? [];
+  const [prefix = '', count = 0, noneLeft] = damagePattern.exec(failure) ?? [];
   return {
     // If no good backup is left, the cluster still has the name from an earlier report.
-    lastGood: name === '' || name === newestDamaged ? null : { name, takenMs },
+    lastGood: name === '' || noneLeft !== undefined ? null : { name, takenMs },
     damaged: Number(count),
     failure: failure.slice(prefix.length),
   };

@@ -2,7 +2,11 @@ import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import { attemptLeaseMs, BackupAttempt } from '../../src/backup/attempt.js';
 import { pruneBackups } from '../../src/backup/prune.js';
-import { inProgressMarkerPath, manifestPath } from '../../src/backup/repository.js';
+import {
+  inProgressMarkerPath,
+  manifestPath,
+  pendingMarkerPath,
+} from '../../src/backup/repository.js';
 import { verifyBackup } from '../../src/backup/verify.js';
 import { intervalMs, isPackPath, SimulatedSite } from './support/simulated-site.js';
 
@@ -53,6 +57,7 @@ describe('failed attempts of a backup', () => {
     for (let n = 0; n < 10; n++) {
       await site.runInterrupted(scheduler, isPackPath);
       expect(site.listPacks()).to.have.length(1);
+      site.clock.jump(5000);
     }
     await scheduler.runRound();
     expect(site.lastReport.failure).to.equal('');
@@ -80,7 +85,45 @@ describe('failed attempts of a backup', () => {
     await rejects(pruneBackups(site.repository, 1), /has other files/);
     site.store.files.delete('moved/a.json');
     expect((await pruneBackups(site.repository, 1)).packs).to.equal(1);
-    expect(listFiles()).to.eql([]);
+    expect(listFiles()).to.eql([pendingMarkerPath(name)]);
+  });
+
+  it('D565: displace no backup with a manifest that they then withdraw', async () => {
+    const { store, repository } = site;
+    const { manifest } = await site.takeBackup(repository, {});
+    const write = store.write.bind(store);
+    store.write = async (path, bytes) => {
+      if (!path.endsWith('.json')) return write(path, bytes);
+      await store.remove(path.replace('.json', '.begun'));
+      await write(path, bytes);
+      await pruneBackups(repository, 1);
+    };
+    await rejects(create(), /killed/);
+    expect(await repository.listCompleteBackups()).to.eql([manifest.id]);
+    await verifyBackup(repository, manifest);
+  });
+
+  it('D566: lose only their own packs in a location whose manifests are missing', async () => {
+    const { manifest } = await site.takeBackup(site.repository, {});
+    await site.store.remove(manifestPath(manifest.id));
+    expect((await pruneBackups(site.repository, 1)).packs).to.equal(0);
+    for (let n = 0; n < 3; n++) {
+      await kill();
+      site.clock.jump(attemptLeaseMs);
+    }
+    expect((await pruneBackups(site.repository, 1)).packs).to.equal(1);
+    await verifyBackup(site.repository, manifest);
+  });
+
+  it('do not delay the retry of a process that may not delete files', async () => {
+    site.store.remove = () => Promise.reject(new Error('denied'));
+    const scheduler = site.start();
+    for (let n = 0; n < 2; n++) {
+      await site.runInterrupted(scheduler, isPackPath);
+      site.clock.jump(5000);
+    }
+    await scheduler.runRound();
+    expect(await site.repository.listCompleteBackups()).to.have.length(1);
   });
 
   it('D563: are told from a backup that runs for days by its heartbeat', async () => {

@@ -3,7 +3,7 @@ import { rejects } from 'node:assert/strict';
 import { encodeManifest, type Manifest } from '../../src/backup/manifest.js';
 import { pruneBackups } from '../../src/backup/prune.js';
 import { manifestPath } from '../../src/backup/repository.js';
-import { verifyAndMark } from '../../src/backup/scrub.js';
+import { scrubPeriodMs, verifyAndMark } from '../../src/backup/scrub.js';
 import { chooseBackup } from '../../src/cli/backup/choose-backup.js';
 import { decodeBackupHealth } from '../../src/overview/backup-report.js';
 import { intervalMs, SimulatedSite } from './support/simulated-site.js';
@@ -81,6 +81,43 @@ describe('a damaged backup', () => {
     await site.start().runRound();
     const lastGood = { name: sound.id, takenMs: sound.takenMs };
     expect(decodeBackupHealth(site.lastReport)).to.eql({ lastGood, damaged: 1, failure: 'no cut' });
+  });
+
+  it('is not the last good one if the cluster remembers its name from an earlier report', async () => {
+    for (const [path] of site.listPacks()) await site.store.remove(path);
+    site.takeBackup = () => Promise.reject(new Error('no cut'));
+    await site.start().runRound();
+    const health = decodeBackupHealth({ ...site.lastReport, name: sound.id });
+    expect(health).to.eql({ lastGood: null, damaged: 2, failure: 'no cut' });
+  });
+
+  it('is not inferred from a refused read, although the next backup avoids that pack', async () => {
+    const read = site.store.read.bind(site.store);
+    site.store.read = (path, part) =>
+      path === packPath ? Promise.reject(new Error('denied')) : read(path, part);
+    site.clock.jump(scrubPeriodMs);
+    await site.start().runRound();
+    expect(site.lastReport.failure).to.equal('');
+    expect(site.warnings.join()).to.contain('could not be checked: denied');
+    await verifyAndMark(site.repository, await site.repository.read());
+  });
+
+  it('counts as repaired without the permission to delete', async () => {
+    site.store.remove = () => Promise.reject(new Error('denied'));
+    await site.repository.markDamaged(damaged.packs[0]?.sha256 ?? '');
+    await verifyAndMark(site.repository, damaged);
+    expect(await choose()).to.equal(damaged.id);
+  });
+
+  it('D564: is known and not shared once verify has found wrong totals', async () => {
+    const wrong = { ...damaged, slots: damaged.slots.map((slot) => ({ ...slot, keys: 7 })) };
+    await rejects(verifyAndMark(site.repository, wrong), /should have 7/);
+    await pruneBackups(site.repository, 1);
+    expect(await chooseByTime()).to.equal(sound.id);
+    site.clock.jump(1000);
+    expect((await site.takeBackup(site.repository, { since: 'latest' })).copied).to.have.length(1);
+    await verifyAndMark(site.repository, damaged);
+    expect(await chooseByTime()).to.equal(damaged.id);
   });
 
   it('is skipped if a manifest of 0.4.0 names it', async () => {

@@ -261,7 +261,9 @@ describe('the backup scheduler', () => {
       if (fault === 'wrong bytes') site.store.files.get(path)?.fill(0, 0, 16);
       else
         site.store.read = (file, part) =>
-          file === path ? Promise.reject(new Error('EIO')) : read(file, part);
+          file === path
+            ? Promise.reject(Object.assign(new Error('EIO'), { code: 'EIO' }))
+            : read(file, part);
       await site.runAt([scrubPeriodMs / hourMs]);
       await rejects(verifyBackup(site.repository, first));
       await verifyBackup(site.repository, await site.repository.read());

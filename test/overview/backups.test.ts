@@ -68,7 +68,7 @@ describe('the problems of scheduled backups', () => {
   it('reports damage apart from a failure', async () => {
     const report = (failure: string): Promise<string[]> =>
       describeProblems(
-        record({ name: '', failure: encodeBackupFailure(['c', 'b'], failure) }),
+        record({ name: '', failure: encodeBackupFailure(['c', 'b'], failure, false) }),
         1000,
       );
     const damage = 'backup_damaged: the backup location has 2 damaged backups';
@@ -80,7 +80,7 @@ describe('the problems of scheduled backups', () => {
   });
 
   it('tells a cluster with a good backup from one with none, and from one without a schedule', async () => {
-    const lost = { name: '', failure: encodeBackupFailure(['a'], 'x') };
+    const lost = { name: '', failure: encodeBackupFailure(['b', 'a'], 'x', false) };
     expect(describeBackups(await gather(record()))).to.equal('No backups are scheduled.');
     expect(describeBackups(await gather(record({})))).to.contain('last good one is from 1970');
     for (const topology of [record({ name: '' }), record({}, lost)])

@@ -69,16 +69,23 @@ export async function runList(path: string, { output }: OutputFlag): Promise<voi
   // Reading the latest manifest fails with a helpful error if the repository has no backup.
   if (rows.length === 0) await repository.read();
   if (rows.some(({ kind }) => kind === 'unreadable')) process.exitCode = ExitCode.unhealthy;
-  if (output === 'json')
-    printJson(
-      rows.map(({ name, damage, summary }) => ({
+  if (output === 'json') printListAsJson(rows);
+  else printList(rows);
+}
+
+/** Scripts rely on the summary in every row, so an unreadable manifest goes to standard error. */
+function printListAsJson(rows: readonly ListRow[]): void {
+  for (const { summary, damage } of rows) if (summary === undefined) console.error(damage);
+  printJson(
+    rows
+      .filter(({ summary }) => summary !== undefined)
+      .map(({ name, damage, summary }) => ({
         ...summary,
         backup: name,
         state: formatState(damage),
         damage: damage ?? null,
       })),
-    );
-  else printList(rows);
+  );
 }
 
 function formatState(damage: string | undefined): string {

@@ -49,9 +49,9 @@ describe('the backup commands', function () {
     );
     writeFileSync(join(folder, 'backups/kept.json'), '{');
     await quorate.expect(list, 3, /kept .* damaged\s+\S+45d589 .* ok/);
+    await quorate.expect([...list, '-o', 'json'], 3, /manifest of backup kept is damaged/);
     const { out } = await quorate.run([...list, '-o', 'json']);
     expect((JSON.parse(out) as { state: string }[]).map(({ state }) => state)).to.eql([
-      'damaged',
       'ok',
       'damaged',
     ]);
