@@ -121,6 +121,22 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('backup/attempts', 'D562')],
   },
   {
+    name: 'unconfirmed-manifest-displaces',
+    breaks: 'Prune deletes a backup in favour of one that is then withdrawn (D565)',
+    file: 'src/backup/prune.ts',
+    find: 'own.filter(({ isConfirmed }) => isConfirmed)',
+    replace: 'own',
+    checks: [tests('backup/attempts', 'D565')],
+  },
+  {
+    name: 'prune-empties-unfinished-copy',
+    breaks: 'Prune deletes all packs of a location without manifests (D566)',
+    file: 'src/backup/prune.ts',
+    find: 'kept.some(({ isCopy }) => !isCopy)',
+    replace: 'kept.length >= 0',
+    checks: [tests('backup/attempts', 'D566')],
+  },
+  {
     name: 'prune-ignores-heartbeat',
     breaks: 'Prune takes a long backup for a killed one (D563)',
     file: 'src/backup/attempt.ts',
