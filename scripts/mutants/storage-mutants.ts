@@ -170,7 +170,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('backup/store-comparison', 'sync the directories')],
   },
   {
-    name: 's3-range-decided-by-status',
+    name: 'object-range-decided-by-status',
     breaks: 'A range that arrives with status 200 is cut a second time (D580)',
     file: 'src/backup/stores/s3-replies.ts',
     find: 'if (range === undefined)',

@@ -52,7 +52,10 @@ async function listLocks(
 
 async function readKeys(client: QuorateClient): Promise<Map<string, string | undefined>> {
   const values = new Map<string, string | undefined>();
-  for await (const { kvs = [] } of client.range({ prefix: 'big:' }, { timeoutMs: 60_000 }))
+  for await (const { kvs = [] } of client.range(
+    { prefix: 'big:', shardSnapshots: true },
+    { timeoutMs: 60_000 },
+  ))
     for (const { key, value } of kvs) values.set(text(key) ?? '', text(value));
   expect(values.size).to.equal(keyCount);
   return values;
