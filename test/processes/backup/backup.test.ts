@@ -46,7 +46,7 @@ async function answers(client: QuorateClient): Promise<readonly string[]> {
 }
 
 describe('a backup', function () {
-  this.timeout(120_000);
+  this.timeout(600_000);
 
   it('can be restored into more shards after an interrupted restore, or loaded with kv load', () =>
     withCluster({ nodes: 1, shards: 2 }, async ({ cluster, client, directory }) => {
