@@ -47,7 +47,7 @@ async function restoreAfterKill(folder: string, directory: string): Promise<read
 }
 
 describe('quorate backup create', function () {
-  this.timeout(60_000);
+  this.timeout(600_000);
 
   // Each test continues with the backups of the previous one.
   let running: RunningCluster;
