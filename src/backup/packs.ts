@@ -303,7 +303,7 @@ export function computeSaltPrefix(attemptId: string): Buffer {
   return createHash('sha256').update(attemptId).digest().subarray(0, saltPrefixBytes);
 }
 
-/** Returns true if one of the named attempts has written a pack. */
+/** Returns true if this pack (a data file) was written by one of the named backup attempts. */
 export async function isPackOf(
   store: BackupStore,
   name: string,

@@ -104,7 +104,7 @@ export class SessionTracker {
     };
   }
 
-  /** Lets a write that is about to be sent acknowledge the writes that have finished while it waited. */
+  /** Updates `firstUnacknowledged` before a write is sent, so that the server can drop more results. */
   refresh(session: SessionMessage): void {
     if (this.unfinishedSequences.has(session.sequence))
       session.firstUnacknowledged = this.findLowestUnfinished();

@@ -39,7 +39,7 @@ export class InsertOrder {
   /** The epochs above 0 of the keys in the current views. */
   private readonly epochs = new Map<string, number>();
   private trackedBytes = 0;
-  /** The keys that were created after the current views, or undefined if they are unknown. */
+  /** The keys that were created after the shards' current snapshots, or undefined if they are unknown. */
   private missed: readonly string[] | undefined = [];
   private firstMissed: string | undefined;
   /** The lowest epoch among the keys that the current views have passed without returning them. */

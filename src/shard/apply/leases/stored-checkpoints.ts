@@ -65,7 +65,7 @@ export class StoredCheckpoints {
     return this.byHashSlot.get(pin === undefined ? slot : slotOf(pin.key))?.values() ?? [];
   }
 
-  /** Applies the changes that the shard's own leader has proposed. */
+  /** Stores or clears the lease checkpoints that this shard's leader has proposed. */
   applyChanges(state: BatchState, changes: readonly CheckpointChange[]): void {
     for (const change of changes) {
       if (change.kind === 'clear') this.remove(state, change.key);
