@@ -1,5 +1,6 @@
 import { expect } from 'chai';
-import { hashKeyWithSeed } from '../../../storage/key-hash.js';
+import { hashKey, hashKeyWithSeed } from '../../../storage/key-hash.js';
+import { testSeed } from '../../support/property-seed.js';
 
 describe('the hash of keys in memory', () => {
   // The first three seeds once put nine consecutive keys of "k0" to "k99" into one of 16 buckets.
@@ -14,4 +15,9 @@ describe('the hash of keys in memory', () => {
         expect(buckets.size, `seed ${seed}`).to.be.above(5);
       }
     });
+
+  it('has the seed of the tests, so that every run samples and caches the same keys', () => {
+    const key = Buffer.from('key');
+    expect(hashKey(key)).to.equal(hashKeyWithSeed(key, testSeed));
+  });
 });

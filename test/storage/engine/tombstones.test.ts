@@ -44,6 +44,10 @@ describe('R83: a page read across many tombstones', () => {
   beforeEach(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-tombstones-'));
     engine = await RocksEngine.open({ directory, memoryBytesMax: 256 * MiB });
+    // Exactly every 512th delete is sampled, so that the segments do not depend on the seed of the hash.
+    const recordDelete = engine.tombstones.recordDelete.bind(engine.tombstones);
+    let deletes = 0;
+    engine.tombstones.recordDelete = (key) => recordDelete(key, deletes++);
     await write(all, 'delete');
     await write(live, 6);
   });
