@@ -8,9 +8,9 @@ import type { ByteReader, ByteWriter } from '../../bytes.js';
 
 export interface LeaseCheckpoint {
   readonly key: Uint8Array;
-  /** The revision of the grant or renewal that was timed. A logged renewal thus voids the checkpoint. */
+  /** The revision of the lease's latest grant or renewal. The checkpoint is valid only while that stays the same. */
   readonly renewal: number;
-  /** The generation of the shard. A forced recovery can lose renewals, and so voids all checkpoints. */
+  /** The generation of the shard. A forced recovery can lose renewals, so it changes the generation, which invalidates all checkpoints. */
   readonly generation: number;
   readonly remainingMs: number;
 }

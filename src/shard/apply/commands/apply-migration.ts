@@ -161,8 +161,8 @@ function dropHandedOverData(target: StepContext): undefined {
   const found = editIfInMigration(target, SlotOwnership.handedOver);
   if (found === undefined) return;
   found.slot.ownership = SlotOwnership.absent;
-  if (!isPin(target.slot)) found.slot.pins = [];
   target.state.leaseCheckpoints.dropSlot(target.state, target.slot);
+  if (!isPin(target.slot)) found.slot.pins = [];
   target.state.dropData(target.slot);
 }
 

@@ -1,15 +1,15 @@
 /**
- * The lease checkpoints of a shard, in memory and in the engine. They are records of the state machine
- * that belong to no slot. So they change no revision, pass the locks of transactions, and are in Raft
- * snapshots but not in backups, which would outlive the renewals that void them.
+ * Stores the lease checkpoints of a shard, in memory and in the engine. They are records of the state
+ * machine that belong to no slot, so writing one changes no revision and waits for no transaction. Raft
+ * snapshots include them. Backups do not, because a lease may be renewed after the backup was taken.
  *
- * Invariant (D569): a shard has the checkpoint of a lease only while no other shard can renew it. For
+ * Invariant (D569): a shard never uses a checkpoint from before another shard could renew the lease. For
  * example, a slot that leaves and returns does not find its earlier checkpoints.
  */
 import { stateMachineKey, type Engine, type EngineBatch } from '../../../../storage/index.js';
 import { ByteReader, ByteWriter, copyBytes } from '../../../bytes.js';
 import type { Pause } from '../../../observe/time-slice.js';
-import { isPin } from '../../../slots/pins.js';
+import { isPin, pinCoversKey } from '../../../slots/pins.js';
 import { slotOf, type Slot } from '../../../slots/slot.js';
 import {
   decodeCheckpoint,
@@ -25,7 +25,7 @@ import { readMachineRecords } from '../codecs/machine-records.js';
 
 const namePrefix = 'lease-checkpoint/';
 
-/** The slot states of an apply batch, and its writes. */
+/** Gives access to the slot states of an apply batch, and to its engine batch. */
 interface BatchState extends SlotStates {
   readonly batch: EngineBatch;
 }
@@ -59,8 +59,8 @@ export class StoredCheckpoints {
     for (const checkpoints of this.byHashSlot.values()) yield* checkpoints.values();
   }
 
-  /** Yields the checkpoints of a hash slot and all its pins. `slot` may be any of those. */
-  listAround(states: SlotStates, slot: Slot): Iterable<LeaseCheckpoint> {
+  /** Lists the checkpoints of a hash slot and all its pins. `slot` is the hash slot, or one of the pins. */
+  listForHashSlot(states: SlotStates, slot: Slot): Iterable<LeaseCheckpoint> {
     const pin = isPin(slot) ? states.slotState(slot).pins[0] : undefined;
     return this.byHashSlot.get(pin === undefined ? slot : slotOf(pin.key))?.values() ?? [];
   }
@@ -74,7 +74,10 @@ export class StoredCheckpoints {
     }
   }
 
-  /** Stores the checkpoints of a migration's source, unless their slot already takes renewals here. */
+  /**
+   * Stores the checkpoints that the source of a migration has sent. Once their slot is activated, a
+   * renewal may have made them stale, so a repeated step is ignored. Yields each key, so that the caller can pause.
+   */
   *applyImport(
     state: BatchState,
     { id, checkpoints }: Extract<MigrationStep, { kind: 'checkpoints' }>,
@@ -86,10 +89,21 @@ export class StoredCheckpoints {
     }
   }
 
-  /** Called when this shard drops or begins a copy of a slot. Only the leases that it serves keep theirs. */
+  /**
+   * Removes the checkpoints of a slot's keys, except of those that this shard serves in another slot.
+   * A migration calls this when it deletes a copy of the slot, and when it begins to import one. A lease
+   * can only return by an import, so it never finds a checkpoint from before it left.
+   */
   dropSlot(state: BatchState, slot: Slot): void {
-    for (const { key } of this.listAround(state, slot))
-      if (!isServing(state.slotState(findSlotOfKey(state, key)))) this.remove(state, key);
+    const { pins } = state.slotState(slot);
+    for (const { key } of this.listForHashSlot(state, slot)) {
+      // The slot's own list of pins decides which keys it has. `findSlotOfKey` could answer with an old
+      // copy of another slot that this shard has not deleted yet.
+      const isPinned = pins.some((pin) => pinCoversKey(pin, key));
+      const isInSlot = isPin(slot) ? isPinned : !isPinned;
+      if (isInSlot && !isServing(state.slotState(findSlotOfKey(state, key))))
+        this.remove(state, key);
+    }
   }
 
   private store({ batch }: BatchState, checkpoint: LeaseCheckpoint): void {

@@ -3,8 +3,9 @@
  * leaders resume from it. For example, a lease of 60 s whose leader fails 45 s after the last renewal
  * gets at most 21 s from the next leader, and not another 60 s.
  *
- * Invariant (D567): no checkpoint outlives an acknowledged renewal. A logged renewal voids it by its
- * revision, and an unlogged one calls `clear`. test/models/renewal.pml checks this protocol.
+ * Invariant (D567): no checkpoint is used after a later renewal was acknowledged. A checkpoint names the
+ * revision of the latest renewal in the log, so the next one invalidates it. A renewal without a log entry
+ * (unlogged-renewals.ts) calls `clear` instead. test/models/renewal.pml checks this protocol.
  */
 import { MiB } from '../../../bytes.js';
 import { hasFeature } from '../../../config/level.js';
@@ -26,15 +27,15 @@ import type { LeaseTimer, LeaseTimers } from './lease-timers.js';
 export const sweepIntervalMs = 250;
 /** After this many leases, a sweep waits for its proposals, and yields if its time slice is used up. */
 const leasesPerStep = 500;
-/** Holders renew after a third of the TTL, so one that is silent for this share has missed a renewal. */
+/** Holders renew after a third of the TTL. A lease gets its first checkpoint after this fraction without a renewal. */
 const silentShareOfTtl = 1 / 2;
-/** A lease whose holder may be dead gets a checkpoint after each such share of its TTL. */
+/** A lease whose holder may be dead gets a new checkpoint whenever this fraction of its TTL has passed. */
 const intervalShareOfTtl = 1 / 10;
 /** However long its TTL is, a lease gets a checkpoint after this time without a renewal. */
 const intervalMsMax = 5 * 60_000;
-/** Before a planned change of leader or owner, a checkpoint must save this much time. */
+/** A leadership transfer or a migration checkpoints the leases whose last renewal or checkpoint is this old. */
 const plannedIntervalMs = 1000;
-/** Requests wait during a planned change, so it logs at most this many bytes of checkpoints. */
+/** Requests wait during a transfer or a migration, so each logs at most this many bytes of checkpoints. */
 const plannedBytesMax = MiB / 4;
 
 export interface LeaseCheckpointerOptions {
@@ -50,11 +51,11 @@ export interface LeaseCheckpointerOptions {
 export class LeaseCheckpointer {
   private readonly options: LeaseCheckpointerOptions;
   private readonly batcher: ProposalBatcher<CheckpointChange, undefined>;
-  /** The change that is in flight for each lease key. It resolves once it is answered. */
+  /** Maps each lease key with a proposal in flight to a promise that resolves when the proposal is answered. */
   private readonly submitted = new Map<string, Promise<void>>();
   /** The number of unlogged renewals that are under way for each lease key. */
   private readonly renewalCounts = new Map<string, number>();
-  /** This is set while the replica leads. */
+  /** Stops the periodic search for due checkpoints. It is defined only while the replica leads. */
   private stopSweeps: Cancel | undefined;
   private isSweeping = false;
 
@@ -90,7 +91,7 @@ export class LeaseCheckpointer {
     return Math.max(0, Math.floor(timer.deadlineMs - clock.monotonicMs()));
   }
 
-  /** Proposes checkpoints at once. Called before the leadership moves, or before `slots` do. */
+  /** Proposes checkpoints at once. The shard calls this before it transfers its leadership, or freezes `slots` for a migration. */
   saveBeforeMove(slots?: ReadonlySet<Slot>): void {
     const { timers, clock } = this.options;
     if (!this.isActive) return;
@@ -105,13 +106,13 @@ export class LeaseCheckpointer {
     this.batcher.flush();
   }
 
-  /** Lists the checkpoints for the new owner of these slots. They must have been handed over (D569). */
+  /** Lists the checkpoints for the new owner of these slots. Call it only after the handover, when no renewal can follow (D569). */
   listForExport(slots: readonly Slot[], bytesMax: number): LeaseCheckpoint[] {
     const { machine, group } = this.options;
     const exported: LeaseCheckpoint[] = [];
     let bytes = 0;
     for (const slot of slots)
-      for (const each of machine.leaseCheckpoints.listAround(machine.live, slot)) {
+      for (const each of machine.leaseCheckpoints.listForHashSlot(machine.live, slot)) {
         if (each.generation !== group.generation || machine.findSlot(each.key) !== slot) continue;
         if ((bytes += measureCheckpoint(each)) > bytesMax) return exported;
         exported.push(each);
@@ -144,7 +145,10 @@ export class LeaseCheckpointer {
     return this.propose({ kind: 'clear', key });
   }
 
-  /** Until a leader has applied an entry of its own term, it may see a cleared checkpoint (D568). */
+  /**
+   * True if this replica may use and write checkpoints. A new leader must first apply an entry of its own
+   * term, because an entry that it has not applied yet may clear a checkpoint (D568).
+   */
   private get isActive(): boolean {
     const { group, machine, level } = this.options;
     const isCaughtUp = machine.appliedTerm === group.term;
@@ -164,7 +168,10 @@ export class LeaseCheckpointer {
     this.isSweeping = false;
   }
 
-  /** Takes each item right before its visit, because a timer that was replaced must not be saved. */
+  /**
+   * Visits the items, and pauses after every `leasesPerStep` of them. It iterates over the live collection
+   * and not over a copy, because a timer that a renewal has replaced during a pause must not be saved.
+   */
   private async visitInSteps<T>(
     items: Iterable<T>,
     visit: (item: T, nowMs: number) => void,
@@ -184,6 +191,7 @@ export class LeaseCheckpointer {
     }
   }
 
+  /** Shortens an inherited timer to the remaining time in its checkpoint, if it has a valid one. */
   private resumeTimer(timer: LeaseTimer): void {
     const { machine, timers } = this.options;
     if (timer.phase !== 'inherited' || this.renewalCounts.has(toMapKey(timer.key))) return;
@@ -222,7 +230,7 @@ export class LeaseCheckpointer {
     });
   }
 
-  /** Proposes a change if there is room. The next sweep repeats a change that was skipped or has failed. */
+  /** Proposes a change, unless the lease has one in flight or the log is backlogged. The next sweep repeats a change that was skipped or has failed. */
   private submit(change: CheckpointChange, onApplied?: () => void): void {
     const name = toMapKey(change.key);
     if (this.submitted.has(name) || this.options.group.isBacklogged) return;
@@ -243,7 +251,7 @@ function chooseIntervalMs({ phase, ttlMs }: LeaseTimer): number {
   return Math.min(ttlMs * share, intervalMsMax);
 }
 
-/** Once a checkpoint says that no time is left, the lease needs no further one. */
+/** Returns true if a lease needs a new checkpoint. It needs none after one that says that no time is left. */
 function isDue({ recordedAtMs, endMs }: LeaseTimer, intervalMs: number, nowMs: number): boolean {
   return nowMs - recordedAtMs >= intervalMs && recordedAtMs < endMs;
 }

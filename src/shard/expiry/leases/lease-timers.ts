@@ -42,8 +42,9 @@ const keysInFlightMax = 2000;
  * Such expiries therefore have their own queue, and do not delay the others.
  */
 export const expiriesInRoundsMax = 512;
-/** A new leader gives every holder at least this share of the TTL to reconnect, up to `graceMsMax`. */
+/** A new leader gives every holder a grace period of this fraction of the TTL, in which to reconnect. */
 const graceShareOfTtl = 1 / 3;
+/** The grace period is at most this long. */
 const graceMsMax = 5000;
 
 export interface LeaseTimersOptions {
@@ -70,8 +71,10 @@ export interface LeaseTimer {
   readonly renewal: number;
   readonly ttlMs: number;
   /**
-   * A timer is `renewed` if this leader has served the grant or renewal. Otherwise it is `inherited`
-   * until the leader has looked for a checkpoint. After that, or after a new checkpoint, it is `silent`.
+   * Says what this leader knows of the holder, which decides when the lease gets a checkpoint.
+   * - `renewed`: this leader has served the latest grant or renewal, and has logged no checkpoint since.
+   * - `inherited`: the lease comes from an earlier leader or shard, and its checkpoint is not yet looked up.
+   * - `silent`: the holder may be dead. It has not renewed since that lookup, or since a new checkpoint.
    */
   phase: 'renewed' | 'inherited' | 'silent';
   /** The monotonic time of the timer's start or latest checkpoint. A later leader resumes from there. */
@@ -182,8 +185,9 @@ export class LeaseTimers {
   }
 
   /**
-   * Lets an inherited timer run for `remainingMs` from its start. The time to reconnect is not part of
-   * `endMs`, so that it does not add up over several leaders (D570).
+   * Lets an inherited timer run for `remainingMs` from its start, or for the grace period if that is longer.
+   * Checkpoints are computed from `endMs`, which omits the grace period, so that it does not add up over
+   * several leaders (D570).
    */
   shorten(timer: LeaseTimer, remainingMs: number): void {
     if (timer.deadlineMs <= this.options.clock.monotonicMs()) return;
@@ -203,7 +207,8 @@ export class LeaseTimers {
 
   private onLeaseChange({ slot, key, lease }: LeaseChange): void {
     const { machine, group } = this.options;
-    // A change that only attaches a key finds the lease's timer, unless the slot is still being read.
+    // Attaching a key is also a lease change, but no renewal. While the stored leases are being read, it
+    // may start the lease's first timer, which must then still resume from its checkpoint.
     const isOwn = machine.appliedTerm === group.term && this.isComplete;
     if (lease === undefined) this.stopTimer(toMapKey(key));
     else this.startTimer(slot, { key, lease }, isOwn ? 'renewed' : 'inherited');

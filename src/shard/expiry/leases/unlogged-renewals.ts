@@ -4,8 +4,8 @@
  *
  * Invariant (L2): the leader acknowledges such a renewal only if it has restarted the lease's timer
  * while no expiry was under way, has then confirmed its term, and has then found the lease outside
- * the footprint of any lock. Every later leader or owner of the slot starts a full TTL, so a log entry
- * is needed only to clear a checkpoint (D567).
+ * the footprint of any lock. Every later leader or owner of the slot starts a full TTL unless it finds a
+ * lease checkpoint, so the renewal needs a log entry only if it must clear one (D567).
  * test/models/renewal.pml checks that each of these steps is necessary.
  */
 import type { Group } from '../../../group/group.js';

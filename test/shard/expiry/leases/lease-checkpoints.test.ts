@@ -4,7 +4,8 @@ import { decodeCommand } from '../../../../src/shard/apply/codecs/command-codec.
 import type { LeaseId } from '../../../../src/shard/apply/command.js';
 import { sweepIntervalMs } from '../../../../src/shard/expiry/leases/lease-checkpointer.js';
 import { toEmptyStepArgs } from '../../../../src/shard/migration/migration-step.js';
-import { slotOf, toSlotOrPin } from '../../../../src/slots/slot.js';
+import { SlotOwnership } from '../../../../src/shard/migration/slot-state.js';
+import { slotOf, toSlotOrPin, type Slot } from '../../../../src/slots/slot.js';
 import { bytes } from '../../support/command-texts.js';
 import { attach, grant, numberKeys, renew, revoke, toLeaseId } from '../../support/leases.js';
 import { pinAt, unpinAt } from '../../support/pinning.js';
@@ -12,7 +13,7 @@ import { lock, store } from '../../support/planted-locks.js';
 import { Replica } from '../../support/replica.js';
 import { ServedShard } from '../../support/served-shard.js';
 import { emptyStepArgs } from '../../support/step-args.js';
-import { sourceShard, targetShard, TwoShards } from '../../support/two-shards.js';
+import { reportOf, sourceShard, targetShard, TwoShards } from '../../support/two-shards.js';
 
 const ttlMs = 60_000;
 const slot = slotOf(bytes('a'));
@@ -45,6 +46,15 @@ describe('the checkpoints of leases', () => {
   const findRemainingMs = (at = served): number | undefined =>
     at.shard.leases.findRemainingMs(lease);
   const lockSlot = (): ReturnType<typeof lock> => lock(served.replica, store('{a}other', 'new'));
+
+  /** Freezes a slot of the source and hands it over, as if the target had reported a complete copy. */
+  async function handOverAlone(moved: Slot): Promise<void> {
+    const { source } = shards;
+    await shards.say(source, 'exportBegin', [moved]);
+    await shards.say(source, 'freeze', [moved]);
+    await shards.tell(source, 'handover', [reportOf(moved, shards.stateAt(source, moved))]);
+    expect(shards.stateAt(source, moved).ownership).to.equal(SlotOwnership.handedOver);
+  }
 
   beforeEach(async () => {
     shards = new TwoShards([slot]);
@@ -264,6 +274,38 @@ describe('the checkpoints of leases', () => {
     await shards.tell(shards.source, 'importBegin', [{ ...emptyStepArgs, slot: pin.slot, pins }]);
     expect(countStored(served)).to.equal(0);
   });
+
+  it('D569: drops a checkpoint whose lease returns in its hash slot before the old pin is deleted', async () => {
+    const pin = { slot: toSlotOrPin(16_384), key: bytes('{a}'), isPrefix: true };
+    await pinAt(shards.source, pin, 1);
+    await shards.migrate();
+    await served.pass(40_000);
+    shards.id = 2;
+    await handOverAlone(pin.slot);
+    expect(countStored(served)).to.equal(1);
+    shards.id = 3;
+    await shards.say(shards.source, 'importBegin');
+    expect(countStored(served)).to.equal(0);
+  });
+
+  for (const collected of ['another pin', 'its hash slot'])
+    it(`D569: keeps the checkpoint of a pin that is moving when ${collected} is deleted`, async () => {
+      const pin = { slot: toSlotOrPin(16_384), key: bytes('{a}l'), isPrefix: true };
+      const sibling = { slot: toSlotOrPin(16_385), key: bytes('{a}m'), isPrefix: true };
+      await pinAt(shards.source, pin, 1);
+      await pinAt(shards.source, sibling, 2);
+      await served.replica.one(grant(collected === 'another pin' ? '{a}mine' : '{a}free', ttlMs));
+      await served.pass(40_000);
+      const other = collected === 'another pin' ? sibling.slot : slot;
+      shards.id = 3;
+      for (const each of [pin.slot, other]) await handOverAlone(each);
+      expect(countStored(served)).to.equal(2);
+      await shards.say(shards.source, 'collect', [other]);
+      expect(countStored(served)).to.equal(1);
+      expect(served.shard.leases.listForExport([pin.slot], Infinity)).to.have.length(1);
+      await shards.say(shards.source, 'collect', [pin.slot]);
+      expect(countStored(served)).to.equal(0);
+    });
 
   it('D569: moves with its slot, leaves nothing behind, and is not imported a second time', async () => {
     const target = await elect(new ServedShard(shards.target));
