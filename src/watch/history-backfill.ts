@@ -2,8 +2,11 @@
  * Backfills the watch history on disk: a replica copies the events that it has not recorded itself,
  * such as those that a snapshot has skipped, from the shard's other replicas (KV.ReadHistory).
  *
+ * A range of log entries whose events are missing is called a hole (chain-holes.ts).
+ *
  * Invariant (D573): a hole is given up only after every other replica has answered that it lacks the
  * events. For example, if node 2 lacks them and node 3 is down, the hole stays until node 3 returns.
+ * After 30 s without an answer it is postponed: the node keeps asking, but no longer waits for it.
  */
 import type { ReadHistoryReply, ReadHistoryRequest } from '../../proto/messages.js';
 import { copyBytes } from '../bytes.js';
@@ -18,6 +21,7 @@ import { rpc } from '../wire/rpc.js';
 import { toKvError } from '../wire/status.js';
 import { replicaWaitMsMax } from './replica-reader.js';
 
+/** The node looks for holes this long after its previous pass over all shards has ended. */
 const passIntervalMs = 250;
 /** A postponed hole is tried again at this interval. */
 const postponedRetryMs = 5000;
@@ -28,7 +32,7 @@ const postponedWarning =
 export interface BackfillOptions {
   readonly clock: Clock;
   readonly log: Log;
-  /** Is called with an error of the engine, which ends the backfill. */
+  /** The backfill calls this and stops if the storage engine fails. */
   readonly onFailure: (error: unknown) => void;
   /** Lists the shards of which this node has a replica. */
   readonly listShards: () => readonly number[];
@@ -38,6 +42,7 @@ export interface BackfillOptions {
   readonly listPeers: (shard: number) => readonly number[] | undefined;
   /** Calls KV.ReadHistory on a node, with a timeout. */
   readonly call: (node: number, request: ReadHistoryRequest) => Promise<ReadHistoryReply>;
+  /** Waits until the rate limits of bulk transfers allow this many bytes. */
   readonly waitForBulkLimits: (bytes: number) => Promise<void>;
 }
 
@@ -51,11 +56,21 @@ interface Target {
 /** Says why a node has supplied nothing. An `outdated` node runs a release without KV.ReadHistory. */
 type Refusal = 'lacking' | 'unavailable' | 'outdated';
 
+/** Describes the failed attempts to fill one hole, by the monotonic clock. */
+interface Stall {
+  /** The time of the first failure, minus the value that `copyingMs` had then. */
+  readonly firstMs: number;
+  /** The time of the latest failure. */
+  readonly lastMs: number;
+}
+
 export class HistoryBackfill {
   private readonly options: BackfillOptions;
-  /** Has the times of each hole's first and last failed attempt. Progress replaces the hole, which resets them. */
-  private readonly stalls = new WeakMap<Hole, { firstMs: number; lastMs: number }>();
-  /** Has the nodes whose call has failed in this pass, so that each costs at most one timeout. */
+  /** Records the failed attempts to fill each hole. A partly filled hole is a new object, and so starts afresh. */
+  private readonly stalls = new WeakMap<Hole, Stall>();
+  /** The total time spent on successful copies. No other hole is tried meanwhile, so none counts it as waiting. */
+  private copyingMs = 0;
+  /** Records the nodes whose call has failed in this pass, so that each costs at most one timeout. */
   private readonly failures = new Map<number, KvError>();
   private cancelTimer: Cancel | undefined;
   private isClosed = false;
@@ -110,12 +125,14 @@ export class HistoryBackfill {
       if (this.isClosed || peers === undefined) return;
       const node = supplier ?? peers.find((each) => !refusals.has(each));
       if (node === undefined) return this.handleRefusals(target, hole, refusals);
+      const startMs = this.options.clock.monotonicMs();
       const copy = await this.fetchCopy(node, target, hole);
       supplier = typeof copy === 'string' ? undefined : node;
       if (typeof copy === 'string') refusals.set(node, copy);
       else {
         await this.options.waitForBulkLimits(copy.bytes);
         await history.fillHole(chain, hole, copy);
+        this.copyingMs += this.options.clock.monotonicMs() - startMs;
       }
       if (history.findHole(chain) !== hole) refusals.clear();
       hole = history.findHole(chain);
@@ -146,6 +163,7 @@ export class HistoryBackfill {
     return this.failures.get(node)?.code === 'KV_UNIMPLEMENTED' ? 'outdated' : 'unavailable';
   }
 
+  /** Gives up a hole that no replica can fill, or postpones it once a replica has been unavailable for too long. */
   private async handleRefusals(
     { shard: group, history, chain }: Target,
     hole: Hole,
@@ -155,12 +173,13 @@ export class HistoryBackfill {
     if ([...refusals.values()].every((refusal) => refusal === 'lacking'))
       return history.abandonHole(chain, hole);
     const lastMs = clock.monotonicMs();
-    const firstMs = this.stalls.get(hole)?.firstMs ?? lastMs;
+    const waitingClockMs = lastMs - this.copyingMs;
+    const firstMs = this.stalls.get(hole)?.firstMs ?? waitingClockMs;
     this.stalls.set(hole, { firstMs, lastMs });
-    // An outdated node is not worth a wait, because it is upgraded only after this one is ready.
+    // Never wait for an outdated node, because a rolling upgrade reaches it only after this node is ready.
     const [node] = [...refusals].find(([, refusal]) => refusal === 'unavailable') ?? [];
     if (node !== undefined && hole.isPostponed !== true) {
-      if (lastMs - firstMs < replicaWaitMsMax) return;
+      if (waitingClockMs - firstMs < replicaWaitMsMax) return;
       log(
         'warn',
         { group, peer: node, reason: this.failures.get(node)?.message },

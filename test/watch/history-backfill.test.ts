@@ -174,6 +174,23 @@ describe('the backfill of the watch history', () => {
       expect(await resume()).to.equal('k=1');
     });
 
+  it('D573: does not count the time of copying another shard toward the 30 s of waiting', async () => {
+    const stalled = shard;
+    shard = cluster.addShard();
+    await cluster.reboot();
+    await cluster.run(500);
+    stalled.setState('lagging');
+    stalled.commit('k=1');
+    await stalled.replicas[0].installSnapshot();
+    await miss(0, 'k=2');
+    cluster.onCopy = () => cluster.clock.jump(60_000);
+    await cluster.run(20_000);
+    expect(countCopiedBytes()).to.be.above(0);
+    expect([isBackfilling(), cluster.disks[0].warnings]).to.deep.equal([true, []]);
+    await cluster.run(15_000);
+    expect(isBackfilling()).to.equal(false);
+  });
+
   it('H1: copies nothing from a replica that has not yet applied the missing entries', async () => {
     await cluster.run(500);
     shard.replicas[1].state = 'lagging';
