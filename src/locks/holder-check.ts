@@ -16,11 +16,11 @@ export async function isPermanentHolder(
   { key, revision, lease, expiresAtMs }: KeyValue,
 ): Promise<boolean> {
   if (lease || expiresAtMs !== 0) return false;
-  // A ticket from before cluster level 6 does not name its lease.
+  // A key that was queued before cluster level 6 does not name its lease, so look for the lease by its key.
   const at = prefix.length - '/'.length;
   const leaseKey = Buffer.concat([key.subarray(0, at), Buffer.from('.lease'), key.subarray(at)]);
   if ((await store.findLease(leaseKey)) !== undefined) return false;
-  // That lease may just have ended, together with its ticket.
+  // The lease may have ended a moment ago and deleted the holder's key, so check that the key still exists.
   return (await store.readTicket(key))?.revision === revision;
 }
 

@@ -47,7 +47,7 @@ export class QueueMirror {
    * read starts, because its result could be stale for a later call.
    */
   private scheduledHolderRead: Promise<KeyValue | undefined> | undefined;
-  /** The latest holder that `checkHolder` has examined. */
+  /** Caches the result of `checkHolder` for the holder with this revision. */
   private checked: { readonly revision: number; readonly isPermanent: boolean } | undefined;
   private readonly store: Pick<LockStore, 'readTicket' | 'findLease'>;
   private readonly clock: Clock;
@@ -137,14 +137,14 @@ export class QueueMirror {
     return (this.scheduledHolderRead ??= this.readHolderAtEndOfTick());
   }
 
-  /** Finds out whether the holder has a lease. Pass the holder if it has just been read. */
+  /** Updates `permanentHolder`. A caller that has just read the holder passes it as `known`, which saves a read. */
   async checkHolder(known?: KeyValue): Promise<void> {
     const { first, store } = this;
     if (first === undefined || first.revision === this.checked?.revision) return;
     const holder = known ?? (await store.readTicket(first.key));
     if (holder?.revision !== first.revision) return;
     const isPermanent = await isPermanentHolder(store, this.prefix, holder);
-    // A key that was detached from its lease becomes permanent when that ends, so it is examined again.
+    // A holder that does not name its lease may outlive it, so its result is cached only if it is permanent.
     if (isPermanent || holder.lease) this.checked = { revision: holder.revision, isPermanent };
   }
 

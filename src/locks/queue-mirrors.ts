@@ -209,7 +209,8 @@ export class QueueMirrors {
       if (this.isOpen(opened)) this.scheduleHolderCheck(opened);
     };
     opened.cancelHolderCheck = this.options.clock.after(holderCheckMs, () => {
-      // A check fails if the lock's shard is unavailable, which the status reports by itself.
+      // A check fails while the lock's shard is unavailable. The cluster status has its own warning for
+      // that, so the check is only repeated.
       opened.mirror.checkHolder().then(repeat, repeat);
     });
   }

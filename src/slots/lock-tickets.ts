@@ -5,8 +5,8 @@ const lockLeasePattern = /(lock\/\{[^{}]+\})\.lease(\/[^/]+)$/;
 
 /**
  * Returns true for a lease, and for a contender's key in the queue of a lock. Deleting that key would
- * pass the lock on while its holder still works (D557). The key `lock/{NAME}/ID` is told from an
- * application's keys by its lease, which is `lock/{NAME}.lease/ID`.
+ * pass the lock on while its holder still works (D557). A key `lock/{NAME}/ID` counts as a
+ * contender's only if it is attached to the lease `lock/{NAME}.lease/ID`.
  */
 export function isLeaseOrTicket({
   key,

@@ -1,6 +1,8 @@
 /**
- * Tracks which log indexes a chain covers. A chain has every event after its `base`, except in its
- * holes, and its `floor` is the end of its newest hole, or else its base.
+ * Tracks which log indexes a chain covers. A chain is the stored watch history of one retention rule on
+ * one replica, and a hole is a range of log entries whose events it lacks. A chain has every event after
+ * its `base`, except in its holes. Watches can resume from its `floor`, which is the end of its newest
+ * hole, or its base if it has none.
  *
  * For example, a replica has recorded up to entry 90, and installs a snapshot of entry 120. Its chain
  * gets the hole (90, 120] and the floor 120. Copies from another replica shrink the hole from its end,

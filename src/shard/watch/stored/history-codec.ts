@@ -50,13 +50,14 @@ export interface Chain {
 
 /** A hole is a span of log entries that the replica has not recorded, and may copy from another one. */
 export interface Hole {
+  /** The hole has the log indexes above `after`, up to and including `through`. */
   readonly after: LogIndex;
   readonly through: LogIndex;
-  /** This was the chain's `headIndex` before the hole. */
+  /** The last record or hole before this hole ends at this log index. */
   readonly previousIndex: LogIndex;
   /** No event of the hole happened after this wall-clock time. */
   readonly timeMs: number;
-  /** True while no replica supplies the events, so that nothing should wait for them. It is not stored. */
+  /** True if no replica has supplied the events in time, so readiness and watches no longer wait for them. It is not stored. */
   isPostponed?: boolean;
 }
 

@@ -1,6 +1,7 @@
 /**
- * Turns another replica's events into the records that fill the end of a hole. Replicas divide the same
- * events into different records, so the copies are linked anew to their neighbours in this chain (H1).
+ * Turns another replica's events into the records that fill the end of a hole. Each record names the last
+ * log index of the one before it, so that readers notice a missing record (H1). Replicas divide the same
+ * events into different records, so these links are computed again for this replica.
  */
 import type { ReadHistoryReply } from '../../../../proto/messages.js';
 import type { LogIndex } from '../../../../raft/index.js';
@@ -48,8 +49,9 @@ export function parseCopy(
     }
     addRecord(entries, Math.min(record.timeMs, hole.timeMs));
   }
-  // The record after the hole links to the hole's end, so an entry without events must stand there. It
-  // has its own record, because trimming it with an old event would take recent positions away.
+  // The next record links to the hole's last index, so a record must end there, even if it has no events.
+  // That placeholder is a separate record. If it were trimmed together with an old event, the floor would
+  // rise to the hole's end, and watches with a recent resume token would get a gap.
   if (lastIndex < hole.through)
     addRecord([{ index: hole.through, events: noBytes, activations: [] }], hole.timeMs);
   const timeMs = records[0]?.timeMs ?? hole.timeMs;

@@ -284,7 +284,10 @@ export class StoredHistory {
     return this.isSyncing || this.listIncompleteChains().some(isExpected);
   }
 
-  /** Lists the chains that have a hole to fill. It first begins the missing chains, because an idle shard records nothing. */
+  /**
+   * Lists the chains that have a hole to fill. It first creates the chains of new rules, because an idle
+   * shard applies no batch that would create them.
+   */
   listIncompleteChains(): readonly Chain[] {
     if (this.isLoaded) this.beginChains();
     return this.chains.filter((chain) => this.findHole(chain) !== undefined);
@@ -319,14 +322,20 @@ export class StoredHistory {
     await this.writeBackfill(chain, this.host.engine.batch());
   }
 
-  /** Syncs a chain's last batch, because the Raft log cannot replay copies, and their source may now be removed. */
+  /**
+   * Writes a batch of the backfill, and syncs it if the chain has no hole left. Replaying the Raft log
+   * cannot restore copied events after a crash, and the replica that supplied them may now be removed.
+   */
   private async writeBackfill(chain: Chain, batch: EngineBatch): Promise<void> {
     this.isSyncing = chain.holes.length === 0;
     await this.writeWithState(batch, { sync: this.isSyncing });
     this.isSyncing = false;
   }
 
-  /** Reads the newest events of another replica's hole. Unlike a watch, it also uses the records below a hole. */
+  /**
+   * Answers KV.ReadHistory with the newest events of the requested range. Unlike a watch, it also reads
+   * the records that precede this replica's own holes.
+   */
   async readCopy(request: ReadHistoryRequest): Promise<ReadHistoryReply> {
     const { prefix, generation } = request;
     if (generation !== this.generation) return { hasEvents: false };
