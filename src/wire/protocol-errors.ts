@@ -1,5 +1,5 @@
-/** The errors of requests that break gRPC's own protocol. Its table of status codes gives their statuses. */
-import { KvError, messageOf, type Outcome } from '../errors.js';
+/** The error for a request that violates the gRPC protocol. The gRPC specification prescribes its status. */
+import { KvError, type Outcome } from '../errors.js';
 
 /** A KV_INVALID whose gRPC status is not INVALID_ARGUMENT. */
 export class ProtocolError extends KvError {
@@ -10,8 +10,4 @@ export class ProtocolError extends KvError {
     super(message, { code: 'KV_INVALID', outcome });
     this.status = status;
   }
-}
-
-export function malformedProtobufError(cause: unknown): KvError {
-  return new ProtocolError('INTERNAL', `malformed protobuf: ${messageOf(cause)}`);
 }

@@ -7,14 +7,10 @@ import type { RpcMethod } from '../../../proto/definitions.js';
 import type { AccessControl } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
 import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import { decodeRequest } from '../../wire/decode-request.js';
 import { rpc, type RpcOptions } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
-import {
-  createPageHandler,
-  createPipelineHandler,
-  createWatchHandler,
-  decodeRequest,
-} from './stream-handlers.js';
+import { createPageHandler, createPipelineHandler, createWatchHandler } from './stream-handlers.js';
 import {
   getMessageBytesMax,
   scanUnreadMsMax,
@@ -129,7 +125,7 @@ function* listAdminRows(options: MethodTableOptions): Iterable<[string, AdminRow
     const method = adminMethods[name];
     if (method === undefined) continue;
     const handle: AdminRow['handle'] = async (bytes, { access, forwarded }) => {
-      const request = decodeRequest(requests, bytes);
+      const request = decodeRequest({ request: requests }, bytes);
       if (accessControl?.isEnabled === true && audited === true && !forwarded)
         onChange?.(access?.user, name, request);
       return replies.encode(await method(request, forwarded));

@@ -14,7 +14,7 @@ import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { unreadMsMax, type ReplySink, type StreamMethods } from './stream-methods.js';
 import type { StreamingCall } from './streaming-call.js';
-import { malformedProtobufError } from '../../wire/protocol-errors.js';
+import { decodeRequest } from '../../wire/decode-request.js';
 
 /** A Pipeline queues as many replies as grpc-js would, so that its batches can run concurrently. */
 const pipelineLimits = { repliesMax: 16, msMax: unreadMsMax };
@@ -26,14 +26,6 @@ const pipelineLimits = { repliesMax: 16, msMax: unreadMsMax };
 export const refusedBatchLengthMax = 50_000;
 /** After its watch has ended, a client has this long to read the remaining replies and the status. */
 const unreadWatchGraceMs = 5000;
-
-export function decodeRequest<T>(codec: Pick<Codec<T>, 'decode'>, bytes: Uint8Array): T {
-  try {
-    return codec.decode(bytes);
-  } catch (error) {
-    throw malformedProtobufError(error);
-  }
-}
 
 /** Creates the handler of an RPC whose service produces one page after another. */
 export function createPageHandler<Request, Page>(
@@ -52,7 +44,7 @@ export function createPageHandler<Request, Page>(
         call.terms.clock.atEndOfTick(resolve);
       });
     };
-    return service(decodeRequest(codecs.request, request), createSink(call, send));
+    return service(decodeRequest(codecs, request), createSink(call, send));
   };
 }
 
@@ -80,7 +72,7 @@ export function createWatchHandler(
   open: StreamMethods['watchKeys'],
 ): (request: Uint8Array, call: StreamingCall) => Promise<void> {
   return (request, call) => {
-    const watch = open(decodeRequest(rpc.watch.request, request), {
+    const watch = open(decodeRequest(rpc.watch, request), {
       access: call.access,
       send: (reply) => call.write(encodeWatchReply(reply)),
       end: (error) => {

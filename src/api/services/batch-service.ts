@@ -61,9 +61,9 @@ import { isOperationOutcome, roundNeeded, type WriteResults } from '../../router
 import { coordinateWrite, isKnownToSpanSlots } from '../../router/round-writes.js';
 import { readRequestOptions } from './request-header.js';
 import { batchWaves, Waves } from './waves.js';
-import { malformedProtobufError } from '../../wire/protocol-errors.js';
+import { decodeRequest } from '../../wire/decode-request.js';
 
-const { request: requestCodec, reply: replyCodec } = rpc.batch;
+const { reply: replyCodec } = rpc.batch;
 
 interface ReadOperation {
   readonly key: Uint8Array;
@@ -117,9 +117,9 @@ export class BatchService {
     }
     let request: BatchRequest;
     try {
-      request = requestCodec.decode(bytes);
+      request = decodeRequest(rpc.batch, bytes);
     } catch (error) {
-      done(malformedProtobufError(error), undefined);
+      done(toKvError(error), undefined);
       return;
     }
     call.reservation?.grow((request.operations?.length ?? 0) * operationOverheadBytes);

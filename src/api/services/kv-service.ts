@@ -43,22 +43,7 @@ import { expectKind, type WriteOutcome, type WriteResults } from '../../router/o
 import { readRequestOptions } from './request-header.js';
 import { ReplyMemoryError, ReplyReservation, type ReplyMemory } from '../../router/reply-memory.js';
 import { routeWrite } from '../../router/round-writes.js';
-import { malformedProtobufError } from '../../wire/protocol-errors.js';
-
-/**
- * Decodes a request, and reports a failure as the client's error (KV_INVALID) instead of an
- * internal one.
- */
-export function decodeRequest<T extends object>(
-  { request }: Pick<RpcMethod<T, object>, 'request'>,
-  bytes: Uint8Array,
-): T {
-  try {
-    return request.decode(bytes);
-  } catch (error) {
-    throw malformedProtobufError(error);
-  }
-}
+import { decodeRequest } from '../../wire/decode-request.js';
 
 /** Wraps a handler so that a synchronous exception becomes the error reply of the request. */
 export function catchErrors(method: UnaryMethod): UnaryMethod {

@@ -17,7 +17,8 @@ import { readLeaseInRound } from '../../shard/transactions/grpc/txn-executor.js'
 import { findExcessLength } from '../../wire/list-length.js';
 import { rpc } from '../../wire/rpc.js';
 import { GrpcStatus, toErrorDetail, toGrpcStatus, toKvError } from '../../wire/status.js';
-import { catchErrors, decodeRequest } from './kv-service.js';
+import { decodeRequest } from '../../wire/decode-request.js';
+import { catchErrors } from './kv-service.js';
 import { readRequestOptions } from './request-header.js';
 import { renewalWaves, Waves } from './waves.js';
 

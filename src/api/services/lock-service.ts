@@ -35,7 +35,7 @@ import type { PinRule } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
-import { decodeRequest } from './kv-service.js';
+import { decodeRequest } from '../../wire/decode-request.js';
 
 const ttlMsDefault = 10_000;
 

@@ -26,7 +26,8 @@ import { noKey } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
 import { deadlineError } from '../grpc/unary-call.js';
-import { catchErrors, decodeRequest } from './kv-service.js';
+import { decodeRequest } from '../../wire/decode-request.js';
+import { catchErrors } from './kv-service.js';
 import { RangeDeletion } from './range-deletion.js';
 import { streamRange, type RangeServiceOptions } from './range-service.js';
 

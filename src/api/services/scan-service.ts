@@ -23,9 +23,9 @@ import type { CallMemory } from '../../router/call-memory.js';
 import type { CallContext, UnaryMethod } from '../../router/unary.js';
 import { rpc } from '../../wire/rpc.js';
 import { readRequestOptions } from './request-header.js';
-import { malformedProtobufError } from '../../wire/protocol-errors.js';
+import { decodeRequest } from '../../wire/decode-request.js';
 
-const { request: requestCodec, reply: replyCodec } = rpc.scanPage;
+const { reply: replyCodec } = rpc.scanPage;
 
 const pageBytesDefault = 256 * 1024;
 export const pageBytesMax = 1024 * 1024;
@@ -52,7 +52,7 @@ export class ScanService {
    */
   readonly handleScanPage: UnaryMethod = (bytes, call, done) => {
     try {
-      const request = decodeRequest(bytes);
+      const request = decodeRequest(rpc.scanPage, bytes);
       checkReadPermission(request, call.access);
       const lengthMax = Math.min(request.limit || keysPerPageMax, keysPerPageMax);
       this.dispatchPageRead(
@@ -184,14 +184,6 @@ export class ScanService {
 /** Throws KvError unless the user has read permission for every key with the scan's prefix. */
 function checkReadPermission({ prefix }: ScanRequest, access: UserPermissions | undefined): void {
   access?.requireKey('read', prefix ?? new Uint8Array());
-}
-
-function decodeRequest(bytes: Uint8Array): ScanRequest {
-  try {
-    return requestCodec.decode(bytes);
-  } catch (error) {
-    throw malformedProtobufError(error);
-  }
 }
 
 function parseSlot(value: number | null | undefined): Slot | undefined {

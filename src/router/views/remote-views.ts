@@ -8,6 +8,7 @@ import { invalid, KvError, messageOf } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import type { ShardView, ViewPage, ViewQuery } from '../../shard/reads/views/shard-view.js';
 import { isEmptyInterval } from '../../slots/key-interval.js';
+import { decodeRequest } from '../../wire/decode-request.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
 import type { NodeLink } from '../node-link.js';
@@ -124,7 +125,9 @@ export class ViewServer {
   }
 
   private async execute(bytes: Uint8Array): Promise<ShardViewReply> {
-    const { viewId, open, pageBytes = 0, close = false } = decodeRequest(bytes);
+    // The bounds outlive the receive buffer, so they are decoded from a copy.
+    const request = decodeRequest(rpc.shardView, Buffer.from(bytes));
+    const { viewId, open, pageBytes = 0, close = false } = request;
     if (close) {
       this.close(viewId);
       return { kvs: [], done: true };
@@ -193,14 +196,5 @@ export class ViewServer {
     served?.cancelIdleTimer();
     served?.view.close();
     this.views.delete(id);
-  }
-}
-
-function decodeRequest(bytes: Uint8Array): ShardViewRequest {
-  try {
-    // The bounds outlive the receive buffer, so they are decoded from a copy.
-    return rpc.shardView.request.decode(Buffer.from(bytes));
-  } catch (error) {
-    throw invalid(`malformed protobuf: ${messageOf(error)}`);
   }
 }

@@ -9,6 +9,8 @@ import { prefixInterval } from '../../../src/slots/key-interval.js';
 import { pinsOverlap, type PinRule } from '../../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { isServing } from '../../../src/shard/migration/slot-state.js';
+import type { CallContext } from '../../../src/router/unary.js';
+import { GrpcStatus, toKvError, toStatusTrailers } from '../../../src/wire/status.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
 import { bytes, put, remove, write } from '../../shard/support/command-texts.js';
@@ -347,5 +349,22 @@ describe('the client of a range', () => {
     nodes.level = 4;
     const { code, message } = await errorOf(nodes.range({}));
     expect(`${code} ${message}`).to.match(/^KV_UNIMPLEMENTED .*cluster upgrade/);
+  });
+});
+
+describe('the RPC ShardView', () => {
+  it('rejects malformed protobuf with the status INTERNAL, like the other RPCs', async () => {
+    const { handle } = new TwoNodes().peer.server;
+    const call: CallContext = {
+      deadlineMs: Infinity,
+      forwarded: true,
+      mayHaveApplied: false,
+      ended: false,
+    };
+    const error = toKvError(
+      await new Promise((resolve) => handle(Buffer.from([0xff, 0xff]), call, resolve)),
+    );
+    expect(error.code).to.equal('KV_INVALID');
+    expect(toStatusTrailers(error).code).to.equal(GrpcStatus.INTERNAL);
   });
 });
