@@ -326,7 +326,9 @@ export function countCommand(): Command {
     .option('--end <key>', 'only keys less than this one')
     .action((flags: ClientFlags & BoundFlags) =>
       withClient(flags, async (client) => {
-        const count = await client.countRange(flags);
+        const { prefix, start, end } = flags;
+        // No key is less than the empty key, but the RPC would treat an empty end as unbounded.
+        const count = end === '' ? 0 : await client.countRange({ prefix, start, end });
         if (flags.output === 'json') printJson({ count });
         else console.log(String(count));
       }),

@@ -65,6 +65,15 @@ describe('the CLI commands get, put and del', function () {
       await running.client.put({ key: bytes(key), value: bytes('x') });
     await quorate.expect('del --end day3', 2, /both --start and --end/);
     await quorate.expect(['del', '--prefix', 'day', '--end', ''], 2, /--end must not be empty/);
+    await quorate.expect(['del', '--start', 'day', '--end', ''], 2, /--end must not be empty/);
+    await quorate.expect(['del', '--start', '', '--end', 'day3'], 2, /--start must not be empty/);
+    await quorate.expect(
+      ['del', '--prefix', '', '--start', 'a', '--end', 'z'],
+      2,
+      /--prefix must not be empty/,
+    );
+    await quorate.expect('del --start day3 --end day1', 0, /^ok, 0 keys deleted\n$/);
+    await quorate.expect(['kv', 'count', '--end', ''], 0, /^0\n$/);
     await quorate.expect('del --prefix day --end day3', 0, /^ok, 2 keys deleted\n$/);
     await quorate.expect('kv count --prefix day', 0, /^1\n$/);
   });
