@@ -44,11 +44,11 @@ export interface CommitResult {
   readonly revisions: ReadonlyMap<string, number>;
 }
 
-/** The result of a commit, with what the transaction has read. */
+/** The result of a transaction that includes `get`, `getMany` or `incrementAndGet`. */
 export interface TransactionResult<V> extends CommitResult {
-  /** The entry of each key that `get` has found, also if a check failed. */
+  /** The entry of each key that was read and exists. The reads also run if a check fails. */
   readonly entries: ReadonlyMap<string, Entry<V>>;
-  /** The value of each counter after its last `increment`. Like `revisions`, it can be empty after a retry. */
+  /** The value of each counter after its last increment. Like `revisions`, it can be empty after a retry. */
   readonly counters: ReadonlyMap<string, number>;
 }
 
@@ -58,11 +58,16 @@ interface NamedOperation {
   readonly message: OperationMessage;
 }
 
-/** Collects checks, reads and writes, and sends nothing until `commit`. The builder methods throw KV_INVALID synchronously. */
-export class KvTransaction<V> {
+/**
+ * Collects checks, reads and writes, and sends nothing until `commit`. The builder methods throw KV_INVALID synchronously.
+ * `Result` is the type that `commit` returns. The methods that read change it to `TransactionResult`.
+ */
+export class KvTransaction<V, Result extends CommitResult = CommitResult> {
   private readonly scope: Scope<V>;
   private readonly checks: CompareMessage[];
   private readonly operations: NamedOperation[] = [];
+  /** True if the result includes `entries` and `counters`. Other results omit them, because programs compare and mock those. */
+  private returnsValues = false;
 
   constructor(scope: Scope<V>, checks: readonly CompareMessage[] = []) {
     this.checks = [...checks];
@@ -82,10 +87,26 @@ export class KvTransaction<V> {
    *
    *     const { entries } = await kv.txn().get('a').get('b').commit();
    */
-  get(key: string, ...extra: readonly never[]): this {
-    const usage = "txn().get('a').get('b')";
+  get(key: string, ...extra: readonly never[]): KvTransaction<V, TransactionResult<V>> {
+    checkNoArguments(extra, "txn().get('a').get('b')");
+    return this.getMany([key]);
+  }
+
+  /**
+   * Reads several keys into the result's `entries`, like a `get` for each.
+   *
+   *     const { entries } = await kv.txn().getMany(['a', 'b']).commit();
+   */
+  getMany(
+    keys: readonly string[],
+    ...extra: readonly never[]
+  ): KvTransaction<V, TransactionResult<V>> {
+    const usage = "txn().get('a').getMany(['b', 'c'])";
+    checkArgument('keys', keys, { expected: 'an array', accepts: Array.isArray }, usage);
     checkNoArguments(extra, usage);
-    return this.addOperation(key, { get: { key: encodeKey(this.scope, key, usage) } });
+    for (const key of keys)
+      this.addOperation(key, { get: { key: encodeKey(this.scope, key, usage) } });
+    return this.requestValues();
   }
 
   put(key: string, value: V, options: LifetimeOptions = {}): this {
@@ -119,11 +140,25 @@ export class KvTransaction<V> {
   }
 
   /**
+   * Adds to a counter like `increment`, and returns its new value in the result's `counters`.
+   *
+   *     const { counters } = await kv.txn().incrementAndGet('visits').commit();
+   */
+  incrementAndGet(
+    key: string,
+    delta = 1,
+    options: ExpiryOptions = {},
+  ): KvTransaction<V, TransactionResult<V>> {
+    return this.increment(key, delta, options).requestValues();
+  }
+
+  /**
    * Executes the transaction. If a value cannot be returned or decoded, it rejects although the transaction has
    * run. The error's `fields.succeeded` then says whether the checks held.
    */
-  async commit(options: RequestOptions = {}): Promise<TransactionResult<V>> {
+  async commit(options: RequestOptions = {}): Promise<Result> {
     checkOptions(options, requestRules, 'commit({ timeoutMs: 1000 })');
+    const { returnsValues } = this;
     const all = [...this.operations];
     const reads = all.filter(({ message }) => message.get);
     const request = {
@@ -136,7 +171,8 @@ export class KvTransaction<V> {
       .catch(recoverWriteResult);
     const { succeeded, revision, results = [] } = reply;
     try {
-      return { succeeded, revision, ...this.collectResults(succeeded ? all : reads, results) };
+      const { revisions, ...values } = this.collectResults(succeeded ? all : reads, results);
+      return { succeeded, revision, revisions, ...(returnsValues && values) } as Result;
     } catch (cause) {
       // The outcome `notApplied` would invite the caller to apply the writes again (D558).
       const hasWritten = succeeded && all.length > reads.length;
@@ -168,7 +204,7 @@ export class KvTransaction<V> {
     return { revisions, entries, counters };
   }
 
-  /** Throws KvError unless the result has a string or proves that the key is missing. */
+  /** Returns the entry that a get has read, or undefined if the key does not exist. Throws KvError for any other result. */
   private decodeRead(key: string, { get, error }: OperationResultMessage): Entry<V> | undefined {
     const subject = `key '${this.scope.prefix}${key}'`;
     if (error) throw new KvError(`${subject}: ${error.message}`, detailToError(error).fields);
@@ -186,6 +222,11 @@ export class KvTransaction<V> {
       code: 'KV_WRONG_TYPE',
       outcome: 'notApplied',
     });
+  }
+
+  private requestValues(): KvTransaction<V, TransactionResult<V>> {
+    this.returnsValues = true;
+    return this as KvTransaction<V> as KvTransaction<V, TransactionResult<V>>;
   }
 
   private addOperation(key: string, message: OperationMessage): this {

@@ -282,13 +282,7 @@ function testTransactions(): void {
     const entry = await store.entry('y');
     expect(entry?.revision).to.equal(committed.revision);
     expect(entry?.expiresAtMs).to.be.a('number');
-    expect(await txn.commit()).to.eql({
-      succeeded: false,
-      revision: 0,
-      revisions: new Map(),
-      entries: new Map(),
-      counters: new Map(),
-    });
+    expect(await txn.commit()).to.eql({ succeeded: false, revision: 0, revisions: new Map() });
     expect(await store.getMany(['x', 'y', 'n'])).to.eql([undefined, '2', '1']);
   });
 

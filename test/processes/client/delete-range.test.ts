@@ -164,6 +164,20 @@ function testReads(): void {
     ]);
   });
 
+  it('return entries and counters only if the transaction asks for a value', async () => {
+    const store = kv.namespace('asked:');
+    expect(await store.txn().increment('n').commit()).to.have.keys(
+      'succeeded',
+      'revision',
+      'revisions',
+    );
+    const { counters } = await store.txn().incrementAndGet('n', 2).commit();
+    expect([...counters]).to.eql([['n', 3]]);
+    const { entries } = await store.txn().getMany(['n', 'none']).commit();
+    expect(Array.from(entries, ([key, { value }]) => [key, value])).to.eql([['n', '3']]);
+    expect((await store.txn().put('a', '1').getMany([]).commit()).entries.size).to.equal(0);
+  });
+
   it('D558: say that a transaction was applied if one of its values cannot be decoded', async () => {
     await kv.put('text', 'no JSON');
     await kv.redis('RPUSH', 'list', 'a');
