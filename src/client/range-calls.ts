@@ -1,5 +1,7 @@
 /** Calls RangePage, CountRange and DeleteRange. The last two are repeated until the range has ended. */
 import type { RangePageReply } from '../../proto/messages.js';
+import type { RpcMethod } from '../../proto/rpc-method.js';
+import { features } from '../config/level.js';
 import { invalid, KvError } from '../errors.js';
 import { findIntervalSlot, toKeyInterval } from '../slots/key-interval.js';
 import { rpc } from '../wire/rpc.js';
@@ -51,7 +53,10 @@ export async function readRangePage(
   checkInteger('limit', limit);
   const bounds = encodeBounds(request);
   const message = { ...bounds, limit, reverse, keysOnly, collections, shardSnapshots };
-  return calls.call(rpc.rangePage, message, { ...routeRange(bounds, context), isRead: true });
+  return callRangeRpc(calls, rpc.rangePage, message, {
+    ...routeRange(bounds, context),
+    isRead: true,
+  });
 }
 
 /** Adds up the counts of all parts. `createContext` supplies a new deadline for each. */
@@ -64,7 +69,7 @@ export async function countRange(
   const bounds = encodeBounds(request);
   for (let count = 0; ;) {
     const options = { ...routeRange(bounds, createContext()), isRead: true };
-    const reply = await calls.call(rpc.countRange, bounds, options);
+    const reply = await callRangeRpc(calls, rpc.countRange, bounds, options);
     count += reply.count;
     if (!reply.more) return count;
     bounds.start = reply.nextStart;
@@ -86,9 +91,11 @@ export async function deleteRange(
     const context = createContext();
     const header = context.token?.headerOf('none');
     const options = { ...routeRange(message, context), header, atMostOnce: true };
-    const reply = await calls.call(rpc.deleteRange, message, options).catch((error: unknown) => {
-      throw total.deleted === 0 ? error : partialDeletionError(asKvError(error), total.deleted);
-    });
+    const reply = await callRangeRpc(calls, rpc.deleteRange, message, options).catch(
+      (error: unknown) => {
+        throw total.deleted === 0 ? error : partialDeletionError(asKvError(error), total.deleted);
+      },
+    );
     context.token?.learn(reply.header, 'unknown');
     total.deleted += reply.deleted;
     total.skipped += reply.skipped;
@@ -105,7 +112,30 @@ export function rejectEmptyBounds(bounds: RangeBounds): void {
       throw invalid(`${field} is empty, so it would not limit the deletion: set it, or omit it`);
 }
 
-/** Sends a tagged range to its leader, which needs the fewest messages. Any node serves the others. */
+/**
+ * Calls one of the three RPCs. A node of release 0.4.0 answers with a bare UNIMPLEMENTED that names no
+ * remedy, so this reports the same error for such a node as for a cluster level that is too low.
+ */
+async function callRangeRpc<Q extends object, R extends object>(
+  calls: RetryingRpcCaller,
+  method: RpcMethod<Q, R> & { readonly name: string },
+  request: Q,
+  options: RetriedCallOptions,
+): Promise<R> {
+  try {
+    return await calls.call(method, request, options);
+  } catch (cause) {
+    const { code, fields } = asKvError(cause);
+    if (code !== 'KV_UNIMPLEMENTED') throw cause;
+    throw new KvError(
+      `${method.name} needs cluster level ${features.rangeRpcs.level}: install version 0.5.0 or later on all nodes, ` +
+        'then run `quorate cluster upgrade`',
+      { ...fields, cause },
+    );
+  }
+}
+
+/** Routes a range within one hash tag to the leader of its shard, which saves a round trip. Other ranges go to any node. */
 function routeRange(bounds: EncodedBounds, context: RequestContext): RetriedCallOptions {
   const range = toKeyInterval(bounds);
   return { ...context, key: findIntervalSlot(range) === undefined ? undefined : range.start };

@@ -111,12 +111,14 @@ describe('the unary calls on ranges', () => {
     node = new RangeNode();
   });
 
-  it('name the upgrade below cluster level 7', async () => {
+  it('name the upgrade below cluster level 7, and delete nothing', async () => {
+    await node.put(listNames(3));
     node.level = 6;
     for (const method of [rpc.rangePage, rpc.countRange, rpc.deleteRange])
       expect(String(await errorOf(node.call<object, object>(method, { prefix })))).to.match(
         /UNIMPLEMENTED.*cluster upgrade/,
       );
+    expect(await node.range({ prefix })).to.eql(listNames(3));
   });
 
   it('need the read permission for the whole range', async () => {

@@ -7,6 +7,7 @@ import type { RequestContext } from '../../src/client/log-time.js';
 import type { RetryingRpcCaller } from '../../src/client/retried-calls.js';
 import { textCodec } from '../../src/client/store/codecs.js';
 import { KvStore } from '../../src/client/store/kv-store.js';
+import type { KvTransaction } from '../../src/client/store/transaction.js';
 import { invalid, KvError } from '../../src/errors.js';
 import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
 import { refusal } from './support/fake-node.js';
@@ -50,6 +51,22 @@ describe('a count or deletion of a range in the client', () => {
       expect(error).to.include({ code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
     }));
 
+  it('names the upgrade if the node lacks the RPC or the cluster level, and is not retried', () =>
+    withNodes({}, async ({ client, node }) => {
+      // The fake node has no RangePage and CountRange, so grpc-js answers them as in release 0.4.0.
+      node.onUnary = ({ method }) =>
+        method === 'DeleteRange' ? refusal('KV_UNIMPLEMENTED') : undefined;
+      for (const method of ['rangePage', 'countRange', 'deleteRange'] as const) {
+        const { message, fields } = await errorOf(client[method]({ prefix: 'a' }));
+        expect(message).to.match(/^\w+ needs cluster level 7: .*quorate cluster upgrade`$/);
+        expect(fields).to.include({
+          code: 'KV_UNIMPLEMENTED',
+          outcome: 'notApplied',
+          attemptCount: 1,
+        });
+      }
+    }));
+
   it('deletes a prefix key by key for the CLI if the node lacks DeleteRange', () =>
     withNodes({}, async ({ client, node, store }) => {
       node.onUnary = ({ method }) =>
@@ -73,4 +90,14 @@ describe('a transaction whose results were too large to store for its retry', ()
         succeeded: true,
       });
     }));
+});
+
+describe('the type of a transaction without reads', () => {
+  it('accepts a fake that was written for release 0.4.0', async () => {
+    // The build fails here if the result gains a required field.
+    const fake: Pick<KvTransaction<string>, 'commit'> = {
+      commit: () => Promise.resolve({ succeeded: true, revision: 1, revisions: new Map() }),
+    };
+    expect((await fake.commit()).succeeded).to.equal(true);
+  });
 });
