@@ -58,7 +58,7 @@ describe('a count or deletion of a range in the client', () => {
         method === 'DeleteRange' ? refusal('KV_UNIMPLEMENTED') : undefined;
       for (const method of ['rangePage', 'countRange', 'deleteRange'] as const) {
         const { message, fields } = await errorOf(client[method]({ prefix: 'a' }));
-        expect(message).to.match(/^\w+ needs cluster level 7: .*quorate cluster upgrade`$/);
+        expect(message).to.match(/^KV\/\w+ needs cluster level 7: .*quorate cluster upgrade`$/);
         expect(fields).to.include({
           code: 'KV_UNIMPLEMENTED',
           outcome: 'notApplied',
