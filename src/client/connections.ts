@@ -134,7 +134,7 @@ function parseAddressMap(map: Readonly<Record<string, string>>): ReadonlyMap<str
       throw new RangeError(`addressMap must map host:port to host:port, got '${text}'`);
     return address;
   };
-  // A URL, from which a dialed address comes, has its host in lower case.
+  // The keys are in lower case, because the addresses to look up come from URLs, which lower-case their host.
   return new Map(
     Object.entries(map).map(([from, to]) => [formatAddress(parse(from)).toLowerCase(), parse(to)]),
   );

@@ -255,7 +255,7 @@ export abstract class KvClient extends AdminClient {
 
   /**
    * Yields pages of keys in key order, from `start` (inclusive) to `end` (exclusive) and with the
-   * `prefix`. Paging skips nothing if keys are created in the order of the range. After a node
+   * `prefix`. Paging skips no key, provided that keys are created in the sort order of the range. After a node
    * failure the range continues behind its last key. The timeout applies to each page. A prefix with
    * a whole `{tag}` reads only that slot. Needs cluster level 5.
    */
@@ -266,7 +266,10 @@ export abstract class KvClient extends AdminClient {
     yield* rangePages({ connections, routes }, request, () => this.createContext(options));
   }
 
-  /** Returns the first keys of a range, up to 1 MiB, and whether there are `more`. Needs cluster level 7. */
+  /**
+   * Returns the first keys of a range, up to 1 MiB. The reply's `more` is true if further keys follow.
+   * Needs cluster level 7.
+   */
   async rangePage(request: Range, options: OperationOptions = {}): Promise<RangePageReply> {
     this.topologyCache.open();
     return readRangePage(this.calls, request, this.createContext(options));

@@ -1,4 +1,7 @@
-/** Calls RangePage, CountRange and DeleteRange. The last two are repeated until the range has ended. */
+/**
+ * Calls RangePage, CountRange and DeleteRange. A large count or deletion takes several requests, each
+ * for one part of the range.
+ */
 import type { RangePageReply } from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import { features } from '../config/level.js';
@@ -59,7 +62,7 @@ export async function readRangePage(
   });
 }
 
-/** Adds up the counts of all parts. `createContext` supplies a new deadline for each. */
+/** Counts a range with as many requests as it takes. `createContext` supplies a new deadline for each request. */
 export async function countRange(
   calls: RetryingRpcCaller,
   request: RangeBounds,
@@ -76,13 +79,13 @@ export async function countRange(
   }
 }
 
-/** Deletes one part after another. A part whose outcome is unknown is never sent again (D556). */
+/** Deletes a range with as many requests as it takes. A request whose outcome is unknown is never retried (D556). */
 export async function deleteRange(
   calls: RetryingRpcCaller,
   request: RangeDeletion,
   createContext: () => RequestContext,
 ): Promise<RangeDeletionResult> {
-  // An ignored field, such as `limit`, would delete more than the caller means to.
+  // Unknown fields are rejected, because ignoring one such as `limit` would delete more than the caller intends.
   checkOptions(request, deletionRules, "deleteRange({ prefix: 'log/', end: 'log/2026' })");
   rejectEmptyBounds(request);
   const message = { ...encodeBounds(request), all: request.all ?? false };
@@ -105,7 +108,10 @@ export async function deleteRange(
   }
 }
 
-/** Rejects a bound that is present but empty or undefined. It would be open, and is probably an unset variable. */
+/**
+ * Throws KV_INVALID if a bound is present but empty or undefined. That is probably an unset variable,
+ * and would leave the range unbounded.
+ */
 export function rejectEmptyBounds(bounds: RangeBounds): void {
   for (const field of ['prefix', 'start', 'end'] as const)
     if (Object.hasOwn(bounds, field) && !bounds[field]?.length)
@@ -135,7 +141,10 @@ async function callRangeRpc<Q extends object, R extends object>(
   }
 }
 
-/** Routes a range within one hash tag to the leader of its shard, which saves a round trip. Other ranges go to any node. */
+/**
+ * Routes a range within one hash tag to the leader of its shard, which saves a round trip. Other
+ * ranges go to any node.
+ */
 function routeRange(bounds: EncodedBounds, context: RequestContext): RetriedCallOptions {
   const range = toKeyInterval(bounds);
   return { ...context, key: findIntervalSlot(range) === undefined ? undefined : range.start };

@@ -104,13 +104,16 @@ export class SessionTracker {
     };
   }
 
-  /** Updates `firstUnacknowledged` before a write is sent, so that the server can drop more results. */
+  /**
+   * Updates `firstUnacknowledged` before a write is sent, so that the server can discard the results of
+   * writes that have finished since.
+   */
   refresh(session: SessionMessage): void {
     if (this.unfinishedSequences.has(session.sequence))
       session.firstUnacknowledged = this.findLowestUnfinished();
   }
 
-  /** At least one write must be unfinished. */
+  /** Returns the lowest sequence number of the unfinished writes, of which there must be at least one. */
   private findLowestUnfinished(): number {
     while (!this.unfinishedSequences.has(this.lowestUnfinished)) this.lowestUnfinished += 1;
     return this.lowestUnfinished;

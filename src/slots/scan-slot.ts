@@ -1,4 +1,7 @@
-/** Restricts the scan of a prefix with a whole hash tag to the tag's slot, so that it involves no other. */
+/**
+ * Restricts a scan to one slot if its prefix contains a complete hash tag, because all matching keys
+ * are in that slot.
+ */
 import { findPrefixSlot } from './key-interval.js';
 import { noKey, slotOf, type Slot } from './slot.js';
 

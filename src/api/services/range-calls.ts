@@ -1,7 +1,7 @@
 /**
  * Implements the unary RPCs RangePage, CountRange and DeleteRange. Each consumes the pages of a Range
- * on the node that received it. A call that has done enough stops early, and tells its client where
- * to continue, so a range of any size fits any deadline.
+ * on the node that received it. A call stops at a size or time limit, and tells its client where
+ * to continue, so no request has to cover a large range within one deadline.
  */
 import type { RpcMethod } from '../../../proto/definitions.js';
 import type {
@@ -32,11 +32,14 @@ import { RangeDeletion } from './range-deletion.js';
 import { streamRange, type RangeServiceOptions } from './range-service.js';
 
 export const rangePageBytesMax = MiB;
-/** A key counts this much toward a page for its metadata. */
+/** The estimated size of a key's metadata, which counts toward the size of a page. */
 const keyOverheadBytes = 64;
 /** A call starts no further work after this time, so that a stopping node can finish it. */
 const workMsMax = 1000;
-/** A call also stops after this part of its timeout, which leaves its last step time for an election. */
+/**
+ * A call also starts no further work after this fraction of its timeout, so that its last step can
+ * outlast a leader election.
+ */
 const workFractionMax = 1 / 4;
 
 export interface RangeCallOptions extends RangeServiceOptions {
@@ -75,7 +78,7 @@ async function readRangePage(
   const kvs: KeyValueMessage[] = [];
   let bytes = 0;
   let isClosed = false;
-  // Later views may have keys that belong before those already read, so a page never joins them (D550).
+  // New views may show keys that sort before those already read, so the page ends when the views change (D550).
   const onNewViews = (): void => {
     isClosed = kvs.length > 0;
   };
@@ -163,7 +166,10 @@ function createTimeBudget(clock: Clock, { deadlineMs }: CallContext): () => bool
   };
 }
 
-/** Passes the keys of a range to `visit`, and returns the key for which that has returned false, if any. */
+/**
+ * Calls `visit` for each key of a range until it returns false. Returns the key at which it stopped,
+ * or undefined at the end of the range.
+ */
 async function visitKeys(
   options: RangeCallOptions,
   request: RangeRequest,
@@ -172,22 +178,22 @@ async function visitKeys(
   onNewViews = (): void => undefined,
 ): Promise<Uint8Array | undefined> {
   const pause = timeSlice(options.clock);
-  let refused: Uint8Array | undefined;
+  let stopKey: Uint8Array | undefined;
   await streamRange(options, request, {
     onNewViews,
     access: call.reauthorize ?? (() => call.access),
     get ended() {
-      return call.ended || refused !== undefined;
+      return call.ended || stopKey !== undefined;
     },
     async send({ kvs = [] }) {
       for (const kv of kvs) {
         if (await visit(kv)) continue;
-        refused = kv.key;
+        stopKey = kv.key;
         return;
       }
       await pause();
     },
   });
   if (call.ended) throw deadlineError(call.mayHaveApplied);
-  return refused;
+  return stopKey;
 }

@@ -1,6 +1,6 @@
 /**
- * Deletes the keys of a range while they are listed, in steps of one ordinary transaction each. So
- * watches, migrations, collections and full disks need no code here.
+ * Implements DeleteRange. It lists the keys of the range, and deletes them in *steps*, each of which is
+ * an ordinary transaction. Transactions already handle watches, migrations, Redis collections and full disks.
  *
  * Invariant (D555): the keys of a range within one hash tag are deleted in one step, if they fit into
  * a transaction. For example, a reader sees all 3,000 keys below `{cart}/`, or none of them.
@@ -33,15 +33,18 @@ import { toKvError } from '../../wire/status.js';
 import { deadlineError } from '../grpc/unary-call.js';
 import { operationOverheadBytes } from './batch-pipeline.js';
 
-/** A step of this many keys runs in the light lane of its coordinator, and locks its slots only briefly. */
+/**
+ * Up to this many keys, the coordinator schedules a step as a small transaction, and the step locks
+ * its slots only briefly.
+ */
 export const deletionStepKeysMax = 500;
-/** A step with long keys ends at this size. */
+/** Limits the total size of a step's keys. */
 const stepBytesMax = 256 * KiB;
 /** A delete takes at most this many bytes of a Txn request, besides its key. */
 const deleteOverheadBytes = 16;
-/** A step is sent at most this often while its replies are lost. */
+/** The maximum number of attempts of a step whose replies are lost. */
 const attemptsMax = 4;
-/** A shard refuses a step that reaches it later than this. */
+/** A shard rejects a step that arrives more than this long after it was created. */
 const stepLifetimeMs = 45_000;
 const clientIdBytes = 16;
 
@@ -50,7 +53,7 @@ export interface RangeDeletionOptions {
   readonly limits: ApiLimits;
   readonly request: DeleteRangeRequest;
   readonly call: CallContext;
-  /** Called before each step. The deletion stops early if it returns false. */
+  /** The deletion calls this before each step, and stops early if it returns false. */
   readonly hasTime: () => boolean;
 }
 
@@ -62,7 +65,7 @@ export interface DeletionResult extends Omit<DeleteRangeReply, 'header'> {
 /** Passes the keys of the range to `visit` in ascending order, until that returns false. */
 type ListKeys = (visit: (kv: KeyValueMessage) => Promise<boolean>) => Promise<unknown>;
 
-/** The listed keys that wait for their transaction. */
+/** The keys that have been listed, and that the next transaction will delete. */
 interface Step {
   readonly keys: Uint8Array[];
   bytes: number;
@@ -100,8 +103,9 @@ export class RangeDeletion {
     } catch (thrown) {
       const error = toKvError(thrown);
       if (this.isInDoubt) throw unknownStepError(error, result.deleted);
-      // KV_WRONG_TYPE means that a listed key has become a lease, which the next call skips. Any
-      // other error after a finished step is left to the next call, so that this one reports its count.
+      // Two cases return `more` instead of the error. After a finished step, the client must learn the
+      // count, and its next call fails if the error persists. KV_WRONG_TYPE means that a listed key
+      // has since become a lease, which the next call skips.
       if (this.finishedSteps === 0 && error.code !== 'KV_WRONG_TYPE')
         throw new KvError(error.message, { ...error.fields, outcome: 'notApplied' });
       result.more = true;
@@ -125,7 +129,7 @@ export class RangeDeletion {
     step.lastKey = kv.key;
     if (isLeaseOrTicket(kv)) step.skipped++;
     else {
-      // The copy keeps a key from holding on to the page in which it was read.
+      // The key is copied, so that the buffer of its page can be garbage-collected.
       step.keys.push(Buffer.from(kv.key));
       step.bytes += bytes;
       reservation?.grow(bytes + operationOverheadBytes);
@@ -136,7 +140,7 @@ export class RangeDeletion {
 
   private isStepFull(addedBytes: number): boolean {
     const { batchLengthMax, requestBytesMax } = this.options.limits;
-    // Skipped keys count too, so that a long run of them also ends in time.
+    // Skipped keys count too, because the time limit is checked only between steps.
     const length = this.step.keys.length + this.step.skipped;
     const bytes = this.step.bytes + addedBytes;
     if (length === 0) return false;
@@ -145,7 +149,7 @@ export class RangeDeletion {
     return !mayBeAtomic && (length >= deletionStepKeysMax || bytes > stepBytesMax);
   }
 
-  /** Deletes the keys that wait, or sets `more` if the time is used up. */
+  /** Deletes the keys of the current step, or sets `more` if the call has reached its time limit. */
   private async finishStep(): Promise<void> {
     const { result, step } = this;
     result.more = !this.options.hasTime();
@@ -201,8 +205,8 @@ export class RangeDeletion {
   }
 
   /**
-   * Sends one request to the shard of a key. It has its own context, because a refused step would
-   * otherwise reset the `mayHaveApplied` of the earlier ones.
+   * Sends one request to the shard of a key. Each request gets its own `CallContext`, because a
+   * rejected step would otherwise reset the caller's `mayHaveApplied`, although earlier steps were applied.
    */
   private route<T>(
     key: Uint8Array,

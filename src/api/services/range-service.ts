@@ -27,8 +27,8 @@ export interface RangeServiceOptions {
 
 interface RangeSink extends ReplySink<RangeReply> {
   /**
-   * Called before the first page of each set of views. A sink that joins pages into one reply must not
-   * join them across this call, because new views may have keys that belong into earlier pages (D550).
+   * `streamRange` calls this before the first page of each set of views. A sink that merges pages into one
+   * reply must end the reply here, because the new views may show keys that the earlier pages lack (D550).
    */
   readonly onNewViews?: () => void;
 }

@@ -96,7 +96,8 @@ export class ScanService {
     const reservation = this.options.memory?.reserve(2 * page.bytesMax);
     try {
       reservation?.requireRoom();
-      // ScanPage must not choose a slot like this, because its caller has routed it by its first slot.
+      // Only the streaming Scan narrows a hash-tag prefix to its slot. A ScanPage was routed by the slot
+      // at which it starts, so it must start there.
       await this.streamPages({ ...page, slot: page.slot ?? findOnlySlot(page) }, request, sink);
     } finally {
       reservation?.release();

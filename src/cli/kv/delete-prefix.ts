@@ -1,6 +1,6 @@
 /**
- * Implements `quorate del --prefix`. The server deletes the range, and a scan then removes what that has
- * left: leases and locks, or all keys if the cluster is below level 7 or a reply was lost.
+ * Implements `quorate del --prefix`. It calls DeleteRange, and then scans for the keys that this RPC skips:
+ * leases and the keys of locks. If the cluster is below level 7, or a reply was lost, the scan deletes all keys.
  */
 import type { KeyValueMessage, LeaseId } from '../../../proto/messages.js';
 import { isTransientError } from '../../client/attempts.js';
@@ -31,7 +31,7 @@ export async function deletePrefix(
   { onProgress, ...session }: DeletePrefixOptions,
 ): Promise<void> {
   let deleted = 0;
-  let isLeft: KeyFilter = isLeaseOrTicket;
+  let needsDeletion: KeyFilter = isLeaseOrTicket;
   try {
     const request = { prefix, onProgress: (count: number) => onProgress((deleted = count)) };
     if ((await client.deleteRange(request, session)).skipped === 0) return;
@@ -42,9 +42,9 @@ export async function deletePrefix(
         `warning: deleting the rest key by key, and the count may be too low: ${error.message}`,
       );
     else if (error.code !== 'KV_UNIMPLEMENTED') throw error;
-    isLeft = () => true;
+    needsDeletion = () => true;
   }
-  await deleteScannedKeys(client, prefix, isLeft, {
+  await deleteScannedKeys(client, prefix, needsDeletion, {
     ...session,
     onProgress: (count) => onProgress(deleted + count),
   });

@@ -95,7 +95,10 @@ export class Batcher {
    * values stop counting.
    */
   private recentValueBytes = replyBytesMax / valuesPerBatchMin / valueSizeSafetyFactor;
-  /** A function stands for a write that is sent as a unary RPC, and lets that write go ahead. */
+  /**
+   * Limits the unanswered writes per slot. A batched write is an `Operation`, and a unary write is a
+   * callback that releases it.
+   */
   private readonly writeWindows = new PerSlotWriteLimiter<Operation | (() => void)>((write) => {
     if (typeof write === 'function') write();
     else this.enqueue(write);
@@ -133,7 +136,7 @@ export class Batcher {
     else this.writeWindows.addWrite(window, operation);
   }
 
-  /** Calls `send` for a write that is not batched, once it fits into the window of its slot (D21). */
+  /** Sends a unary write with `send`, as soon as its slot's window of unanswered writes has room (D21). */
   async sendInWindow<R>(
     slot: Slot,
     { deadline, signal }: RequestContext,

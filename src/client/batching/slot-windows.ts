@@ -20,7 +20,10 @@ interface WriteWindow<Write> {
   readonly admitted: (Write | undefined)[];
   /** Writes that wait for space in the window, oldest first. Most windows never have any. */
   waiting: Set<Write> | undefined;
-  /** The position in `waiting`. A new iterator would scan past all deleted entries for each write. */
+  /**
+   * An iterator over `waiting`. It is reused, because each new iterator of a Set would first skip all
+   * deleted entries.
+   */
   nextWaiting?: Iterator<Write, undefined>;
 }
 

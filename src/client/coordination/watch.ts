@@ -126,8 +126,8 @@ export class Watch<Event> implements AsyncIterable<Event> {
   }
 
   /**
-   * Whether a rule of its node's `--watch-retain` covers the watch, so that it can resume after restarts and long
-   * absences. It is undefined before `ready`, and with nodes before 0.5.0.
+   * True if a `--watch-retain` rule of the node covers this watch, so that it can resume after restarts and long
+   * disconnections. It is undefined before `ready`, and with nodes before 0.5.0.
    *
    * @example
    *     await watch.ready;

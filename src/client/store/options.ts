@@ -69,7 +69,10 @@ export interface CountOptions extends RequestOptions {
 }
 
 export interface DeleteRangeOptions extends CountOptions {
-  /** Allows deleting the whole namespace. Without a namespace or prefix, a single bound needs it too. */
+  /**
+   * Must be true to delete the whole namespace, or to delete with only `start` or only `end` when there
+   * is no namespace or prefix.
+   */
   readonly all?: boolean | undefined;
   /** The client calls this after each reply, with the number of keys deleted so far. */
   readonly onProgress?: ((deleted: number) => void) | undefined;

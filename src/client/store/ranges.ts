@@ -14,7 +14,7 @@ import { encodeKey, toOperationOptions, type Scope } from './scope.js';
 export async function countKeys(scope: Scope<unknown>, options: CountOptions): Promise<number> {
   const usage = "count({ prefix: 'user:' })";
   checkOptions(options, countRules, usage);
-  // No key is less than the empty one, but a range would take an empty bound as open.
+  // No key is less than the empty key, but the RPC would treat an empty end as unbounded.
   if (options.end === '') return 0;
   const bounds = addNamespace(scope, options, usage);
   return scope.client.countRange(bounds, toOperationOptions(scope, options));

@@ -66,7 +66,10 @@ export class KvTransaction<V, Result extends CommitResult = CommitResult> {
   private readonly scope: Scope<V>;
   private readonly checks: CompareMessage[];
   private readonly operations: NamedOperation[] = [];
-  /** True if the result includes `entries` and `counters`. Other results omit them, because programs compare and mock those. */
+  /**
+   * True if the result includes `entries` and `counters`. Other results omit them, because programs
+   * compare and mock those.
+   */
   private returnsValues = false;
 
   constructor(scope: Scope<V>, checks: readonly CompareMessage[] = []) {
@@ -204,7 +207,10 @@ export class KvTransaction<V, Result extends CommitResult = CommitResult> {
     return { revisions, entries, counters };
   }
 
-  /** Returns the entry that a get has read, or undefined if the key does not exist. Throws KvError for any other result. */
+  /**
+   * Returns the entry that a get has read, or undefined if the key does not exist. Throws KvError for
+   * any other result.
+   */
   private decodeRead(key: string, { get, error }: OperationResultMessage): Entry<V> | undefined {
     const subject = `key '${this.scope.prefix}${key}'`;
     if (error) throw new KvError(`${subject}: ${error.message}`, detailToError(error).fields);

@@ -1,46 +1,52 @@
 /**
- * Orders the keys that are created while a range runs, by the double collect of snapshot algorithms.
- * A *collect* takes a linearizable position from every shard, and starts after the previous one has
- * ended. A key's *epoch* is the number of the first collect that includes its creation, counted from 0.
+ * Decides which keys a range over several shards may return while other clients create keys.
  *
- * A collect includes all that was committed before it began. So if J was created before K or with it,
- * J's epoch is at most K's plus one.
+ * The shards are read at different moments, so one view may contain a key while another view lacks an
+ * older one. A client that continued after the newer key would skip the older one. This module detects
+ * that with the *double collect* of atomic snapshot algorithms. A *collect* takes a linearizable log
+ * position from every shard, and starts only after the previous collect has ended. A key's *epoch* is
+ * the number of the first collect that includes its creation, counted from 0.
  *
- * Invariant (D550): after passing a key of epoch e without returning it, a page returns no key of
- * epoch e - 1 or later. For example, the views of collect 2 hold `a` (epoch 2), `c` (2) and `d` (0),
- * and collect 3 reports `b`. The page returns `a`, omits `c`, which may be newer than `b`, and returns `d`.
+ * A collect includes everything that was committed before it began. So if key J was created before
+ * key K or together with it, J's epoch is at most K's epoch plus one.
+ *
+ * Invariant (D550): once a page has passed over a key of epoch e without returning it, the page returns
+ * no key of epoch e - 1 or later. For example, the views of collect 2 contain `a` (epoch 2), `c`
+ * (epoch 2) and `d` (epoch 0), and collect 3 reports the new key `b`. The page returns `a`. It omits
+ * `c`, which may be newer than `b`. It returns `d`, which is certainly older than `b`.
  */
 import { MiB } from '../../bytes.js';
 import { toKeyName } from '../../shard/reads/views/recent-inserts.js';
 import type { ShardView } from '../../shard/reads/views/shard-view.js';
 import type { ViewPosition } from '../../shard/reads/views/view-position.js';
 
-/** Limits the memory for the keys of one range. Beyond it, the epochs start again at 0. */
+/** Limits the memory in which one range tracks new keys. Beyond it, the range forgets them and restarts at epoch 0. */
 const trackedBytesMax = 4 * MiB;
 /** The memory that a tracked key takes besides its own bytes. */
 const keyOverheadBytes = 64;
 
 type Collect = readonly Pick<ShardView, 'position' | 'inserts'>[];
 
-/** What a page does with a key. With `reopen` it ends before the key, and the range needs new views. */
-export type Verdict = 'return' | 'omit' | 'reopen';
+/** What a page does with a key. `reopen` ends the page before the key, and the range continues in new views. */
+export type KeyAction = 'return' | 'omit' | 'reopen';
 
 export class InsertOrder {
-  /** The positions of the latest collect. The next one must list the inserts after them. */
+  /** The log positions of the latest collect. The next collect must list the keys created after them. */
   positions: readonly ViewPosition[] = [];
   /**
-   * True once the current views have returned a key of epoch 0 or 1. Later keys do not count, because
-   * writers can supply them for ever.
+   * True once the current views have returned a key of epoch 0 or 1. Keys of later epochs are not
+   * progress, because writers could create them as fast as the range reads them, and it would never end.
    */
   hasProgressed = false;
   private readonly reverse: boolean;
   /** The epoch of the latest collect. */
   private epoch = 0;
-  /** The epochs above 0 of the keys in the current views. */
+  /** Maps the recently created keys in the current views to their epochs. All other keys have epoch 0. */
   private readonly epochs = new Map<string, number>();
   private trackedBytes = 0;
   /** The keys that were created after the shards' current snapshots, or undefined if they are unknown. */
   private missed: readonly string[] | undefined = [];
+  /** The first key of `missed` in the order of the range. */
   private firstMissed: string | undefined;
   /** The lowest epoch among the keys that the current views have passed without returning them. */
   private skippedEpoch = Infinity;
@@ -54,26 +60,27 @@ export class InsertOrder {
     return this.missed?.length === 0;
   }
 
-  /** Starts to judge the keys of `views`. `check` is the collect that followed them. */
+  /** Switches to new `views`. `check` is the next collect, which lists the keys that they lack. */
   begin(views: Collect, check: Collect): void {
     const isFirst = this.positions.length === 0;
-    this.track(this.missed);
-    const created = this.advance(views);
-    this.track(created);
-    this.missed = this.advance(check);
+    this.assignEpoch(this.missed);
+    const created = this.startEpoch(views);
+    this.assignEpoch(created);
+    this.missed = this.startEpoch(check);
     this.firstMissed = this.missed?.reduce<string | undefined>(
       (first, key) => (first === undefined || this.precedes(key, first) ? key : first),
       undefined,
     );
-    // Views without epochs cannot omit keys. If a slow client got such views each time, its range
-    // would follow the writers for ever, so they are read only if they are complete.
+    // After the epochs were reset, new keys look like old ones, which the range must return. If that
+    // happened on every reopening, the range of a slow client would return new keys without end. So
+    // such views are used only if they have missed no key.
     const hasLostEpochs = created === undefined && !isFirst && !this.isComplete;
     this.skippedEpoch = this.missed === undefined || hasLostEpochs ? 0 : Infinity;
     this.hasProgressed = false;
   }
 
-  /** Must be called for each key of the views, in the order of the range. */
-  judge(key: Uint8Array): Verdict {
+  /** Decides what the page does with a key. It must be called for each key of the views, in the order of the range. */
+  chooseAction(key: Uint8Array): KeyAction {
     if (this.isComplete) return 'return';
     const name = toKeyName(key);
     if (this.firstMissed !== undefined && this.precedes(this.firstMissed, name))
@@ -89,8 +96,11 @@ export class InsertOrder {
     return 'omit';
   }
 
-  /** Returns the keys that a collect has added. If they are unknown, that collect becomes epoch 0 (D552). */
-  private advance(collect: Collect): readonly string[] | undefined {
+  /**
+   * Starts the epoch of a collect, and returns the keys created since the previous one. If those are
+   * unknown, it restarts at epoch 0 (D552).
+   */
+  private startEpoch(collect: Collect): readonly string[] | undefined {
     const generations = new Map(this.positions.map(({ shard, generation }) => [shard, generation]));
     const isContinuous = collect.every(
       ({ position, inserts }) =>
@@ -107,7 +117,7 @@ export class InsertOrder {
     return undefined;
   }
 
-  private track(names: readonly string[] = []): void {
+  private assignEpoch(names: readonly string[] = []): void {
     for (const name of names) {
       this.epochs.set(name, this.epoch);
       this.trackedBytes += name.length + keyOverheadBytes;

@@ -1,35 +1,41 @@
 /**
- * Keeps a range over several shards from skipping keys, by optimistic concurrency control. Once the
- * views are open, it asks each shard which keys they have missed. insert-order.ts then decides how
- * far they can be read, and the range continues in new views. Writers never wait for it.
+ * Keeps a range over several shards from skipping keys, with optimistic concurrency control, so writers
+ * never wait for it. After opening a view (a snapshot) of each shard, the guard validates the views: it
+ * asks each shard which keys it has created since. insert-order.ts then decides how far the views are
+ * safe to read, and the range continues from there in new views.
  *
- * That check can fail for ever, for example if each new key precedes all others. The range then finds
- * its last key, the *horizon*, and reads up to that key from views that it opens afterwards.
+ * The validation can fail indefinitely, for example if each new key sorts before all others. The guard
+ * then falls back to a fixed bound. It looks up the last key of the range, called the *horizon*, opens
+ * new views, and reads them up to that key without validation.
  *
- * Invariant (D553): these views hold every key that was created before the horizon or with it. So
- * they still skip nothing if keys are created in the order of the range.
+ * Invariant (D553): views that are opened after the horizon was read contain every key that was created
+ * before the horizon or together with it. So the fallback skips nothing either, provided that keys are
+ * created in the order of the range.
  */
 import type { ShardView, ViewQuery } from '../../shard/reads/views/shard-view.js';
 import type { ViewPosition } from '../../shard/reads/views/view-position.js';
 import { resumeInterval } from '../../slots/key-interval.js';
 import { keySuccessor } from '../../slots/pins.js';
 import { countSlots } from '../../slots/slot-spans.js';
-import { InsertOrder, type Verdict } from './insert-order.js';
+import { InsertOrder, type KeyAction } from './insert-order.js';
 
-/** A range turns to the horizon after this many sets of views in a row have made no progress. */
+/** A range falls back to the horizon after this many consecutive sets of views have made no progress. */
 export const stalledViewsMax = 4;
 
 export interface ViewOpener {
-  /** Opens views with one owner for each slot, which list their inserts after the positions `since`. */
+  /**
+   * Opens views that cover each slot exactly once. Each lists the keys that its shard has created after
+   * its position in `since`.
+   */
   open(query: ViewQuery, since: readonly ViewPosition[]): Promise<readonly ShardView[]>;
-  /** Returns the first key of new views, without any check. */
+  /** Opens new views without validating them, and returns their first key. */
   findFirstKey(query: ViewQuery): Promise<Uint8Array | undefined>;
 }
 
 export class PageGuard {
   private readonly opener: ViewOpener;
   private query: ViewQuery;
-  /** Undefined if the current views need no check. */
+  /** This is undefined if the current views need no validation. */
   private order: InsertOrder | undefined;
   private lastKey: Uint8Array | undefined;
   private stalledViews = 0;
@@ -46,14 +52,17 @@ export class PageGuard {
 
   /** Opens the first views. Rejects with KvError. */
   open(): Promise<readonly ShardView[]> {
-    return this.openChecked(this.query);
+    return this.openValidated(this.query);
   }
 
-  /** Must be called for each key of the current views, in the order of the range. */
-  judge(key: Uint8Array): Verdict {
-    const verdict = this.order?.judge(key) ?? 'return';
-    if (verdict === 'return') this.lastKey = key;
-    return verdict;
+  /**
+   * Decides what the page does with a key. It must be called for each key of the current views, in the
+   * order of the range.
+   */
+  chooseAction(key: Uint8Array): KeyAction {
+    const action = this.order?.chooseAction(key) ?? 'return';
+    if (action === 'return') this.lastKey = key;
+    return action;
   }
 
   /** Opens views of the keys after the last one that was returned. Rejects with KvError. */
@@ -64,10 +73,10 @@ export class PageGuard {
     this.stalledViews = this.order?.hasProgressed === true ? 0 : this.stalledViews + 1;
     if (this.stalledViews === stalledViewsMax) return this.openToHorizon();
     // Omitted keys would count toward the limit of their shard, whose view would then end too early.
-    return this.openChecked({ ...this.query, limit: Infinity });
+    return this.openValidated({ ...this.query, limit: Infinity });
   }
 
-  private async openChecked(query: ViewQuery): Promise<readonly ShardView[]> {
+  private async openValidated(query: ViewQuery): Promise<readonly ShardView[]> {
     const views = await this.opener.open(query, this.order?.positions ?? []);
     const positions = views.map(({ position }) => position);
     if (isSingleMoment(positions)) {
@@ -82,7 +91,7 @@ export class PageGuard {
       });
     closeAll(check);
     const asked = new Set(positions.map(({ shard }) => shard));
-    // A node of release 0.4.0, or one without a history, never lists inserts, so a retry is useless.
+    // A node of release 0.4.0, or one without a watch history, never lists inserts, so a retry is useless.
     if (check.some(({ position, inserts }) => asked.has(position.shard) && inserts === undefined)) {
       closeAll(views);
       return this.openToHorizon();
@@ -105,8 +114,9 @@ export class PageGuard {
 }
 
 /**
- * Returns true if the views can have missed nothing. Even within one shard, a locked slot may lack a
- * committed transaction while another slot holds a later write (D554).
+ * Returns true if the views show one point in time, and so need no validation. A single shard is not
+ * always enough: a slot that is locked for two-phase commit may still lack a committed transaction,
+ * while another slot already has a later write (D554).
  */
 function isSingleMoment(positions: readonly ViewPosition[]): boolean {
   return (

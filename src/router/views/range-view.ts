@@ -25,12 +25,12 @@ interface ShardSource {
   /** The buffered keys in reverse order, so that the next key is the last element. */
   buffer: KeyValue[];
   isDone: boolean;
-  /** Limits the next read, and doubles with each. It starts low if the view may not be read far. */
+  /** Limits the size of the next read, and doubles after each read. It starts low if the view may soon be replaced. */
   readAheadBytes: number;
 }
 
 export class RangeView {
-  /** The positions of the first views. They describe the keys only if there is no guard. */
+  /** The log positions of the initial views. With a guard, the returned keys may come from later views. */
   readonly positions: readonly ViewPosition[];
   /** True if the next page comes from new views. */
   needsNewViews = false;
@@ -152,10 +152,10 @@ export class RangeView {
       const source = this.heap.pop();
       const kv = source?.buffer.pop();
       if (source === undefined || kv === undefined || isAnnouncement(kv)) break;
-      const verdict = this.guard?.judge(kv.key) ?? 'return';
-      this.needsNewViews = verdict === 'reopen';
+      const action = this.guard?.chooseAction(kv.key) ?? 'return';
+      this.needsNewViews = action === 'reopen';
       if (this.needsNewViews) break;
-      if (verdict === 'return') {
+      if (action === 'return') {
         kvs.push(kv);
         this.keysLeft--;
       }

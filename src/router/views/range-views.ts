@@ -46,8 +46,8 @@ export interface RangeQuery extends ViewQuery {
   /** True if an interval that spans several slots needs the positions of all shards. */
   readonly everyShard?: boolean;
   /**
-   * True to read exactly the keys at the view's `positions`. A page may then return a key, and lack an
-   * older one of another shard.
+   * If true, the range reads one snapshot of each shard, at the view's `positions`, without a `PageGuard`.
+   * A page may then contain a key but miss an older key of another shard.
    */
   readonly shardSnapshots?: boolean;
 }

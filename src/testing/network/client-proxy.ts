@@ -1,9 +1,10 @@
 /**
  * The TCP proxies between one client and all nodes, which can cut that client off or lose a reply.
  *
- * The proxies understand no protocol. To lose the reply to a write, they hold each reply until they
- * have read the key from the cluster. A node replies only after it has committed, and the read is
- * linearizable, so no reply that follows the change can pass (D591).
+ * The proxies forward bytes without parsing them. To drop the reply to a write, they delay each chunk
+ * from a node while they read the key from the cluster, and close the connections if it has changed.
+ * A node replies only after it has committed, and the read is linearizable, so the reply to the write
+ * cannot slip through (D591).
  */
 import { once } from 'node:events';
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
@@ -20,19 +21,25 @@ export interface DropReplyOptions {
   readonly reconnect?: boolean | undefined;
 }
 
-/** The faults of the client that connects through this proxy. Other clients are not affected. */
+/** Injects faults for the client that connects through this proxy. Other clients are not affected. */
 export interface ClientProxy {
   /** Maps every gRPC and Redis address of the nodes to the address that the client must use instead. */
   readonly addressMap: Readonly<Record<string, string>>;
   /** Holds back all bytes in both directions until `heal`. Rejects if no client has used the proxy yet. */
   isolate(): Promise<void>;
-  /** Loses the first reply after `key` has changed: closes the client's connections, and isolates it. */
+  /**
+   * Drops the first reply after `key` has changed, by closing the client's connections. The client is
+   * then isolated, unless `reconnect` is set.
+   */
   dropReply(key: string | Uint8Array, options?: DropReplyOptions): Promise<void>;
-  /** Ends both faults. Rejects afterwards if `dropReply` has found no reply to drop. */
+  /**
+   * Ends the isolation, and cancels a pending `dropReply`. Rejects if `dropReply` was called but has
+   * dropped no reply.
+   */
   heal(): Promise<void>;
 }
 
-/** Returns a text that changes whenever the key does. The read must be linearizable. */
+/** Returns a string that changes whenever the key does. The read must be linearizable. */
 type ReadVersion = (key: Uint8Array) => Promise<string>;
 
 interface PendingDrop {

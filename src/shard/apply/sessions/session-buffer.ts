@@ -87,17 +87,18 @@ export class BufferedSession {
   }
 
   /**
-   * Returns a record that gives the write `sequence` the same verdict as the union of this session
-   * and the slot's `record`. Building that union would encode and sort all results (D590).
+   * Merges this session with the slot's stored `record`, but keeps only what `classifyWrite` needs to
+   * recognize a retry of the write `sequence`. A full merge gives the same answer, but would encode and
+   * sort all results for every write (D590).
    */
   mergeForWrite(slot: Slot, record: SessionRecord | undefined, sequence: number): SessionRecord {
     const buffered = this.results.filter((each) => each.slot === slot && each.sequence >= sequence);
     const stored = record?.entries.filter((each) => each.sequence >= sequence) ?? [];
-    // The union keeps only the highest sequence numbers, so enough later writes displace this one.
-    const isDisplaced =
+    // A full merge keeps only the highest sequence numbers, so enough later writes evict this one's result.
+    const isEvicted =
       buffered.length + stored.length > sessionEntriesMax &&
       new Set([...buffered, ...stored].map((each) => each.sequence)).size > sessionEntriesMax;
-    if (isDisplaced) return { ...this.toRecord(slot, []), floor: sequence + 1 };
+    if (isEvicted) return { ...this.toRecord(slot, []), floor: sequence + 1 };
     const isOwn = (each: { readonly sequence: number }): boolean => each.sequence === sequence;
     const ownRecord = record && { ...record, entries: stored.filter(isOwn) };
     return mergeSessions(this.toRecord(slot, buffered.filter(isOwn)), ownRecord, 0);

@@ -1,4 +1,4 @@
-/** Lists the keys that a shard has created between two log indexes, from the events in its memory. */
+/** Lists the keys that a shard has created between two log indexes, from its in-memory watch history. */
 import { asBuffer, KiB } from '../../../bytes.js';
 import type { Pause } from '../../../observe/time-slice.js';
 import type { KeyInterval } from '../../../slots/key-interval.js';
@@ -7,7 +7,7 @@ import type { EntryEvents, ShardEvent } from '../../watch/shard-event.js';
 
 /** The history is read in steps of this size, between which other work can run. */
 const stepBytes = 32 * KiB;
-/** Limits the work and the size of a list. These steps cover about 65,000 writes, or 15,000 inserts. */
+/** A listing that needs more steps than this reports a gap. The limit allows about 65,000 writes, or 15,000 inserts. */
 const stepsMax = 32;
 
 export interface Inserts {
@@ -18,7 +18,7 @@ export interface Inserts {
 
 const gap: Inserts = { keys: [], hasGap: true };
 
-/** After these events, the shard's other events no longer tell which keys a slot has gained. */
+/** These events change the keys of a whole slot without an event for each key, so they count as a gap. */
 const gapKinds = new Set<ShardEvent['kind']>(['handover', 'activate', 'flush']);
 
 /** Lists the keys of an interval that were created by the entries from `after + 1` to `through`. */
@@ -46,7 +46,10 @@ export async function listInserts(
   return { keys, hasGap: false };
 }
 
-/** Names what readers see at once: a log entry by its index, or a staged round by its id. */
+/**
+ * Identifies an atomic commit: a log entry by its index, or a transaction that spans several entries
+ * by its round id.
+ */
 type Commit = number | string;
 
 /**
@@ -65,7 +68,7 @@ function* listCreatedKeys(
   }
 }
 
-/** Returns a string that can index a map, and that compares like the bytes of the key. */
+/** Converts a key to a string for use in a Map. These strings sort in the same order as the keys' bytes. */
 export function toKeyName(key: Uint8Array): string {
   return asBuffer(key).toString('latin1');
 }

@@ -61,7 +61,10 @@ export interface ViewPage {
 /** A view of one shard, on this node or another. */
 export interface ShardView {
   readonly position: ViewPosition;
-  /** The answer to `insertsAfter`. A node of release 0.4.0, or one without a history, gives none. */
+  /**
+   * The keys that `insertsAfter` asked for. This is undefined if the node runs release 0.4.0, or keeps
+   * no watch history.
+   */
   readonly inserts?: Inserts | undefined;
   /** Reads about `bytesMax`, one call at a time. Rejects with KvError, which ends the view. */
   read(bytesMax: number): Promise<ViewPage>;

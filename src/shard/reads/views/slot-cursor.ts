@@ -21,7 +21,7 @@ import { mapAwaitable, type Awaitable } from '../../values/awaitable.js';
 
 /** The memory that a buffered record takes besides its key and value. */
 const recordOverheadBytes = 100;
-/** A first page of two records shows without a second seek that a slot has only one. */
+/** The first page asks for two records, so that one seek suffices to exhaust a slot that has a single record. */
 const firstPageLength = 2;
 const pageLengthMax = 512;
 
@@ -97,7 +97,10 @@ export class SlotCursor {
     };
   }
 
-  /** Reads the next page. Returns a promise only if it has to yield among many tombstones. */
+  /**
+   * Reads the next page. Returns a promise only if it has to skip so many tombstones that it yields to
+   * the event loop.
+   */
   readPage(): Awaitable<void> {
     const { snapshot } = this.source;
     const options = this.locatePage();

@@ -47,8 +47,8 @@ export class SlotMerge implements RecordSource {
   private readonly cursorBufferBytes: number;
   private readonly loadCount: number;
   /**
-   * This cursor has returned the last record of its page. It reads on only when another record is
-   * needed, because many tombstones may follow.
+   * The cursor that has just returned the last record of its page. Its next page is read only when
+   * another record is needed, because that read may have to skip many tombstones.
    */
   private drainedCursor: SlotCursor | undefined;
 
@@ -113,7 +113,8 @@ export class SlotMerge implements RecordSource {
     await Promise.all(cursors.flatMap((cursor) => this.prefetch(cursor) ?? []));
     for (const cursor of cursors) {
       if (this.wasFoundEmpty(cursor.slot)) continue;
-      // A needless `await` would let concurrent readers repeat the seek before the slot is marked.
+      // Only a real promise is awaited. Otherwise concurrent readers would run here, and repeat the seek
+      // before the slot is marked as empty.
       const reading = cursor.readPage();
       if (reading instanceof Promise) await reading;
       if (!this.enqueue(cursor)) this.filter.markEmpty(cursor.slot.slot);
@@ -144,7 +145,10 @@ export class SlotMerge implements RecordSource {
   }
 }
 
-/** Opens a snapshot that covers the slots. That of a single slot costs the writes to other slots nothing. */
+/**
+ * Opens a snapshot that covers the slots. For a single slot it covers only that slot, so that it does
+ * not slow down writes to others.
+ */
 function openSnapshot(
   { machine, reverse }: SlotMergeOptions,
   [first, second]: readonly ViewSlot[],

@@ -41,7 +41,7 @@ export interface ViewPosition extends ViewOwnership {
   readonly generation: number;
   /** The view holds the effects of exactly the log entries up to this index. */
   readonly index: number;
-  /** True if a prepared transaction holds a slot of the shard at that index. */
+  /** True if a prepared transaction has locked a slot of the shard at that index. */
   readonly hasLocks: boolean;
 }
 
