@@ -4,7 +4,6 @@
  */
 import type { RangePageReply } from '../../proto/messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
-import { features } from '../config/level.js';
 import { invalid, KvError } from '../errors.js';
 import { findIntervalSlot, toKeyInterval } from '../slots/key-interval.js';
 import { rpc } from '../wire/rpc.js';
@@ -134,7 +133,7 @@ async function callRangeRpc<Q extends object, R extends object>(
     const { code, fields } = asKvError(cause);
     if (code !== 'KV_UNIMPLEMENTED') throw cause;
     throw new KvError(
-      `${method.name} needs cluster level ${features.rangeRpcs.level}: install version 0.5.0 or later on all nodes, ` +
+      `${method.name} needs cluster level 7: install version 0.5.0 or later on all nodes, ` +
         'then run `quorate cluster upgrade`',
       { ...fields, cause },
     );
