@@ -1,5 +1,5 @@
 /** Sends HTTP requests to S3 and STS, directly or through the proxy that HTTPS_PROXY names. */
-import { EnvHttpProxyAgent, fetch } from 'undici';
+import { Client, EnvHttpProxyAgent, fetch } from 'undici';
 import { UsageError } from '../../command-errors.js';
 import { createNetworkFailure, type S3Reply } from './s3-replies.js';
 import { parseHttpUrl, readVariable, type Environment } from './s3-settings.js';
@@ -12,6 +12,23 @@ const requestTimeoutMs = 120_000;
  */
 const downloadTimeoutMs = 30 * 60_000;
 
+/**
+ * Stands in for a malformed or unsupported proxy, such as a SOCKS one. It fails without opening a
+ * connection. Undici still applies NO_PROXY, so only the requests that need the proxy fail.
+ */
+const unusableProxy: EnvHttpProxyAgent.Options = {
+  httpsProxy: 'http://proxy.invalid',
+  clientFactory: (origin) =>
+    new Client(origin, {
+      connect: (_, callback) => {
+        // The message omits the variable's value, which may contain a password.
+        const message =
+          'HTTPS_PROXY must be http://HOST:PORT or https://HOST:PORT: correct it, or list the host in NO_PROXY';
+        callback(new UsageError(message), null);
+      },
+    }),
+};
+
 export interface HttpRequest {
   readonly method: string;
   readonly url: URL;
@@ -21,15 +38,13 @@ export interface HttpRequest {
 
 export class HttpClient {
   private readonly dispatcher: EnvHttpProxyAgent;
-  private readonly isProxyMalformed: boolean;
 
   constructor(environment: Environment) {
     const proxy = readVariable(environment, 'https_proxy', 'HTTPS_PROXY');
     const httpsProxy = proxy === undefined ? '' : parseHttpUrl(proxy, 'http')?.href;
-    this.isProxyMalformed = httpsProxy === undefined;
     this.dispatcher = new EnvHttpProxyAgent({
       httpProxy: '',
-      httpsProxy: httpsProxy ?? '',
+      ...(httpsProxy === undefined ? unusableProxy : { httpsProxy }),
       noProxy: readVariable(environment, 'no_proxy', 'NO_PROXY') ?? '',
       headersTimeout: requestTimeoutMs,
       bodyTimeout: requestTimeoutMs,
@@ -38,15 +53,12 @@ export class HttpClient {
 
   /**
    * Returns the whole reply, whatever its status, or rejects with S3Failure. Calls `onHeaders` when
-   * the reply begins. An HTTPS request rejects with UsageError if the proxy's address is malformed.
+   * the reply begins. Rejects with UsageError if the request needs the proxy, and that is unusable.
    */
   async send(
     { method, url, headers, body }: HttpRequest,
     onHeaders?: () => void,
   ): Promise<S3Reply> {
-    // The message omits the value, which may contain a password.
-    if (this.isProxyMalformed && url.protocol === 'https:')
-      throw new UsageError('HTTPS_PROXY must be http://HOST:PORT or https://HOST:PORT');
     const timeout = new AbortController();
     const timeoutMs = method === 'GET' ? downloadTimeoutMs : requestTimeoutMs;
     const timer = setTimeout(() => {
@@ -67,6 +79,7 @@ export class HttpClient {
       const content = Buffer.from(await response.arrayBuffer());
       return { status: response.status, headers: new Map(response.headers), body: content };
     } catch (error) {
+      if (error instanceof Error && error.cause instanceof UsageError) throw error.cause;
       throw createNetworkFailure(error, url.origin);
     } finally {
       clearTimeout(timer);

@@ -95,6 +95,14 @@ describe('a backup command with a role, behind a proxy', function () {
     expect([...requests]).to.deep.equal(['localhost/bucket/']);
   });
 
+  it('needs no usable proxy for the hosts in NO_PROXY', async () => {
+    await expectEmptyBucket({
+      HTTPS_PROXY: `socks5://${host}:${proxyPort}`,
+      NO_PROXY: 'localhost',
+    });
+    expect([...requests]).to.deep.equal(['localhost/bucket/']);
+  });
+
   it('says that the proxy has refused it', async () => {
     const warning = await readFirstWarning({ ...variables, HTTPS_PROXY: `${host}:${proxyPort}` });
     expect(warning).to.match(/Proxy.*407/);
