@@ -140,8 +140,8 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'prune-ignores-heartbeat',
     breaks: 'Prune takes a long backup for a killed one (D563)',
     file: 'src/backup/attempt.ts',
-    find: '(await store.read(heartbeatPath(id))) ??',
-    replace: '',
+    find: 'await store.read(heartbeatPath(id));',
+    replace: 'undefined;',
     checks: [tests('backup/attempts', 'D563')],
   },
   {

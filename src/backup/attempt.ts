@@ -1,15 +1,17 @@
 /**
- * One attempt to write a backup. It holds a lease on the repository, which keeps `prune` from
- * deleting packs: the marker `NAME.begun` has the time of its start, and `NAME.alive` that of its
- * last heartbeat. `prune` revokes an expired lease by deleting the marker, and the attempt then
- * cannot commit. So a wrong clock can fail a backup, but not damage one (D563).
+ * One attempt to write a backup. The attempt holds a lease on the repository, which keeps `prune`
+ * from deleting packs (data files). The lease consists of two marker files: `NAME.begun` contains the
+ * start time, and `NAME.alive` the time of the last heartbeat. `prune` revokes an expired lease by
+ * deleting `NAME.begun`, and the attempt then cannot commit. So a lease that is revoked by mistake
+ * fails a backup, but never damages one (D563).
  *
  * A failed attempt deletes its packs, whose random names no other backup shares. It keeps them
  * once it has sent its manifest, because that write may have succeeded without a reply (D562).
  *
- * The marker `NAME.pending` outlasts the lease. It stays until the attempt has deleted its packs, or
- * has confirmed that it still held the lease after writing its manifest. Until then, that manifest
- * displaces no backup (D565), and the marker proves that the packs are leftovers (D566).
+ * A third marker, `NAME.pending`, shows that the attempt's outcome is still open. It stays until the
+ * attempt has deleted its packs, or has confirmed that it still held the lease after writing its
+ * manifest. While it exists, `prune` deletes no older backup in favour of this one (D565). It also
+ * lets `prune` recognise the attempt's packs in a repository without any manifest (D566).
  */
 import { randomBytes } from 'node:crypto';
 import { Unhealthy } from '../command-errors.js';
@@ -25,7 +27,10 @@ import {
 } from './repository.js';
 
 const heartbeatIntervalMs = 60_000;
-/** An attempt counts as killed after this time without a heartbeat. It outlasts the retries of S3. */
+/**
+ * An attempt counts as killed after this time without a heartbeat. The time is longer than the S3
+ * store retries a failed write.
+ */
 export const attemptLeaseMs = 10 * 60_000;
 
 export class BackupAttempt {
@@ -33,7 +38,7 @@ export class BackupAttempt {
   readonly saltPrefix: Buffer;
   private readonly repository: BackupRepository;
   private readonly stopHeartbeats: Cancel;
-  /** The paths of the packs that no manifest can refer to. */
+  /** The paths of the packs to delete if the attempt fails. It is emptied before the manifest is sent. */
   private uncommittedPacks: string[] = [];
   private hasSentHeartbeat = false;
   private hasSentManifest = false;
@@ -84,7 +89,7 @@ export class BackupAttempt {
     }
   }
 
-  /** Writes a pack. The writers of an aborted backup may still call it after `end`. */
+  /** Writes a pack. Rejects after `end`, because the writers of an aborted backup may still be running. */
   async write(path: string, bytes: Uint8Array): Promise<void> {
     if (this.hasEnded) throw new Error(`backup ${this.id} has ended`);
     this.uncommittedPacks.push(path);
@@ -104,7 +109,7 @@ export class BackupAttempt {
     const { repository, id } = this;
     this.hasEnded = true;
     this.stopHeartbeats();
-    // The marker goes first, because a process that has got SIGTERM may soon be killed.
+    // The lease is released first, because SIGKILL may follow a SIGTERM before all packs are deleted.
     const isReleased = this.isCommitted || (await repository.tryRemove(inProgressMarkerPath(id)));
     if (this.hasSentHeartbeat) await repository.tryRemove(heartbeatPath(id));
     for (const path of this.uncommittedPacks) if (!(await repository.tryRemove(path))) return;
@@ -120,10 +125,13 @@ export async function readLeaseState(
   { store, clock }: BackupRepository,
   id: string,
 ): Promise<'held' | 'expired' | 'unknown'> {
-  const file =
-    (await store.read(heartbeatPath(id))) ?? (await store.read(inProgressMarkerPath(id)));
-  const renewedMs = Date.parse(file?.toString() ?? '');
+  const heartbeat = await store.read(heartbeatPath(id));
+  const path = heartbeat === undefined ? inProgressMarkerPath(id) : heartbeatPath(id);
+  const renewedMs = Date.parse((heartbeat ?? (await store.read(path)))?.toString() ?? '');
   if (Number.isNaN(renewedMs)) return 'unknown';
   // A time far in the future comes from a wrong clock, and must not block the repository until then.
-  return Math.abs(clock.wallMs() - renewedMs) < attemptLeaseMs ? 'held' : 'expired';
+  const isRecent = (ageMs = Infinity): boolean => Math.abs(ageMs) < attemptLeaseMs;
+  if (isRecent(clock.wallMs() - renewedMs)) return 'held';
+  // The writer's clock may differ from this machine's, so the store must confirm the expiry.
+  return isRecent(await store.measureAgeMs(path)) ? 'held' : 'expired';
 }

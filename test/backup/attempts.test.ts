@@ -1,12 +1,17 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
+import { mkdtemp, rm, utimes } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { attemptLeaseMs, BackupAttempt } from '../../src/backup/attempt.js';
 import { pruneBackups } from '../../src/backup/prune.js';
 import {
+  BackupRepository,
   inProgressMarkerPath,
   manifestPath,
   pendingMarkerPath,
 } from '../../src/backup/repository.js';
+import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { verifyBackup } from '../../src/backup/verify.js';
 import { intervalMs, isPackPath, SimulatedSite } from './support/simulated-site.js';
 
@@ -138,6 +143,22 @@ describe('failed attempts of a backup', () => {
     await rejects(attempt.commit({ ...(await repository.read()), id: attempt.id }), /killed/);
     await attempt.end();
     expect(listFiles()).to.have.length(2);
+  });
+
+  it('D563: are told from a running backup by the clock of the directory if the machines disagree', async () => {
+    const directory = await mkdtemp(join(tmpdir(), 'quorate-skew-'));
+    try {
+      const store = new DirectoryStore(directory);
+      const repository = new BackupRepository(store, site.repository.warn, site.clock);
+      const name = await repository.beginBackup();
+      site.clock.jump(6 * attemptLeaseMs);
+      expect((await pruneBackups(repository, 1)).running).to.equal(name);
+      await utimes(join(directory, inProgressMarkerPath(name)), 1, 1);
+      expect((await pruneBackups(repository, 1)).running).to.equal(undefined);
+      expect(await store.list('backups')).to.have.property('size', 0);
+    } finally {
+      await rm(directory, { recursive: true });
+    }
   });
 
   it('D563: keep their packs for a day if their marker is from 0.4.0, while backups go on', async () => {

@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import type { IncomingMessage } from 'node:http';
+import { readLeaseState } from '../../src/backup/attempt.js';
 import { BackupRepository } from '../../src/backup/repository.js';
 import { pruneBackups } from '../../src/backup/prune.js';
 import { createNetworkFailure } from '../../src/backup/stores/s3-replies.js';
@@ -45,6 +46,20 @@ describe('the S3 client', () => {
   });
   after(() => {
     server.close();
+  });
+
+  it("D563: judges a heartbeat by the service's clock if the writer's clock is wrong", async () => {
+    const repository = new BackupRepository(open());
+    const readState = (headers: Record<string, string>): Promise<string> => {
+      server.fault = () => ({ status: 200, body: '2001-01-01T00:00:00.000Z', headers });
+      return readLeaseState(repository, 'name');
+    };
+    const written = { 'last-modified': 'Sun, 01 Mar 2020 12:00:00 GMT' };
+    expect(await readState({ ...written, date: 'Sun, 01 Mar 2020 12:09:59 GMT' })).to.equal('held');
+    expect(await readState({ ...written, date: 'Sun, 01 Mar 2020 12:10:00 GMT' })).to.equal(
+      'expired',
+    );
+    expect(await readState({})).to.equal('expired');
   });
 
   it('signs the example request from the S3 documentation correctly', async () => {

@@ -117,6 +117,16 @@ export class S3Store implements BackupStore {
     });
   }
 
+  measureAgeMs(path: string): Promise<number | undefined> {
+    return this.sendWithRetries({ method: 'GET', path }, (reply) => {
+      if (isObjectNotFound(reply)) return undefined;
+      requireSuccess(reply);
+      const parseTime = (header: string): number => Date.parse(reply.headers.get(header) ?? '');
+      const ageMs = parseTime('date') - parseTime('last-modified');
+      return Number.isNaN(ageMs) ? undefined : ageMs;
+    });
+  }
+
   write(path: string, body: Uint8Array): Promise<void> {
     // Buckets with Object Lock reject an upload without this checksum.
     const md5 = createHash('md5').update(body).digest('base64');

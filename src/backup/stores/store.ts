@@ -3,7 +3,17 @@
  * atomic, so a killed process never leaves a partial file under its final name.
  */
 import { randomBytes } from 'node:crypto';
-import { lstat, mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
+import {
+  lstat,
+  mkdir,
+  open,
+  readdir,
+  readFile,
+  rename,
+  rm,
+  stat,
+  type FileHandle,
+} from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
 
 /**
@@ -27,6 +37,11 @@ export interface BackupStore {
     path: string,
     part?: { readonly from: number; readonly length: number },
   ): Promise<Buffer | undefined>;
+  /**
+   * Returns the time since a file was last written, by the clock of the storage service alone. Returns
+   * undefined if the file does not exist, or if the service cannot tell.
+   */
+  measureAgeMs(path: string): Promise<number | undefined>;
   /** Creates or replaces a file. The caller must not modify `bytes` until the call has ended. */
   write(path: string, bytes: Uint8Array): Promise<void>;
   /** Removes a file, if it exists. */
@@ -42,6 +57,10 @@ const [fileMode, directoryMode] = [0o600, 0o700];
  */
 export function stripTemporarySuffix(name: string): string {
   return name.replace(/\.[0-9a-f]{12}\.part$/, '');
+}
+
+function createTemporaryPath(path: string): string {
+  return `${path}.${randomBytes(6).toString('hex')}.part`;
 }
 
 export class DirectoryStore implements BackupStore {
@@ -91,9 +110,32 @@ export class DirectoryStore implements BackupStore {
     }
   }
 
+  async measureAgeMs(path: string): Promise<number | undefined> {
+    const target = join(this.name, path);
+    const found = await ignoreNotFound(stat(target));
+    if (found === undefined) return undefined;
+    // A network file system dates files by its server's clock, which only a new file reveals.
+    const probePath = createTemporaryPath(target);
+    let probe: FileHandle;
+    try {
+      probe = await open(probePath, 'wx', fileMode);
+    } catch (error) {
+      // A prune must work on a full disk, so the age is then unknown.
+      if (['ENOSPC', 'EDQUOT'].includes((error as NodeJS.ErrnoException).code ?? ''))
+        return undefined;
+      throw error;
+    }
+    try {
+      return (await probe.stat()).mtimeMs - found.mtimeMs;
+    } finally {
+      await probe.close();
+      await rm(probePath, { force: true });
+    }
+  }
+
   async write(path: string, bytes: Uint8Array): Promise<void> {
     const target = join(this.name, path);
-    const part = `${target}.${randomBytes(6).toString('hex')}.part`;
+    const part = createTemporaryPath(target);
     await makeDirectoryDurably(dirname(target));
     try {
       const file = await open(part, 'wx', fileMode);

@@ -50,6 +50,11 @@ export class MemoryStore implements BackupStore {
     });
   }
 
+  /** This store keeps no times, so leases go by the clock of the repository. */
+  measureAgeMs(): Promise<number | undefined> {
+    return Promise.resolve(undefined);
+  }
+
   write(path: string, bytes: Uint8Array): Promise<void> {
     return this.run(() => {
       this.files.set(path, Buffer.from(bytes));
