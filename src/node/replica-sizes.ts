@@ -3,14 +3,24 @@
  * RocksDB binding cannot measure a range. A file within one replica counts for it in full. A file
  * that spans several is divided by their uncompressed sizes: of 4 MiB that span replicas of 10 and
  * 30 MiB, they get 1 and 3 MiB.
+ *
+ * Listing the files blocks the event loop. An engine with too many is therefore treated as a single
+ * file, which gives all its replicas the same compression ratio.
  */
 import { replicaPrefixBytes, type Engine, type EngineFile } from '../../storage/index.js';
+import { KiB } from '../bytes.js';
 import type { Clock } from '../observe/clock.js';
 
 /** The shortest time for which a measurement is reused. */
 const reuseMsMin = 1000;
-/** Listing the files holds the event loop, so a node with many files does it less often. */
+/** A measurement is reused for this long per file, so that a node with many files lists them rarely. */
 const reuseMsPerFile = 10;
+/** The files are listed only up to this number. With short keys, that takes about 15 ms. */
+const listedFilesMax = 2000;
+/** A listing contains two keys per file. Parsing this many bytes of them takes about 30 ms. */
+const listedKeyBytesMax = 512 * KiB;
+
+type MeasuredEngine = Pick<Engine, 'listFiles' | 'statistics'>;
 
 export interface StoredReplica {
   /** The prefix of all its engine keys. */
@@ -28,17 +38,15 @@ interface Measurement {
 }
 
 export class ReplicaSizes {
-  private readonly engine: Pick<Engine, 'listFiles'>;
+  private readonly engine: MeasuredEngine;
   private readonly clock: Clock;
   private readonly listReplicas: () => readonly StoredReplica[];
   private measurements: ReadonlyMap<string, Measurement> = new Map();
   private expiresAtMs = -Infinity;
+  /** The average size of a file's first and last key together, in the last listing. */
+  private keyBytesPerFile = 0;
 
-  constructor(
-    engine: Pick<Engine, 'listFiles'>,
-    clock: Clock,
-    listReplicas: () => readonly StoredReplica[],
-  ) {
+  constructor(engine: MeasuredEngine, clock: Clock, listReplicas: () => readonly StoredReplica[]) {
     this.engine = engine;
     this.clock = clock;
     this.listReplicas = listReplicas;
@@ -48,7 +56,7 @@ export class ReplicaSizes {
   estimateDiskBytes({ prefix, bytes }: StoredReplica): number {
     const nowMs = this.clock.monotonicMs();
     if (this.engine.listFiles !== undefined && nowMs >= this.expiresAtMs) {
-      const files = this.engine.listFiles();
+      const files = this.listFiles();
       this.measurements = divideFiles(files, this.listReplicas());
       this.expiresAtMs = nowMs + Math.max(reuseMsMin, reuseMsPerFile * files.length);
     }
@@ -57,6 +65,26 @@ export class ReplicaSizes {
     // The share is limited, because a shared file may mostly hold a replica that has been deleted.
     const sharedBytes = Math.min(measured.sharedBytes, measured.bytes);
     return Math.ceil(measured.ownBytes + sharedBytes + Math.max(0, bytes - measured.bytes));
+  }
+
+  /** Lists the engine's files. If that would take too long, returns one file that stands for them all. */
+  private listFiles(): readonly EngineFile[] {
+    const statistics = this.engine.statistics();
+    const count = Object.entries(statistics)
+      .filter(([name]) => name.startsWith('num-files-at-level'))
+      .reduce((sum, [, files]) => sum + files, 0);
+    if (count > listedFilesMax || count * this.keyBytesPerFile > listedKeyBytesMax) {
+      const bytes =
+        (statistics['total-sst-files-size'] ?? 0) + (statistics['cur-size-all-mem-tables'] ?? 0);
+      return [{ bytes, firstKey: Buffer.alloc(0), lastKey: Buffer.of(0xff) }];
+    }
+    const files = this.engine.listFiles?.() ?? [];
+    const keyBytes = files.reduce(
+      (sum, file) => sum + file.firstKey.length + file.lastKey.length,
+      0,
+    );
+    this.keyBytesPerFile = keyBytes / Math.max(1, files.length);
+    return files;
   }
 }
 
@@ -69,6 +97,7 @@ function divideFiles(
     { bytes, ownBytes: 0, sharedBytes: 0 },
   ]);
   const measurements = new Map(entries);
+  const sorted = entries.filter(([, { bytes }]) => bytes > 0).sort(([a], [b]) => (a < b ? -1 : 1));
   for (const file of files) {
     const [first, last] = [encodePrefix(file.firstKey), encodePrefix(file.lastKey)];
     if (first === last) {
@@ -76,13 +105,25 @@ function divideFiles(
       if (owner !== undefined) owner.ownBytes += file.bytes;
       continue;
     }
-    const sharing = entries.filter(
-      ([prefix, { bytes }]) => bytes > 0 && prefix >= first && prefix <= last,
+    const sharing = sorted.slice(
+      findFirstIndex(sorted, ([prefix]) => prefix >= first),
+      findFirstIndex(sorted, ([prefix]) => prefix > last),
     );
     const totalBytes = sharing.reduce((sum, [, { bytes }]) => sum + bytes, 0);
     for (const [, each] of sharing) each.sharedBytes += (file.bytes * each.bytes) / totalBytes;
   }
   return measurements;
+}
+
+/** Finds the first match by binary search, or returns the length. All later items must match too. */
+function findFirstIndex<T>(items: readonly T[], matches: (item: T) => boolean): number {
+  let [low, high] = [0, items.length];
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if (matches(items[middle] as T)) high = middle;
+    else low = middle + 1;
+  }
+  return low;
 }
 
 /** Returns the replica prefix of a key as a string that sorts like the key. */

@@ -7,7 +7,7 @@ import { setTimeout } from 'node:timers/promises';
 import { groupId, replicaId } from '../../raft/index.js';
 import { KiB, MiB } from '../../src/bytes.js';
 import { ReplicaSizes, type StoredReplica } from '../../src/node/replica-sizes.js';
-import { replicaPrefix, RocksEngine, type EngineFile } from '../../storage/index.js';
+import { replicaPrefix, RocksEngine, type Engine, type EngineFile } from '../../storage/index.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const createReplica = (shard: number, bytes: number): StoredReplica => ({
@@ -22,6 +22,14 @@ const createFile = (first: number, last: number, bytes: number): EngineFile => (
   bytes,
 });
 
+const createEngine = (files: readonly EngineFile[]): Pick<Engine, 'listFiles' | 'statistics'> => ({
+  listFiles: () => files,
+  statistics: () => ({
+    'num-files-at-level6': files.length,
+    'total-sst-files-size': files.reduce((sum, { bytes }) => sum + bytes, 0),
+  }),
+});
+
 describe('D585: the disk space of replicas', () => {
   it('divides shared files, and leaves out those of deleted replicas', () => {
     const replicas = [1000, 3000, 0, 7].map((bytes, at) => createReplica(at + 1, bytes));
@@ -31,7 +39,7 @@ describe('D585: the disk space of replicas', () => {
       createFile(4, 5, 900),
       createFile(5, 5, 900),
     ];
-    const sizes = new ReplicaSizes({ listFiles: () => files }, new ManualClock(), () => replicas);
+    const sizes = new ReplicaSizes(createEngine(files), new ManualClock(), () => replicas);
     expect(replicas.map((each) => sizes.estimateDiskBytes(each))).to.deep.equal([510, 30, 0, 7]);
   });
 
@@ -39,13 +47,40 @@ describe('D585: the disk space of replicas', () => {
     const clock = new ManualClock();
     const files = Array.from({ length: 1000 }, () => createFile(1, 1, 1));
     let replica = createReplica(1, 9000);
-    const sizes = new ReplicaSizes({ listFiles: () => files }, clock, () => [replica]);
+    const sizes = new ReplicaSizes(createEngine(files), clock, () => [replica]);
     expect(sizes.estimateDiskBytes(replica)).to.equal(1000);
     replica = createReplica(1, 9500);
     clock.jump(9000);
     expect(sizes.estimateDiskBytes(replica)).to.equal(1500);
     clock.jump(1000);
     expect(sizes.estimateDiskBytes(replica)).to.equal(1000);
+  });
+
+  it('divides the total size instead of listing so many files that the node would stall', () => {
+    const replicas = [createReplica(1, 10_000), createReplica(2, 30_000)];
+    const engine = {
+      listFiles: () => expect.fail('the files were listed'),
+      statistics: () => ({
+        'num-files-at-level5': 2000,
+        'num-files-at-level6': 18_000,
+        'total-sst-files-size': 3600,
+        'cur-size-all-mem-tables': 400,
+      }),
+    };
+    const sizes = new ReplicaSizes(engine, new ManualClock(), () => replicas);
+    expect(replicas.map((each) => sizes.estimateDiskBytes(each))).to.deep.equal([1000, 3000]);
+  });
+
+  it('stops listing files whose keys are long', () => {
+    const clock = new ManualClock();
+    const file = { ...createFile(1, 1, 1), lastKey: createKey(1, 'z'.repeat(4 * KiB)) };
+    const engine = createEngine(Array.from({ length: 500 }, () => file));
+    const replica = createReplica(1, 9000);
+    const sizes = new ReplicaSizes(engine, clock, () => [replica]);
+    expect(sizes.estimateDiskBytes(replica)).to.equal(500);
+    clock.jump(5000);
+    engine.listFiles = () => expect.fail('the files were listed');
+    expect(sizes.estimateDiskBytes(replica)).to.equal(500);
   });
 
   it('tells text from random data in one RocksDB', async () => {
