@@ -21,24 +21,36 @@ import { describeRefusal, findZeroLimit, type Blocker } from './waits.js';
 interface Need {
   readonly task: 'repair' | 'drain' | 'copy';
   readonly group: number;
-  /** The disk space of the replica, unless the placement already counts it as on its way. */
+  /** The disk space that the replica needs. It is 0 for a running copy, which the placement already counts. */
   readonly bytes: number;
   readonly refusal: Refusal | undefined;
 }
 
 export function listBlockedRepairs(facts: ClusterFacts): AutopilotProblem[] {
-  const placement = Placement.fromTopology(assumeReturns(facts), facts.figures);
-  const unplaced = listUnplacedReplicas(facts, placement);
+  const placement = Placement.fromTopology(assumeNodesReturn(facts), facts.figures);
+  // Neither a host nor disk space helps a shard without a quorum, which cannot change its members.
+  const stuck = new Set(listShardsWithoutQuorum(facts));
+  const canProceed = ({ group }: Need): boolean => !stuck.has(group);
+  const unplaced = listUnplacedReplicas(facts, placement).filter(canProceed);
+  const copies = listCopies(facts, placement).filter(canProceed);
   const limit = findZeroLimit(facts.topology, 'repairsMax');
   const paused = (['repair', 'drain'] as const).flatMap((task) => {
     const groups = unplaced.filter((need) => need.task === task).map(({ group }) => group);
     return limit === undefined || groups.length === 0 ? [] : toProblem(task, groups, limit);
   });
-  return [...paused, ...reportRefusals([...unplaced, ...listCopies(facts, placement)])];
+  return [...paused, ...reportRefusals([...unplaced, ...copies])];
 }
 
-/** Returns the topology in which every node is up that may still return by itself. */
-function assumeReturns(facts: ClusterFacts): Topology {
+/** Lists the ids of the shards that have no majority of their replicas on connected nodes. */
+function listShardsWithoutQuorum({ topology, connections }: ClusterFacts): number[] {
+  return topology.shards.flatMap(({ id, replicas }) => {
+    const live = replicas.filter(({ node }) => connections.get(node)?.connected === true);
+    return 2 * live.length > replicas.length ? [] : id;
+  });
+}
+
+/** Returns a topology in which nodes that are unreachable, but not yet lost, count as up. */
+function assumeNodesReturn(facts: ClusterFacts): Topology {
   const mayReturn = (node: NodeRecord): boolean =>
     node.state === 'suspect' || (node.state === 'down' && !isLost(facts, node));
   const nodes = facts.topology.nodes.map((node): NodeRecord =>

@@ -75,7 +75,7 @@ export function listProblems(overview: ClusterOverview): readonly Problem[] {
     ...listBackupProblems(overview),
   ];
   const silent = new Set(nodes.flatMap(({ node, reply }) => (reply ? [] : [node.nodeId])));
-  const reported = findAutopilotStatus(overview)?.problems ?? [];
+  const reported = listControllerProblems(overview);
   const blocked = new Set(reported.flatMap((problem) => problem.groups ?? []));
   return [
     ...nodes.flatMap(listIdentityConflicts),
@@ -147,6 +147,18 @@ function listNodeWarnings({ node: { nodeId: id }, reply }: NodeStatus): Problem[
     text: `node ${id}: ${text}`,
     remedy: '',
   }));
+}
+
+/**
+ * Returns the problems that the metadata leader reports, except blocked repairs of groups without a
+ * quorum, whose remedy would not help. The leader omits most of them itself. But after a node
+ * was removed by force, the topology lists fewer voters than the Raft group still counts.
+ */
+function listControllerProblems(overview: ClusterOverview): readonly AutopilotProblem[] {
+  const stuck = new Set(overview.groups.filter((group) => !hasQuorum(group)).map(({ id }) => id));
+  return (findAutopilotStatus(overview)?.problems ?? []).filter(
+    ({ groups = [] }) => groups.length === 0 || groups.some((id) => !stuck.has(id)),
+  );
 }
 
 function convertAutopilotProblem({ kind, subject: id, text, remedy }: AutopilotProblem): Problem {

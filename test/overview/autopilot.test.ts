@@ -49,6 +49,18 @@ describe("the autopilot's status", () => {
     expect(summary?.recent.map(({ operationId }) => operationId)).to.deep.equal([8, 6, 5, 4, 3, 1]);
   });
 
+  it('omits a blocked repair if its shard has no quorum', async () => {
+    const problem = { kind: 'repair_blocked', subject: 0, text: 'bad', remedy: '', groups: [1] };
+    const overview = await createOverview({
+      zones: '---',
+      replies: { 1: { autopilot: { ...idle, problems: [problem] } } },
+    });
+    const listKinds = (): string[] => listProblems(overview).map(({ kind }) => kind);
+    expect(listKinds()).to.include('repair_blocked');
+    Object.assign(overview.groups[1]?.leader?.status ?? {}, { voters: [1, 8, 9] });
+    expect(listKinds()).to.not.include('repair_blocked');
+  });
+
   it("turns the leader's problems into warnings, also those of an unknown kind", async () => {
     const problems = ['slot_too_large', 'node_flapping', 'new'].map((kind) => ({
       kind,

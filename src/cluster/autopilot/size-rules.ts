@@ -159,13 +159,20 @@ function splitShard(
     replication,
     diskBytes,
   );
-  if (!isAsSafe(input, source, nodes) || !nodes.every((node) => placement.hasRoom(node, diskBytes)))
+  if (
+    !isAsSafe(input, source, nodes) ||
+    !nodes.every((node) => placement.hasRoom(node, diskBytes))
+  ) {
+    // If the chosen nodes all have room, they are too few or in too few zones. The source's own
+    // nodes would be a safe choice, so one of them must lack room.
+    const shortage = findShortage(placement, [...nodes, ...listNodes(source)], diskBytes);
     return {
       kind: 'waiting',
       what: `split shard ${id}`,
       ...cause,
-      ...describeMissingRoom(placement, explainSplitRefusal(placement, source, nodes, diskBytes)),
+      ...describeMissingRoom(placement, shortage),
     };
+  }
   const split = {
     kind: 'splitShard',
     shard: id,
@@ -176,17 +183,13 @@ function splitShard(
   return { kind: 'ready', what, ...cause, createChange: (nowMs) => ({ ...split, nowMs }) };
 }
 
-/**
- * Returns the shortage that prevents a split. If the `chosen` nodes all have room, they are too few
- * or in too few zones, and the shortage is on a node of the source, whose layout would be safe.
- */
-function explainSplitRefusal(
+/** Returns the shortage of the first of `nodes` that has no room for `bytes` more, if there is one. */
+function findShortage(
   placement: Placement,
-  source: ShardRecord,
-  chosen: readonly NodeId[],
+  nodes: readonly NodeId[],
   bytes: number,
 ): Refusal | undefined {
-  return [...chosen, ...listNodes(source)]
+  return nodes
     .map((node) => placement.findRefusal({ others: [], bytes }, 'optional', (id) => id === node))
     .find((refusal) => refusal?.kind === 'space');
 }
@@ -196,7 +199,7 @@ function explainSplitRefusal(
  * stops this rule, because fewer shards would revert a manual split.
  */
 export function* mergeSmallShards(input: RuleInput): Generator<Action> {
-  const { topology, figures } = input;
+  const { topology, figures, placement } = input;
   const { settings, shards } = topology;
   // Nodes that are down are counted too, so that their return does not cause a split.
   const nodeCount = topology.nodes.filter(({ state }) => state !== 'removed').length;
@@ -214,21 +217,27 @@ export function* mergeSmallShards(input: RuleInput): Generator<Action> {
     Infinity,
   );
   const source = small.find(({ shard }) => shard.replication === replication);
+  if (source === undefined) return;
+  const isTarget = (each: MeasuredShard): boolean =>
+    each !== source &&
+    source.bytes + each.bytes < bytesMax &&
+    isAsSafe(input, source.shard, listNodes(each.shard));
   const target =
-    source &&
-    small.find(
-      (each) =>
-        each !== source &&
-        isAsSafe(input, source.shard, listNodes(each.shard)) &&
-        hasRoom(input, each.shard, source.diskBytes),
-    );
-  if (source === undefined || target === undefined || source.bytes + target.bytes >= bytesMax)
-    return;
+    small.find((each) => hasRoom(input, each.shard, source.diskBytes) && isTarget(each)) ??
+    small.find(isTarget);
+  if (target === undefined) return;
   const description = {
     what: `merge shard ${source.shard.id} into shard ${target.shard.id}`,
     reason: `together they hold ${formatBytes(source.bytes + target.bytes)}, which is less than ${formatBytes(bytesMax)}`,
     shards,
   };
+  if (!hasRoom(input, target.shard, source.diskBytes)) {
+    const shortage = findShortage(placement, listNodes(target.shard), source.diskBytes);
+    // Small shards do no harm, so the plan shows this wait, but it raises no warning.
+    const { waitingFor } = describeMissingRoom(placement, shortage);
+    yield { kind: 'waiting', ...description, waitingFor, remedy: undefined };
+    return;
+  }
   const leftMs = getSetting(settings, 'mergeAfterMs') - figures.calmMs;
   const merge = { kind: 'mergeShard', shard: source.shard.id, into: [target.shard.id] } as const;
   yield leftMs > 0

@@ -1,8 +1,9 @@
 import { expect } from 'chai';
 import { GiB, ModelCluster } from '../../../scripts/bench/autopilot/model-cluster.js';
+import { listBlockedRepairs } from '../../../src/cluster/blocked-repairs.js';
 import { autopilotModes } from '../../../src/config/autopilot.js';
 import { slotCount } from '../../../src/slots/slot.js';
-import { countReplicas, hourMs, listWarnings, minuteMs } from './models.js';
+import { countReplicas, describeNext, hourMs, listWarnings, minuteMs } from './models.js';
 
 const disk = { diskBytes: 100 * GiB };
 const off = { autopilot: autopilotModes.indexOf('off') };
@@ -92,6 +93,39 @@ describe('D586: a wait that only an operator can end', () => {
     cluster.step(minuteMs);
     cluster.submit({ kind: 'drain', node: 3, nowMs: cluster.nowMs });
     expect(listWarnings(cluster, 0)).to.deep.equal(describeWaits('drain'));
+  });
+
+  it('is not reported for a shard without a quorum, which no new host would repair', () => {
+    const cluster = createCluster(3, 1, off);
+    cluster.setRunning(3, false);
+    cluster.step(minuteMs);
+    cluster.step(hourMs);
+    const facts = cluster.collectFacts();
+    const listGroups = (topology = facts.topology): unknown[] =>
+      listBlockedRepairs({ ...facts, topology }).map(({ groups }) => groups);
+    expect(listGroups()).to.deep.equal([[0, 1, 2, 3]]);
+    // The model cannot run without a quorum, so shard 1 is reduced to its lost replica here.
+    const shards = facts.topology.shards.map((shard) =>
+      shard.id === 1
+        ? { ...shard, replicas: shard.replicas.filter(({ node }) => node === 3) }
+        : shard,
+    );
+    expect(listGroups({ ...facts.topology, shards })).to.deep.equal([[0, 2, 3]]);
+  });
+
+  it('is only shown in the plan for a merge that lacks room, because small shards do no harm', () => {
+    const cluster = createCluster(1, 400, { shardMibMax: 128 * 1024 });
+    cluster.settle();
+    occupy(cluster, 1, 25);
+    cluster.submit({ kind: 'setSetting', name: 'shardMibMax', value: 1024 * 1024 });
+    cluster.settle();
+    expect(describeNext(cluster)).to.match(
+      /^merge shard .* waits for 5.0 GiB more free disk space on node 1/,
+    );
+    expect(listWarnings(cluster)).to.deep.equal([]);
+    occupy(cluster, 1, 0);
+    cluster.settle();
+    expect(countReplicas(cluster)).to.deep.equal([2]);
   });
 
   it('is reported for a split after spreadAfterMs, although the plan shows another wait', () => {
