@@ -1,26 +1,31 @@
 /**
  * Decides what an incremental backup writes again instead of sharing it with its base, like the
- * segment cleaner of a log-structured file system. Garbage collects at two levels:
+ * segment cleaner of a log-structured file system. Garbage accumulates at two levels:
  *
- * - A slot's chain holds records that its increments have replaced. The slot is then copied whole.
- * - A pack holds extents that no chain uses. Its other extents are then moved to a new pack. Copying
- *   their slots instead could cost a whole database for one small increment.
+ * - A slot is stored as a chain: a whole copy, followed by increments. Records that an increment has
+ *   replaced are garbage. Cleaning writes a new whole copy.
+ * - A pack (a data file) consists of extents, which are byte ranges. Those that no chain uses are
+ *   garbage. Cleaning moves the others to a new pack. It does not copy their slots again, because
+ *   one small increment may belong to a slot that holds a whole database.
  *
  * Each level is cleaned once it is more than half garbage, so cleaning frees more than it writes,
- * and a backup's packs have at most about four times the size of its records (D560). Any smaller
- * amount is cleaned once per period, so a deleted value passes both levels within two (D561).
+ * and a backup's packs have at most about four times the size of its records (D560). Less garbage
+ * is cleaned once per `cleaningPeriodMs`, so new backups lack a deleted value after two periods (D561).
  */
 import { listExtents, type ManifestSlot, type Pack } from './manifest.js';
 import { saltBytes } from './packs.js';
 import { isDue, isPackDue, type RunInterval } from './rotation.js';
 
-/** A shorter period would put more copies of rarely changed data into the retained backups. */
+/**
+ * Every chain and pack with any garbage is cleaned this often. A shorter period would put more
+ * copies of rarely changed data into the retained backups.
+ */
 const cleaningPeriodMs = 14 * 86_400_000;
-/** The slots with the shortest chains are copied whole after this many increments. */
+/** The slots of group 0 are copied whole after this many increments, and each later group after one more. */
 const shortestChainLimit = 16;
-/** The slots form this many groups, whose chains are renewed by different backups. */
+/** The slots form this many groups, so that no single backup has to copy them all. */
 const slotGroups = 16;
-/** A group consists of neighbours, because they share packs. */
+/** A group has this many consecutive slots, because those are stored in the same packs. */
 const slotsPerGroup = 1024;
 /** Packs below this share of the full size are merged, because every manifest lists each of them. */
 const smallPackShare = 1 / 16;

@@ -108,7 +108,7 @@ export async function sweepLeftovers(repository: BackupRepository): Promise<Prun
   return { backups: [], packs, running: unused.length > 0 ? running : undefined };
 }
 
-/** Runs steps 3 and 4. `first` is the listing of step 1. */
+/** Runs steps 3 and 4 from the top of this file. `first` is the listing of step 1. */
 async function removeUnusedFiles(
   repository: BackupRepository,
   first: BackupListing,
@@ -130,7 +130,8 @@ async function removeUnusedFiles(
   for (const name of first.damageMarkers)
     if (!used.has(name) && !kept.some(({ id }) => id === name))
       await store.remove(damageMarkerPath(name));
-  // A revoked attempt may yet write its manifest, so its marker stays while that could displace a backup.
+  // A revoked attempt may still write its manifest, which must not count towards `keep`. So its
+  // `.pending` marker stays until all retained backups are newer.
   const oldest = kept.find(({ isCopy }) => !isCopy)?.name ?? '';
   for (const name of first.pending) if (name < oldest) await store.remove(pendingMarkerPath(name));
   for (const path of first.temporaryFiles) await store.remove(path);
@@ -171,7 +172,7 @@ function chooseOldBackups(
     );
     return [...backups.slice(-keep), ...[...lastByDay.values()].reverse().slice(0, keepDaily)];
   };
-  // An unconfirmed manifest may be withdrawn, so it must not displace any backup (D565).
+  // An attempt may still delete its unconfirmed manifest, so that must not displace any backup (D565).
   const confirmed = own.filter(({ isConfirmed }) => isConfirmed);
   // A damaged or inconsistent backup must not displace a sound one.
   const sound = confirmed.filter(({ isSound }) => isSound);
@@ -234,8 +235,8 @@ async function findUnusedPacks(
   { old, kept }: Readonly<Record<'old' | 'kept', readonly ListedBackup[]>>,
 ): Promise<readonly string[]> {
   const [used, freed] = [collectPackNames(kept), collectPackNames(old)];
-  // A location without backups may be a copy whose manifests have yet to arrive. It loses only the
-  // packs of attempts that are known to be unfinished (D566).
+  // A location without manifests may be one that an operator is still copying. There, only the packs
+  // of attempts with a `.pending` marker are deleted (D566).
   const hasBackups = kept.some(({ isCopy }) => !isCopy);
   const unused: string[] = [];
   for (const name of files) {

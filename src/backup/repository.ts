@@ -5,8 +5,8 @@
  * `backups/NAME.begun` shows that the backup is in progress (attempt.ts). Whoever finds a pack
  * damaged writes the marker `backups/SHA256.damaged`, so that all other commands know of it.
  *
- * The markers `.damaged` and `.pending` count only while they are empty, so that credentials that
- * forbid deletion can clear them too.
+ * The markers `.damaged` and `.pending` are in effect only while they are empty files. A process
+ * that may not delete files can thus clear a marker by overwriting it.
  *
  * Names sort in the order in which the backups started (D61). A manifest whose file name differs
  * from its id is a copy that an operator wants to keep. Such a copy can be read by its file name,
@@ -61,7 +61,7 @@ export interface ReadableBackup {
   /** The name of the manifest's file, which differs from its id if it is a copy. */
   readonly name: string;
   readonly manifest: Manifest;
-  /** False if its attempt may have been revoked, and may still withdraw the manifest. */
+  /** False while the backup's writer may still find its lease revoked, and delete the manifest. */
   readonly isConfirmed: boolean;
   /** Why the backup cannot be restored, if any damage is known. */
   readonly damage: string | undefined;
@@ -121,7 +121,7 @@ export class BackupRepository {
 
   /**
    * Yields the named backups, or by default all of them, with their known damage (D564). The newest
-   * comes first, and those with an operator's names last. It reads no packs.
+   * comes first, and manifests that an operator has given other names come last. No pack is read.
    */
   async *readBackups(names?: readonly string[]): AsyncGenerator<StoredBackup> {
     const { manifests, pending, mismatched, damagedPacks } = await this.list();
@@ -218,7 +218,7 @@ export class BackupRepository {
     await this.store.write(damageMarkerPath(name), new Uint8Array());
   }
 
-  /** Deletes a `.damaged` or `.pending` marker, or else overwrites it. A failure only warns. */
+  /** Deletes a `.damaged` or `.pending` marker, or overwrites it if that fails. Warns if both fail. */
   async clearMarker(path: string): Promise<void> {
     try {
       await this.store.remove(path).catch(() => this.store.write(path, Buffer.from('cleared')));
@@ -330,7 +330,7 @@ function createRevokedError(): Unhealthy {
   );
 }
 
-/** Returns true if Quorate gives a file in `backups/` such a name. */
+/** Returns true if a file in `backups/` has the name of a manifest or marker that Quorate writes. */
 function isOwnFile(file: string): boolean {
   const [, name = '', suffix = ''] = /^([^.]*)(.*)$/.exec(stripTemporarySuffix(file)) ?? [];
   if (suffix === damageSuffix) return isPackName(name) || isBackupId(name);

@@ -18,7 +18,7 @@ export function isDue(
   return countTurns(untilMs) > countTurns(sinceMs);
 }
 
-/** A pack takes its phase from its hash. */
+/** Returns true if a pack is due in this run. Its phase is derived from its hash. */
 export function isPackDue(sha256: string, periodMs: number, interval: RunInterval): boolean {
   return isDue(Number.parseInt(sha256.slice(0, 12), 16) % periodMs, periodMs, interval);
 }

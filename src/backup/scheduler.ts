@@ -135,8 +135,8 @@ export class BackupScheduler {
   }
 
   /**
-   * Deletes the files of failed attempts. Rejects while they must stay for another attempt's lease,
-   * because a process that is killed again and again would otherwise fill the repository (D562).
+   * Deletes the files of failed attempts. Rejects if another attempt's lease still protects them.
+   * That delays the next backup, so a process in a crash loop cannot fill the repository (D562).
    */
   private async sweep(repository: BackupRepository): Promise<void> {
     const { onPruned, warn } = this.options;
@@ -146,7 +146,7 @@ export class BackupScheduler {
       result = await sweepLeftovers(repository);
     } catch (error) {
       if (error instanceof UsageError) throw error;
-      // Backups must go on beside a damaged manifest, and without the permission to delete.
+      // Backups must continue even if a manifest is damaged, or the credentials forbid deletion.
       warn(`warning: unused files cannot be removed: ${messageOf(error)}`);
       return;
     }

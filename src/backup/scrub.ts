@@ -75,7 +75,7 @@ export async function verifyAndMark(
   try {
     await verifyBackup(repository, manifest, onProgress);
   } catch (error) {
-    // A missing pack needs no marker, because every listing shows that.
+    // A missing pack needs no marker, because every command sees that it is missing.
     const isPackDamaged = error instanceof UnreadablePack && files.has(error.sha256);
     if (isPackDamaged || error instanceof ContentMismatch)
       await repository

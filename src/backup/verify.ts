@@ -103,7 +103,7 @@ async function readPacks<Run extends Pick<WrittenRun, 'places'>>(
 
 /**
  * Checks that the store serves byte ranges, which a restore reads instead of whole files (D581).
- * The range omits only the first byte, so in the largest pack it is longer than any of a restore.
+ * It reads all but the first byte of the largest pack, so no restore requests a longer range.
  * The error is not Unhealthy, because the backup itself is intact.
  */
 async function verifyRangeRead(store: BackupStore, path: string, content: Buffer): Promise<void> {

@@ -314,8 +314,8 @@ class BackupWriter {
   }
 
   /**
-   * Copies the slots whole that share a pack in which a read has found damage, because such a pack
-   * fails verification as a whole. A hash slot and its pins are replaced together.
+   * Copies every slot again that has data in a damaged pack, because one damaged block makes the
+   * whole pack fail verification. A hash slot and its pins are replaced together.
    */
   private async replaceDamagedSlots(): Promise<void> {
     const damaged = new Set(

@@ -34,8 +34,8 @@ export interface ClusterFacts {
   /** The latest sample of disks, sizes and load, if there is one yet. */
   readonly figures?: ClusterFigures | undefined;
   /**
-   * The nodes that this sample has asked. Another node gets no replica until the next sample has
-   * tried to measure its disk.
+   * The nodes whose status the latest sample has requested. Any other node gets no new replica until
+   * the sampler has tried to measure its disk.
    */
   readonly askedNodes?: ReadonlySet<NodeId> | undefined;
 }

@@ -11,7 +11,7 @@ export interface Wait {
   readonly remedy: string | undefined;
 }
 
-/** A wait that only an operator can end. Its remedy has no figures, and so identifies the cause. */
+/** A wait that only an operator can end. Its remedy contains no measurements, so it can serve as a key. */
 export interface Blocker extends Wait {
   readonly remedy: string;
 }

@@ -35,7 +35,7 @@ export function getReplicaDiskBytes({ bytes = 0, diskBytes = 0 }: GroupStatusMes
 
 /**
  * Estimates the disk space that a new replica of a shard needs (D585). That is the space of the
- * smallest complete replica, because a copy leaves out the garbage that makes the others larger.
+ * smallest complete replica, because the others are larger only by data that awaits compaction.
  */
 export function estimateCopyBytes(replicas: readonly GroupStatusMessage[]): number {
   const usable = replicas.filter(({ restoring }) => !restoring);

@@ -177,8 +177,8 @@ export function rejectDuplicateNode(node: number, address: string): HandshakeRej
 }
 
 /**
- * Releases up to 0.4.0 take a mere reconnection for a second process, and advise removing a
- * directory. This replaces that advice, and returns any other rejection as it is.
+ * Replaces the advice to remove a data directory in a peer's rejection. Releases up to 0.4.0 give it
+ * when they mistake a reconnection for a second process. Other rejections are returned unchanged.
  */
 function correctOldAdvice({ code, message }: HelloReply): Pick<HelloReply, 'code' | 'message'> {
   return {

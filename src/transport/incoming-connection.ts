@@ -98,7 +98,7 @@ export class IncomingConnection {
   private peerProcessId = '';
   /**
    * Set while handshakes of the same node are being rejected because of this connection. It counts
-   * the liveness checks since the first and since the last of them.
+   * the liveness checks since the first and since the last rejection.
    */
   private conflict: { checksSinceFirst: number; checksSinceLast: number } | undefined;
   private snapshotChunks: ChunkQueue | undefined;
@@ -282,9 +282,9 @@ export class IncomingConnection {
   }
 
   /**
-   * Returns the rejection for a second connection of this peer. Another process id is no proof of a
-   * copy, because the peer may have restarted while this node still reads its backlog. Only a
-   * conflict that outlasts any dead connection shows that two processes run.
+   * Returns the rejection for a second connection of this peer. A different process id does not prove
+   * that two processes run, because the peer may have restarted while this node still reads the old
+   * connection's data. The proof is a conflict that lasts longer than a dead connection stays open.
    */
   private recordConflict(node: number): HandshakeRejection {
     const checksSinceFirst = this.conflict?.checksSinceFirst ?? 0;

@@ -19,7 +19,10 @@ const sourceVariables = [
   'AWS_CONTAINER_CREDENTIALS_RELATIVE_URI',
 ];
 
-/** Whether a chain has ever succeeded. It outlives the stores, because `backup run` opens one per round. */
+/**
+ * True once the provider chain has returned credentials in this process. The flag is global, because
+ * `backup run` opens a new store for each round.
+ */
 let hasFoundCredentials = false;
 
 export class CredentialSource {
@@ -46,8 +49,8 @@ export class CredentialSource {
   }
 
   /**
-   * Rejects with UsageError if no credentials are configured, which ends `backup run`. The failure
-   * of a source that is named or has worked before is an S3Failure, because it may pass (D583).
+   * Rejects with UsageError if no credentials are configured, which ends `backup run`. If a variable
+   * names the source, or it has worked before, its failure is a transient S3Failure instead (D583).
    */
   async get(): Promise<Credentials> {
     if (this.fixed !== undefined) return this.fixed;

@@ -39,8 +39,9 @@ export async function chooseBackup(
 }
 
 /**
- * Refuses a damaged backup unless the user has named it, for example to save its other keys. An
- * older backup never replaces the latest one unasked, because that would lose writes (D564).
+ * Returns the named or the latest backup. A damaged one is accepted only by its name, which lets a
+ * user recover its intact keys. There is no fallback to an older backup, which would silently lose
+ * writes (D564).
  */
 async function chooseByName(repository: BackupRepository, name = 'latest'): Promise<Manifest> {
   const { manifest, damage } = await repository.find(name);

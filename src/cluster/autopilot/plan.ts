@@ -146,8 +146,8 @@ function createHoldTest(
 
 /**
  * Lists the actions that only an operator can unblock: the first for each rule and cause, under a
- * key that names both. Unlike the plan, it asks every rule whatever else is going on, so that no
- * wait hides another (D586).
+ * key that names both. Unlike `planNextAction`, it evaluates every rule, even while other work is
+ * running, so that no wait hides another (D586).
  */
 export function listBlockedActions(cluster: MeasuredCluster): ReadonlyMap<string, BlockedAction> {
   const { topology, figures } = cluster;

@@ -27,7 +27,8 @@ export class ProblemTracker {
   update(cluster: MeasuredCluster, nowMs: number): AutopilotProblem[] {
     const { topology } = cluster;
     const isOff = getAutopilotMode(topology.settings) === 'off';
-    // Below the autopilot's cluster level, an operator could not turn its warnings off.
+    // Below the cluster level that introduces the autopilot, its mode cannot be set to 'off', so an
+    // operator could not silence these warnings.
     const warns = !isOff && hasFeature(topology.level, 'autopilot');
     const waits = [...listMigrationWaits(topology), ...(warns ? listAutopilotWaits(cluster) : [])];
     this.sinceMs = new Map(waits.map(({ key }) => [key, this.sinceMs.get(key) ?? nowMs]));

@@ -51,7 +51,7 @@ interface NodeLoad {
  */
 export class Sampler {
   figures: ClusterFigures | undefined;
-  /** The nodes that the last sample has asked, whether they answered or not. */
+  /** The nodes whose status the last sample has requested, whether they answered or not. */
   askedNodes: ReadonlySet<NodeId> = new Set();
   private readonly tracker = new ProblemTracker();
   private problems: AutopilotProblem[] = [];

@@ -54,7 +54,7 @@ const targetTimeoutMs = 2000;
 const targetMsPerMib = 2000;
 /** An activation carries at most this many bytes of lease checkpoints, because requests wait for it. */
 const checkpointBytesMax = MiB;
-/** Each failed activation halves that limit, down to this one, so that a slow link cannot prevent it. */
+/** Each failed activation halves its limit for checkpoints, down to this size, to get through a slow link. */
 const checkpointBytesMin = MiB / 64;
 
 export class MigrationDriver {

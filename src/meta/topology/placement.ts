@@ -59,7 +59,10 @@ export interface Shortage {
 /** Why no node takes a replica: every host has one of the group already, or the disks lack space. */
 export type Refusal = { readonly kind: 'hosts' } | Shortage;
 
-/** A required replica must leave twice the reserve free. An optional one must also keep the low watermark. */
+/**
+ * How much room a new replica must leave on its disk. A required one, as in a repair, must leave twice
+ * the reserve free. An optional one must also keep the disk's usage below the low watermark.
+ */
 export type Necessity = 'required' | 'optional';
 
 interface PlacementLoad {
@@ -174,8 +177,8 @@ export class Placement {
   }
 
   /**
-   * Explains why no eligible node can take a replica, or returns undefined if one can. A shortage
-   * names the node that lacks the least.
+   * Explains why no eligible node can take a replica, or returns undefined if one can. If space is
+   * the cause, the result names the node that lacks the fewest bytes.
    */
   findRefusal(
     { others, bytes }: NewReplica,
@@ -194,8 +197,8 @@ export class Placement {
   }
 
   /**
-   * Returns what a node lacks if the copies that are on their way to it cannot end, because they
-   * would take its disk below the reserve.
+   * Returns the space that a node lacks if the replicas that are being copied to it would use up its
+   * disk's reserve, and so cannot complete. Returns undefined if they fit.
    */
   findOverflow(node: NodeId): Shortage | undefined {
     if (this.getFreeBytes(node) >= (this.figures?.nodes.get(node)?.reserveBytes ?? 0))
