@@ -14,6 +14,7 @@ import type { EventHistory } from '../shard/watch/event-history.js';
 import { encodeEvent, type EntryEvents } from '../shard/watch/shard-event.js';
 import { pageBytesMax } from '../shard/watch/stored/history-tasks.js';
 import { toSlotOrPin } from '../slots/slot.js';
+import { decodeRequest } from '../wire/decode-request.js';
 import { rpc } from '../wire/rpc.js';
 import { toKvError } from '../wire/status.js';
 import { FilterCopies, type EventFilter } from './key-filter.js';
@@ -90,7 +91,7 @@ export class EventSource {
   readonly handleReadEvents: UnaryMethod = (bytes, call, done) => {
     const serve = async (): Promise<Uint8Array> => {
       call.access?.require('node');
-      return rpc.readEvents.reply.encode(await this.serve(rpc.readEvents.request.decode(bytes)));
+      return rpc.readEvents.reply.encode(await this.serve(decodeRequest(rpc.readEvents, bytes)));
     };
     serve().then(
       (reply) => {
