@@ -17,6 +17,7 @@ import type { UnaryMethod } from '../router/unary.js';
 import type { Chain, Hole } from '../shard/watch/stored/history-codec.js';
 import { parseCopy, type HistoryCopy } from '../shard/watch/stored/history-copy.js';
 import type { StoredHistory } from '../shard/watch/stored/stored-history.js';
+import { decodeRequest } from '../wire/decode-request.js';
 import { rpc } from '../wire/rpc.js';
 import { toKvError } from '../wire/status.js';
 import { replicaWaitMsMax } from './replica-reader.js';
@@ -95,7 +96,7 @@ export class HistoryBackfill {
   readonly handleReadHistory: UnaryMethod = (bytes, call, done) => {
     const serve = async (): Promise<Uint8Array> => {
       call.access?.require('node');
-      const request = rpc.readHistory.request.decode(copyBytes(bytes));
+      const request = decodeRequest(rpc.readHistory, copyBytes(bytes));
       const reply = await this.options.findHistory(request.shard)?.readCopy(request);
       return rpc.readHistory.reply.encode(reply ?? { isUnavailable: true });
     };
