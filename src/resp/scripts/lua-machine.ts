@@ -111,9 +111,13 @@ export class LuaMachine {
     this.errorFunctionAddress = this.evaluateAndRetain('return error');
     this.unpackFunctionAddress = this.evaluateAndRetain('return unpack');
     this.tableFactoryAddress = this.evaluateAndRetain('return function() return {} end');
-    this.jsonNullAddress = this.evaluateAndRetain(
-      'cjson = { null = newproxy() } return cjson.null',
-    );
+    // In Redis, `cjson.null` is a null pointer. Some libraries build key names from its text.
+    this.jsonNullAddress = this.evaluateAndRetain(`
+      cjson = { null = newproxy(true) }
+      local metatable = getmetatable(cjson.null)
+      metatable.__tostring = function() return 'userdata: (nil)' end
+      metatable.__metatable = false
+      return cjson.null`);
     this.installCountHook();
   }
 

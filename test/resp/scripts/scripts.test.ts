@@ -52,6 +52,7 @@ const scripts = [
   'redis.call("set", "k", 0.125) return redis.call("get", "k")',
   'redis.call("set", "k", 9007199254740991) return redis.call("get", "k")',
   'return 1700000000000 .. " " .. tostring(1e15) .. " " .. 1 / 3',
+  'return {tostring(cjson.null), tostring(cjson.decode("[null]")[1]), not getmetatable(cjson.null)}',
   // Errors.
   'error("own")',
   'error({err="MINE own"})',
