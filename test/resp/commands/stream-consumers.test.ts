@@ -21,6 +21,16 @@ describe('the consumer groups of a stream', () => {
     expect(await ask('XRANGE s - +')).to.equal('4-0,f,v,5-0,f,v');
   });
 
+  it('never have a negative lag, although XSETID lowers the number of added entries', async () => {
+    await ask('XGROUP CREATE s behind 1 ENTRIESREAD 1');
+    await ask('XTRIM s MAXLEN 2');
+    await ask('XSETID s 5 ENTRIESADDED 3');
+    expect((await ask('XINFO GROUPS s')).match(/entries-read,\d+,lag,-?\d+/g)).to.deep.equal([
+      'entries-read,1,lag,2',
+      'entries-read,3,lag,0',
+    ]);
+  });
+
   it('lose a deleted pending entry only under the policy DELREF', async () => {
     expect(await ask('XTRIM s MINID 3 DELREF')).to.equal('2');
     expect(await ask('XDELEX s KEEPREF IDS 1 3')).to.equal('1');

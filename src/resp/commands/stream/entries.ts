@@ -223,6 +223,14 @@ export const xsetid: SlotHandler = async ([key = noBytes, idArg, ...options], ke
     throw new CommandError(
       'ERR The entries_added specified in XSETID is smaller than the target stream length',
     );
+  // A group cannot have read more entries than were ever added. Its lag would be negative, and newer
+  // versions of Redis would refuse the exported stream.
+  if (entriesAdded !== undefined && entriesAdded < stream.head.entriesAdded)
+    for (const group of await stream.listGroups()) {
+      if (group.state.entriesRead <= entriesAdded) continue;
+      group.state.entriesRead = entriesAdded;
+      await group.save();
+    }
   stream.update({ lastId, entriesAdded: entriesAdded ?? stream.head.entriesAdded });
   if (deletedIdMax !== 0n) stream.update({ deletedIdMax });
   keyspace.notify('xsetid', key);
