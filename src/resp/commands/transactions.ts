@@ -1,6 +1,7 @@
 /** MULTI, EXEC, DISCARD, WATCH and UNWATCH. The connection's `Transaction` holds their state and executes the queued commands. */
+import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { allKeys, type Command, type NodeHandler, type SlotHandler } from '../command.js';
-import { error, integer, ok } from '../protocol/reply.js';
+import { bulk, error, integer, ok, type Reply } from '../protocol/reply.js';
 import { arrayReply } from './support/array-replies.js';
 import { createCommandBuilder } from './support/command-builder.js';
 
@@ -13,9 +14,23 @@ const exec: NodeHandler = () => error('ERR EXEC without MULTI');
 
 const discard: NodeHandler = (_, { client }) => client.transaction.discard();
 
-/** Returns the revision of each key. EXEC repeats this command to find out whether a watched key has changed. */
+/**
+ * Returns a value that changes whenever WATCH must count the key as changed. That is the revision,
+ * except for a stream: as in Redis, its groups and consumers do not count, so that an idle consumer
+ * aborts no transaction. Collection ids are never reused, and each change of entries changes the head.
+ */
+function describeVersion(key: Buffer, keyspace: TransactionKeyspace): Reply {
+  const stream = keyspace.getType(key) === 'stream' ? keyspace.find(key, 'stream') : undefined;
+  if (stream?.stored === undefined) return integer(keyspace.getRevision(key));
+  const { length, firstId, lastId, deletedIdMax, entriesAdded, generation } = stream.head;
+  const id = stream.stored.collectionId.toString('hex');
+  const entries = [length, firstId, lastId, deletedIdMax, entriesAdded, generation];
+  return bulk([id, keyspace.getExpiry(key), ...entries].join());
+}
+
+/** Returns the version of each key. EXEC repeats this command to find out whether a watched key has changed. */
 const watch: SlotHandler = (keys, keyspace) =>
-  arrayReply(keyspace.work, keys, (key) => integer(keyspace.getRevision(key)), 1);
+  arrayReply(keyspace.work, keys, (key) => describeVersion(key, keyspace), 1);
 
 const unwatch: NodeHandler = (_, { client }) => {
   client.transaction.unwatch();

@@ -169,3 +169,46 @@ describe('the history of deleted keys, which tells WATCH whether a missing key e
     expect(hadValue(replica, before)).to.equal(true);
   });
 });
+
+describe('Redis WATCH of a stream', () => {
+  let redis: ShardRedis;
+  beforeEach(async () => {
+    redis = await ShardRedis.open();
+  });
+  afterEach(() => redis.close());
+
+  const create = [
+    'XADD {t}s 1 f v',
+    'XADD {t}s 2 f v',
+    'XADD {t}s 3 f v',
+    'XGROUP CREATE {t}s g 0',
+  ];
+
+  async function commitsAfter(commands: readonly string[]): Promise<boolean> {
+    const [client, other] = [redis.client(), redis.client()];
+    for (const command of create) await other.ask(command);
+    await client.ask('WATCH {t}s');
+    for (const command of commands) await other.ask(command);
+    return (await client.askAll(['MULTI', 'SET {t}stock 1', 'EXEC'])).at(-1) !== null;
+  }
+
+  it('ignores what its consumers do', async () => {
+    const read = 'XREADGROUP GROUP g ann STREAMS {t}s >';
+    const idleRead = 'XREADGROUP GROUP g bob STREAMS {t}s >';
+    expect(await commitsAfter([read, idleRead, 'XACK {t}s g 1'])).to.equal(true);
+  });
+
+  for (const commands of [
+    ['XADD {t}s 4 f v'],
+    ['XDEL {t}s 2'],
+    ['XTRIM {t}s MAXLEN 2'],
+    ['XADD {t}s MAXLEN 3 4 f v'],
+    ['EXPIRE {t}s 100'],
+    ['DEL {t}s'],
+    ['DEL {t}s', ...create],
+    ['COPY {t}s {t}copy', 'RENAME {t}copy {t}s'],
+  ])
+    it(`aborts EXEC after ${commands.join(', ')}`, async () => {
+      expect(await commitsAfter(commands)).to.equal(false);
+    });
+});

@@ -212,6 +212,15 @@ describe('Redis jobs over the keys of three shards', () => {
     expect(await world.finalValues([c])).to.deep.equal(['1']);
   });
 
+  it('give a watched stream the same version in a round as in its slot', async () => {
+    await redis.run(`XADD ${b} 1 f v`, `XGROUP CREATE ${b} g 0`);
+    const [inSlot] = await redis.run(`WATCH ${b}`);
+    await redis.run(`XREADGROUP GROUP g ann STREAMS ${b} >`);
+    expect(await redis.run(`WATCH ${b}`, `INCR ${a}`)).to.deep.equal([inSlot, 1]);
+    await redis.run(`XADD ${b} 2 f v`);
+    expect(await redis.run(`WATCH ${b}`, `INCR ${a}`)).to.not.deep.equal([inSlot, 2]);
+  });
+
   it('D140: take effect once for each receipt, also at the next leader and within one round', async () => {
     const session = { id: Buffer.alloc(16, 1), sequence: 1, isInquiry: false };
     const send = (fields = {}): Promise<RedisValue[]> =>

@@ -30,6 +30,7 @@ const expiryOffset = 16;
 const stringTypeCode = encodeType(undefined);
 const hashTypeCode = encodeType('hash');
 const leaseTypeCode = encodeType('lease');
+const streamTypeCode = encodeType('stream');
 
 export interface StoredValue {
   /** The collection type, 'lease' (leases/lease-codec.ts), 'string' for an expanded string, or undefined for any other string. */
@@ -136,6 +137,10 @@ export function readExpiry(stored: Uint8Array): number {
 
 export function isLeaseRecord(stored: Uint8Array | undefined): boolean {
   return stored?.[1] === leaseTypeCode;
+}
+
+export function isStreamRecord(stored: Uint8Array | undefined): boolean {
+  return stored?.[1] === streamTypeCode;
 }
 
 /** Returns the revision of a value record, and throws wherever `decodeValue` would. */

@@ -13,7 +13,7 @@ import { timeSlice, type Pause } from '../../../observe/time-slice.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Part, RoundId, SlotRead } from '../../apply/transactions/part.js';
 import type { SlotVersion } from '../../apply/transactions/stage.js';
-import { isLeaseRecord, readExpiry } from '../../apply/codecs/value-codec.js';
+import { isLeaseRecord, isStreamRecord, readExpiry } from '../../apply/codecs/value-codec.js';
 import { notBootstrappedError } from '../../base/shard-errors.js';
 import type { ShardTime } from '../../base/time-scale.js';
 import { readLastPin } from '../../executor/slot-history.js';
@@ -293,14 +293,17 @@ export class CoordinatorReader implements RoundReader {
     for (const [at, key] of keys.entries()) this.keys.set(toMapKey(key), getAt(loaded, at));
   }
 
-  /** A lease is loaded whole, because the revision that clients see is in its value. */
+  /**
+   * The record of a lease is loaded whole, because the revision that clients see is in its value. So is
+   * that of a stream, which has the metadata that WATCH compares, and no entries.
+   */
   private async loadDeclaredHeads(keys: readonly Uint8Array[]): Promise<void> {
-    const leaseKeys: Uint8Array[] = [];
+    const wholeKeys: Uint8Array[] = [];
     for (const [at, { slot, record }] of (await this.reserve(keys, 'heads')).entries()) {
-      if (isLeaseRecord(record)) leaseKeys.push(getAt(keys, at));
+      if (isLeaseRecord(record) || isStreamRecord(record)) wholeKeys.push(getAt(keys, at));
       else this.keys.set(toMapKey(getAt(keys, at)), { slot, record, isHead: true });
     }
-    await this.loadValues(leaseKeys);
+    await this.loadValues(wholeKeys);
   }
 
   /**
