@@ -140,6 +140,10 @@ export const features = {
     level: 7,
     summary: 'A lease keeps its remaining time through elections and migrations',
   },
+  redisPeers: {
+    level: 7,
+    summary: 'PUBLISH, PUBSUB and CLIENT on the plain Redis port cover the clients of all nodes',
+  },
 } as const;
 
 export type Feature = keyof typeof features;

@@ -73,7 +73,8 @@ export class ClientPort {
   async open(): Promise<void> {
     const { components, services, adminMethods, http } = this.options;
     const { config, clock, infrastructure, accessControl } = components;
-    const { limits, deadlines, unaryMethods } = services;
+    const { limits, deadlines } = services;
+    const unaryMethods = new Map([...services.unaryMethods, ...this.redis.peers.unaryMethods]);
     const streamMethods = { ...services.streamMethods, pipeline: this.pipelines.serve };
     const methods = createMethodTable({
       limits,
@@ -136,10 +137,11 @@ export class ClientPort {
 
   /**
    * Called after each topology change, because the cluster may have reached the level that the
-   * Redis Cluster port requires.
+   * Redis Cluster port requires, or may have other nodes.
    */
   onTopology(): void {
     this.redis.openIfLevelReached();
+    this.redis.peers.subscriptions.updatePeers();
   }
 
   /**

@@ -53,10 +53,14 @@ import { createCommandMethod } from '../resp/execution/command-service.js';
 import { PubSubBroker } from '../resp/pubsub/broker.js';
 import { divideMemory } from '../config/memory-budget.js';
 import { PubSubRelay } from '../resp/pubsub/relay.js';
+import { RemoteSubscriptions } from '../resp/pubsub/remote-subscriptions.js';
+import { MiB } from '../bytes.js';
 import { buildApiLimits } from '../config/api-limits.js';
 
 /** WAIT asks again after this time, so that one silent leader does not hold up its polls. */
 const replicationTimeoutMs = 2000;
+/** The subscriber counts of other nodes may take this share of `--memory-mib`. */
+const remoteSubscriptionsShare = 1 / 32;
 
 export interface ClientServicesOptions {
   readonly components: NodeComponents;
@@ -116,7 +120,11 @@ export class ClientServices {
     const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
     const scans = new ScanService(terms);
     const relay = this.createRelay(clusterLevel);
-    const messages = new PubSubBroker(relay.send.bind(relay), relay.waitForRoom.bind(relay));
+    const messages = new PubSubBroker(
+      relay.send.bind(relay),
+      relay.waitForRoom.bind(relay),
+      createRemoteSubscriptions(components),
+    );
     this.relay = relay;
     this.keyCounts = new KeyCounts(components, options.leaderCalls);
     const views = createRangeViews(components);
@@ -360,6 +368,15 @@ function createWatchService(
     findReplica: (shard) => shards.findServingShard(groupId(shard)),
     findAddress: findClientAddress,
     getAccessRules: () => accessControl.rules,
+  });
+}
+
+function createRemoteSubscriptions({ config, log }: NodeComponents): RemoteSubscriptions {
+  const bytesMax = config.memoryMib * MiB * remoteSubscriptionsShare;
+  const message = 'PUBLISH and PUBSUB omit some channels of another node: raise --memory-mib';
+  return new RemoteSubscriptions({
+    bytesMax,
+    onFull: (peer) => log('warn', { peer, bytesMax }, message),
   });
 }
 

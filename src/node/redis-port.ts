@@ -20,6 +20,7 @@ import { RespListener, type RespListenerOptions } from '../resp/connection/resp-
 import { ScanCursors } from '../resp/commands/generic/scan-cursors.js';
 import { allowsAnyKeys } from '../resp/execution/plain-port.js';
 import { Store } from '../resp/execution/store.js';
+import { RedisPeers } from '../resp/peers/redis-peers.js';
 import type { Sentinel } from '../resp/sentinel/sentinel.js';
 import { Tracker } from '../resp/tracking/tracker.js';
 import { watchAllKeys } from '../resp/tracking/watch-all-keys.js';
@@ -58,6 +59,7 @@ export interface RedisPortsOptions {
 export class RedisPorts {
   readonly tracker: Tracker;
   readonly buffers: BufferBudget;
+  readonly peers: RedisPeers;
   private readonly options: RedisPortsOptions;
   private readonly commandContext: RespListenerOptions['context'];
   private readonly sentinel: Sentinel | undefined;
@@ -93,6 +95,7 @@ export class RedisPorts {
       tableBytesMax: config.redisTrackingMib * MiB,
       watchAllKeys: (sink) => watchAllKeys(services.watches, sink),
     });
+    this.peers = this.createPeers();
     services.buildRedisInfo = () => this.commandContext.info();
     this.commandContext = {
       store: this.createStore(() => false),
@@ -128,12 +131,14 @@ export class RedisPorts {
   async open(): Promise<void> {
     const { redisPlainAddress, redisPlainDatabase, redisPlainOrder } =
       this.options.components.config;
+    this.peers.subscriptions.start();
     if (redisPlainAddress !== undefined)
       this.plainListener = await this.listen(redisPlainAddress, {
         store: this.createStore(() => allowsAnyKeys(this.commandContext)),
         defaultDatabase: redisPlainDatabase,
         plainOrder: redisPlainOrder,
         sentinel: this.sentinel,
+        peers: this.peers,
       });
     if (this.hasRequiredLevel) {
       this.clusterPortOpening = this.openClusterPort(true);
@@ -176,6 +181,22 @@ export class RedisPorts {
     this.stopPermissionChecks();
     await this.clusterPortOpening;
     await Promise.all([this.plainListener?.close(), this.clusterListener?.close()]);
+    this.peers.subscriptions.close();
+  }
+
+  private createPeers(): RedisPeers {
+    const { components, services } = this.options;
+    const { clock, log, view, infrastructure, findClientAddress } = components;
+    return new RedisPeers({
+      node: infrastructure.node,
+      link: infrastructure.link,
+      clock,
+      log,
+      clusterLevel: () => decodeClusterLevel(view.topology.level),
+      listNodes: () => view.topology.nodes.map(({ id }) => id),
+      findAddress: findClientAddress,
+      broker: services.messages,
+    });
   }
 
   private async openClusterPort(isStarting: boolean): Promise<void> {

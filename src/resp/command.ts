@@ -32,6 +32,7 @@ import type { ClientTracking, TrackedConnection } from './tracking/client-tracki
 import type { Tracker } from './tracking/tracker.js';
 import type { ReplyMemory } from '../router/reply-memory.js';
 import type { Store } from './execution/store.js';
+import type { RedisPeers } from './peers/redis-peers.js';
 import type { Monitor } from './connection/monitors.js';
 
 /** One section of the INFO reply, which maps field names to values. */
@@ -133,6 +134,8 @@ export interface CommandContext {
   readonly clusterLevel?: () => number;
   /** The node as Redis Sentinel clients see it. This field is set only on the plain port. */
   readonly sentinel?: Sentinel | undefined;
+  /** Reaches the clients of the other nodes. This field is set only on the plain port. */
+  readonly peers?: RedisPeers | undefined;
   /** Returns this node's sections of the INFO reply. */
   readonly info: () => Readonly<Record<string, InfoSection>>;
   /** Provides the key count of each database for INFO, which counts the same keys as DBSIZE. */

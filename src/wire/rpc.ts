@@ -60,6 +60,8 @@ export const rpc = {
   watch: defineRpc('KV/Watch', { permission: 'keys' }),
   readEvents: defineRpc('KV/ReadEvents', { permission: 'node' }),
   readHistory: defineRpc('KV/ReadHistory', { permission: 'node' }),
+  sendSubscriberCounts: defineRpc('KV/SendSubscriberCounts', { permission: 'node' }),
+  checkSubscriberCounts: defineRpc('KV/CheckSubscriberCounts', { permission: 'node' }),
   grant: defineRpc('KV/Grant', { permission: 'keys', mayWrite: true }),
   renew: defineRpc('KV/Renew', { permission: 'keys', mayWrite: true, isIdempotent: true }),
   revoke: defineRpc('KV/Revoke', { permission: 'keys', mayWrite: true }),

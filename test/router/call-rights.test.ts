@@ -54,6 +54,8 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/AdvanceRevisions': 'operate',
   'Admin/StartCollectionCheck': 'operate',
   'Admin/PollCollectionCheck': 'operate',
+  'KV/SendSubscriberCounts': 'node',
+  'KV/CheckSubscriberCounts': 'node',
   'Admin/Discover': 'node',
   'Admin/Join': 'node',
   'Admin/FenceShard': 'node',

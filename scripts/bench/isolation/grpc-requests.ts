@@ -426,6 +426,8 @@ export const requestsByRpc: Readonly<Record<RpcKey, readonly HeavyRequest[] | st
   command: 'It carries the heavy Redis requests to their leaders, and is measured with them.',
   flushShard: 'It carries FLUSHALL and FLUSHDB to the leaders, and is measured with them.',
   fenceShard: 'It carries FLUSHALL and FLUSHDB to the leaders, and is measured with them.',
+  sendSubscriberCounts: 'It carries at most 1,024 counts.',
+  checkSubscriberCounts: 'It only starts a copy, which is sent in batches.',
   stepMigration: 'It carries one chunk of a migration, which `--only large` measures.',
   watchTopology: topologyOnly,
   status: topologyOnly,

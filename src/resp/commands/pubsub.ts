@@ -1,5 +1,6 @@
 /** The pub/sub commands: PUBLISH, SUBSCRIBE, their pattern and sharded variants, and PUBSUB. */
 import { noBytes } from '../../bytes.js';
+import { toMapKey } from '../../shard/values/packed.js';
 import { WorkMeter } from '../../shard/values/work-meter.js';
 import {
   CommandError,
@@ -11,8 +12,8 @@ import {
 import { toUpperCase, arityError } from '../protocol/arguments.js';
 import { findLiteralPrefix } from '../protocol/glob.js';
 import { array, bulk, integer, type Reply } from '../protocol/reply.js';
-import type { SubscriptionKind } from '../pubsub/broker.js';
 import { isNotificationPrefix } from '../pubsub/notification-channels.js';
+import type { SubscriptionKind } from '../pubsub/subscription-kinds.js';
 import { isSentinelTopic } from '../sentinel/topics.js';
 import { bulksReply } from './support/array-replies.js';
 import { createCommandBuilder, type CommandOptions } from './support/command-builder.js';
@@ -38,31 +39,51 @@ function createUnsubscribeHandler(kind: SubscriptionKind): NodeHandler {
   });
 }
 
-function pubsub(
+/** Returns the channels or patterns that have subscribers: in the cluster for the plain port, and else on this node. */
+async function listTopics(
+  kind: SubscriptionKind,
+  { broker, peers }: CommandContext,
+  work: WorkMeter,
+): Promise<readonly Buffer[]> {
+  const topics = [...broker.listTopics(kind)];
+  if (peers === undefined) return topics;
+  const seen = new Set<string>();
+  await work.forEach(topics, (name) => seen.add(toMapKey(name)));
+  await work.forEach(broker.remote.iterateNames(kind), (key) => {
+    if (!seen.has(key)) topics.push(Buffer.from(key, 'latin1'));
+    seen.add(key);
+  });
+  return topics;
+}
+
+async function pubsub(
   [subcommand, ...names]: readonly Buffer[],
-  { broker, store }: CommandContext,
-): Reply | Promise<Reply> {
+  context: CommandContext,
+): Promise<Reply> {
+  const { broker, store, peers } = context;
   const name = toUpperCase(subcommand);
   const kind = name.startsWith('SHARD') ? 'shard' : 'channel';
+  const work = new WorkMeter(() => store.waitForTurn());
+  const copies = peers?.subscriptions.waitForCopies();
+  if (copies !== undefined) await copies;
   switch (name) {
     case 'CHANNELS':
     case 'SHARDCHANNELS': {
       if (names.length > 1) throw arityError(`pubsub|${name.toLowerCase()}`);
       const glob = compileGlob(names[0] ?? Buffer.from('*'));
-      const work = new WorkMeter(() => store.waitForTurn());
-      const matching = glob.filter(broker.listTopics(kind), (channel) => channel, work);
-      return matching.then((channels) => bulksReply(work, channels));
+      const channels = await listTopics(kind, context, work);
+      return bulksReply(work, await glob.filter(channels, (channel) => channel, work));
     }
     case 'NUMSUB':
     case 'SHARDNUMSUB':
       return array(
-        names.flatMap((channel) => [
-          bulk(channel),
-          integer(broker.countSubscribers(kind, channel)),
-        ]),
+        names.flatMap((channel) => {
+          const remote = peers === undefined ? 0 : broker.remote.countSubscribers(kind, channel);
+          return [bulk(channel), integer(broker.countSubscribers(kind, channel) + remote)];
+        }),
       );
     case 'NUMPAT':
-      return integer(broker.listTopics('pattern').length);
+      return integer((await listTopics('pattern', context, work)).length);
     default:
       throw new CommandError(
         `ERR unknown subcommand '${subcommand?.toString('latin1').slice(0, 128) ?? ''}'. Try PUBSUB CHANNELS, NUMSUB or NUMPAT.`,
@@ -78,10 +99,14 @@ function findPubSubPrefixes([subcommand, ...names]: readonly Buffer[]): readonly
 }
 
 function createPublishHandler(isSharded: boolean): NodeHandler {
-  return async ([channel = noBytes, payload = noBytes], { broker, store }) => {
+  return async ([channel = noBytes, payload = noBytes], { broker, store, peers }) => {
+    const copies = peers?.subscriptions.waitForCopies();
+    if (copies !== undefined) await copies;
     // The publishers that were woken before this one may have filled the relay again.
     for (let room = broker.waitForRelay(); room; room = broker.waitForRelay()) await room;
-    const receivers = broker.publish({ channel, payload, isSharded });
+    const message = { channel, payload, isSharded };
+    const remote = peers === undefined ? 0 : broker.countRemoteReceivers(message);
+    const receivers = broker.publish(message) + remote;
     // The connection's next PUBLISH waits for this one, so this spreads a pipeline over several ticks.
     if (broker.shouldYield()) await store.waitForTurn();
     return integer(receivers);
@@ -92,7 +117,7 @@ function createPublishHandler(isSharded: boolean): NodeHandler {
 function createPublishOptions(isSharded: boolean): CommandOptions<NodeCommand> {
   const executeInScript: SlotHandler = ([channel = noBytes, payload = noBytes], _, job) => {
     if (job === undefined) throw new Error('a job without an outbox');
-    return integer(job.outbox.add({ channel, payload, isSharded }));
+    return integer(job.outbox.add({ channel, payload, isSharded }, job.plainPort !== undefined));
   };
   return { permission: 'publish', publishes: true, executeInScript };
 }

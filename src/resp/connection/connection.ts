@@ -9,6 +9,7 @@
  * `GET a`, both SETs run concurrently and the GET waits for the first.
  */
 import type { Socket } from 'node:net';
+import { noBytes } from '../../bytes.js';
 import { estimateCost } from '../../router/admission/admission-queue.js';
 import { AdmissionControl } from './admission.js';
 import type { BufferBudget } from './buffers/buffer-budget.js';
@@ -482,6 +483,7 @@ export class RespConnection implements ConnectedClient {
       // As in Redis, CLIENT REPLY does not silence the confirmations of subscriptions.
       const isDropped = (isMuted && answer.kind !== 'several') || this.socket.destroyed;
       const sent = encodeReply(isDropped ? noReply : answer, changesLogin ? this.version : version);
+      if (answer.kind === 'several') this.holdUntilReplicated(pending);
       this.flow.replies.finish(pending, sent);
       this.flow.endCommand(argumentBytes, values, expectedBytes, sent.length);
       this.flow.queue?.end(cohort, cost);
@@ -507,6 +509,21 @@ export class RespConnection implements ConnectedClient {
     // These are read after the dispatch, because HELLO and CLIENT REPLY affect their own replies.
     const { version } = this;
     const { isMuted } = this.replyMode;
+  }
+
+  /**
+   * Holds back the confirmation of a subscription until the other nodes count it (rule D600). Only the
+   * reply waits, so a pipeline of subscriptions needs no round trip for each.
+   */
+  private holdUntilReplicated(confirmation: PendingReply): void {
+    const replicated = this.context.peers?.subscriptions.waitUntilReplicated();
+    if (replicated === undefined) return;
+    const barrier: PendingReply = { reply: undefined };
+    this.flow.replies.add(barrier, confirmation);
+    void replicated.then(() => {
+      this.flow.replies.finish(barrier, noBytes);
+      this.scheduleFlush();
+    });
   }
 
   /** Counts the reply if it is an error. Returns its error code, or ''. */

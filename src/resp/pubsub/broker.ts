@@ -8,13 +8,8 @@ import { Glob } from '../protocol/glob.js';
 import { bulk, encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 import { isSentinelTopic } from '../sentinel/topics.js';
 import { parseNotification, toDatabaseZero } from './notification-channels.js';
-
-/**
- * The kinds of subscription, for SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE. Each kind has its own
- * namespace.
- */
-export const subscriptionKinds = ['channel', 'pattern', 'shard'] as const;
-export type SubscriptionKind = (typeof subscriptionKinds)[number];
+import { RemoteSubscriptions } from './remote-subscriptions.js';
+import { subscriptionKinds, type SubscriptionKind } from './subscription-kinds.js';
 
 export interface Message {
   readonly channel: Buffer;
@@ -64,6 +59,10 @@ export class PubSubBroker {
   private readonly relayToOtherNodes: (message: Message) => void;
   /** Returns undefined if the relay has room for a message, or else a promise for when it has. */
   readonly waitForRelay: () => Promise<void> | undefined;
+  /** The subscriber counts of the other nodes, which the plain port adds to those of this one. */
+  readonly remote: RemoteSubscriptions;
+  /** Called after a topic has gained or lost a subscriber on this node. */
+  onCountChanged: ((kind: SubscriptionKind, name: Buffer) => void) | undefined;
 
   /** The steps of pattern matching since `shouldYield` last returned true. */
   private stepsSinceYield = 0;
@@ -71,7 +70,9 @@ export class PubSubBroker {
   constructor(
     relayToOtherNodes: (message: Message) => void,
     waitForRelay: PubSubBroker['waitForRelay'] = () => undefined,
+    remote = new RemoteSubscriptions({ bytesMax: 0, onFull: () => undefined }),
   ) {
+    this.remote = remote;
     this.waitForRelay = waitForRelay;
     this.relayToOtherNodes = relayToOtherNodes;
   }
@@ -86,12 +87,14 @@ export class PubSubBroker {
       topics.set(key, topic);
     }
     topic.subscribers.add(subscriber);
+    this.onCountChanged?.(kind, topic.name);
   }
 
   unsubscribe(kind: SubscriptionKind, name: Buffer, subscriber: Subscriber): void {
     const topic = this.topics[kind].get(toMapKey(name));
-    topic?.subscribers.delete(subscriber);
-    if (topic?.subscribers.size === 0) this.topics[kind].delete(toMapKey(name));
+    if (topic?.subscribers.delete(subscriber) !== true) return;
+    if (topic.subscribers.size === 0) this.topics[kind].delete(toMapKey(name));
+    this.onCountChanged?.(kind, topic.name);
   }
 
   /**
@@ -181,6 +184,20 @@ export class PubSubBroker {
     for (const { glob, subscribers } of this.topics.pattern.values())
       if (glob?.matchesWithin(channel, budget) === true) count += subscribers.size;
     return count;
+  }
+
+  /** Returns the number of deliveries that the other nodes will make, without asking them. */
+  countRemoteReceivers({ channel, isSharded }: Message): number {
+    const budget = { steps: matchStepsMax };
+    const count = this.remote.countReceivers(channel, isSharded, budget);
+    this.stepsSinceYield += matchStepsMax - budget.steps;
+    return count;
+  }
+
+  /** Yields the topics of this node. They may change meanwhile, and a new one may then be left out. */
+  *iterateTopics(): Generator<readonly [SubscriptionKind, Buffer], void> {
+    for (const kind of subscriptionKinds)
+      for (const { name } of this.topics[kind].values()) yield [kind, name];
   }
 
   /** Returns the channels or patterns that have subscribers on this node. */

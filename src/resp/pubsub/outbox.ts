@@ -37,8 +37,11 @@ export class Outbox {
     this.broker = broker;
   }
 
-  /** Adds a message, and returns its number of receivers on this node. Throws KvError if full. */
-  add(message: Message): number {
+  /**
+   * Adds a message, and returns its number of receivers in the cluster, or else on this node. Throws
+   * KvError if full.
+   */
+  add(message: Message, countsCluster: boolean): number {
     this.bytes += message.channel.length + message.payload.length;
     if (this.bytes > this.bytesMax)
       throw overLimitError(
@@ -50,7 +53,8 @@ export class Outbox {
     if (++this.messageCount > outboxMessagesMax)
       throw overLimitError('number of published messages', this.messageCount, outboxMessagesMax);
     this.items.push({ kind: 'message', message });
-    return this.broker.countReceivers(message);
+    const remote = countsCluster ? this.broker.countRemoteReceivers(message) : 0;
+    return this.broker.countReceivers(message) + remote;
   }
 
   /** Returns the function that adds keyspace notifications, or undefined while they are off. */

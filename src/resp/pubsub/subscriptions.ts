@@ -1,12 +1,8 @@
 /** The pub/sub subscriptions of one client. */
 import { toMapKey } from '../../shard/values/packed.js';
 import { bulk, integer, nil, type Reply } from '../protocol/reply.js';
-import {
-  subscriptionKinds,
-  type SubscriptionKind,
-  type Subscriber,
-  type PubSubBroker,
-} from './broker.js';
+import type { Subscriber, PubSubBroker } from './broker.js';
+import { subscriptionKinds, type SubscriptionKind } from './subscription-kinds.js';
 
 const commandPrefixes: Readonly<Record<SubscriptionKind, string>> = {
   channel: '',

@@ -142,8 +142,7 @@ describe('Redis clients of a cluster', function () {
       await listener?.ask('SUBSCRIBE news');
       for (const [n, speaker] of speakers.entries()) {
         const heard = listener?.reply();
-        // PUBLISH counts only the subscribers on its own node.
-        expect(await speaker.ask(`PUBLISH news ${n}`)).to.equal(0);
+        expect(await speaker.ask(`PUBLISH news ${n}`)).to.equal(1);
         expect(await heard).to.deep.equal(['message', 'news', String(n)]);
       }
       for (const each of clients) each.close();

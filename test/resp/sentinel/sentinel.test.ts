@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { resolvePlainAnnounceAddress } from '../../../src/config/address.js';
-import { PubSubBroker, type SubscriptionKind } from '../../../src/resp/pubsub/broker.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import type { SubscriptionKind } from '../../../src/resp/pubsub/subscription-kinds.js';
 import { Sentinel, type ShardPlacement } from '../../../src/resp/sentinel/sentinel.js';
 import { nodeId } from '../../../raft/index.js';
 import { waitUntil } from '../../api/client-port.js';

@@ -1,0 +1,91 @@
+/**
+ * The calls with which the plain port reaches the Redis clients of the other nodes, behind a circuit
+ * breaker.
+ *
+ * Invariant: a dead or slow node delays commands once, and for at most `peerTimeoutMs` (rule D602).
+ * For example, the first CLIENT LIST after a node hangs takes 2 s, and the next leaves that node out
+ * at once. The background calls of subscription-replicator.ts find out when it answers again.
+ */
+import type { RpcMethod } from '../../../proto/rpc-method.js';
+import { hasFeature } from '../../config/level.js';
+import { messageOf } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
+import type { Log } from '../../observe/log.js';
+import type { NodeLink } from '../../router/node-link.js';
+
+export const peerTimeoutMs = 2000;
+/** An unresponsive node must answer this fast, so that one that stays slow does not delay commands again. */
+export const recoveryMsMax = 500;
+
+export interface PeerCallsOptions {
+  /** The id of this node. */
+  readonly node: number;
+  readonly link: Pick<NodeLink, 'call'>;
+  readonly clock: Clock;
+  readonly log: Log;
+  readonly clusterLevel: () => number;
+  /** Returns the ids of the cluster's nodes, which may include this one. */
+  readonly listNodes: () => readonly number[];
+  readonly findAddress: (node: number) => string | undefined;
+}
+
+export class PeerCalls {
+  readonly options: PeerCallsOptions;
+  private readonly unresponsive = new Set<number>();
+
+  constructor(options: PeerCallsOptions) {
+    this.options = options;
+  }
+
+  /** Returns the other nodes, or none while the cluster may have nodes that do not know these calls. */
+  listPeers(): readonly number[] {
+    const { node, clusterLevel, listNodes } = this.options;
+    if (!hasFeature(clusterLevel(), 'redisPeers')) return [];
+    return listNodes().filter((other) => other !== node);
+  }
+
+  isResponsive(node: number): boolean {
+    return !this.unresponsive.has(node);
+  }
+
+  markUnresponsive(node: number, reason: string): void {
+    if (!this.isResponsive(node)) return;
+    this.unresponsive.add(node);
+    this.options.log('info', { peer: node, reason }, 'Redis commands leave out a node');
+  }
+
+  /** Called when a node has left the cluster. */
+  forget(node: number): void {
+    this.unresponsive.delete(node);
+  }
+
+  /** Calls a node on behalf of a command. Resolves to undefined if the node is unresponsive. */
+  call<Q extends object, R extends object>(
+    node: number,
+    method: RpcMethod<Q, R>,
+    request: Q,
+  ): Promise<R | undefined> {
+    return this.isResponsive(node) ? this.probe(node, method, request) : Promise.resolve(undefined);
+  }
+
+  /** Calls a node even if it is unresponsive. Resolves to undefined if the call fails. */
+  async probe<Q extends object, R extends object>(
+    node: number,
+    method: RpcMethod<Q, R>,
+    request: Q,
+  ): Promise<R | undefined> {
+    const { link, clock, log, findAddress } = this.options;
+    const startMs = clock.monotonicMs();
+    try {
+      const address = findAddress(node);
+      if (address === undefined) throw new Error('its address is unknown');
+      const reply = await link.call(address, method, request, { withinMs: peerTimeoutMs });
+      if (clock.monotonicMs() - startMs <= recoveryMsMax && this.unresponsive.delete(node))
+        log('info', { peer: node }, 'Redis commands include a node again');
+      return reply;
+    } catch (error) {
+      this.markUnresponsive(node, messageOf(error));
+      return undefined;
+    }
+  }
+}

@@ -1,0 +1,131 @@
+/**
+ * Replicates each node's subscriber counts to all other nodes, so that PUBLISH and PUBSUB can count
+ * the whole cluster without asking anyone.
+ *
+ * Invariant: once the plain port has confirmed a subscription, every responsive node counts it (rule
+ * D600). The confirmation waits until the nodes have the change, and a node that has just started
+ * waits for their copies before it counts.
+ *
+ * Once a second, a node checks on each node whose subscribers it counts, whose copy it lacks, or that
+ * is unresponsive. A failed check drops that node's counts. Without subscribers, nothing is sent.
+ */
+import type { CheckSubscriberCountsRequest } from '../../../proto/messages.js';
+import type { Cancel } from '../../observe/clock.js';
+import { rpc } from '../../wire/rpc.js';
+import type { PubSubBroker } from '../pubsub/broker.js';
+import { peerTimeoutMs, type PeerCalls } from './peer-calls.js';
+import { SubscriptionSender } from './subscription-sender.js';
+
+export const checkIntervalMs = 1000;
+/** A check is answered after this time even if a large copy is unfinished, so that it does not fail. */
+const copyWaitMsMax = peerTimeoutMs / 2;
+
+interface Peer {
+  readonly sender: SubscriptionSender;
+  isChecking: boolean;
+}
+
+export class SubscriptionReplicator {
+  private readonly calls: PeerCalls;
+  private readonly broker: PubSubBroker;
+  private readonly peers = new Map<number, Peer>();
+  /** The first check of each node, while it is in flight. */
+  private readonly firstChecks = new Set<Promise<void>>();
+  /** Defined from `start` until `close`. */
+  private stopChecks: Cancel | undefined;
+
+  constructor(calls: PeerCalls, broker: PubSubBroker) {
+    this.calls = calls;
+    this.broker = broker;
+  }
+
+  start(): void {
+    this.broker.onCountChanged = (kind, name) => {
+      for (const { sender } of this.peers.values()) sender.sendChange(kind, name);
+    };
+    this.stopChecks = this.calls.options.clock.every(checkIntervalMs, () => {
+      this.updatePeers();
+      for (const [node, peer] of this.peers)
+        if (this.needsCheck(node, peer)) void this.check(node, peer);
+    });
+    this.updatePeers();
+  }
+
+  close(): void {
+    this.stopChecks?.();
+    this.stopChecks = undefined;
+    for (const { sender } of this.peers.values()) sender.stop();
+    this.peers.clear();
+  }
+
+  /** Called after each topology change, which may add or remove nodes, or raise the cluster level. */
+  updatePeers(): void {
+    if (this.stopChecks === undefined) return;
+    const nodes = new Set(this.calls.listPeers());
+    this.broker.remote.retainNodes(nodes);
+    for (const [node, { sender }] of this.peers) {
+      if (nodes.has(node)) continue;
+      sender.stop();
+      this.peers.delete(node);
+      this.calls.forget(node);
+    }
+    for (const node of nodes) if (!this.peers.has(node)) this.addPeer(node);
+  }
+
+  /** Resolves when the responsive nodes have this node's current counts. Returns undefined if they do. */
+  waitUntilReplicated(): Promise<unknown> | undefined {
+    const waits = [...this.peers].flatMap(([node, { sender }]) =>
+      this.calls.isResponsive(node) ? (sender.waitUntilSent() ?? []) : [],
+    );
+    return waits.length === 0 ? undefined : Promise.all(waits);
+  }
+
+  /** Resolves when this node has asked every other for its counts. Returns undefined if it has. */
+  waitForCopies(): Promise<unknown> | undefined {
+    return this.firstChecks.size === 0 ? undefined : Promise.all(this.firstChecks);
+  }
+
+  /** Serves another node's check, by sending it a copy if it lacks the current one. */
+  async answerCheck({ nodeId, heldStream }: CheckSubscriberCountsRequest): Promise<void> {
+    const sender = this.peers.get(nodeId)?.sender;
+    if (sender === undefined) return;
+    if (!sender.serves(heldStream)) sender.sendCopy();
+    // The second wait covers the subscriptions that were confirmed while the node was still unresponsive.
+    const sent = sender.waitUntilSent()?.then(() => sender.waitUntilSent());
+    if (sent === undefined) return;
+    await new Promise<void>((resolve) => {
+      const cancel = this.calls.options.clock.after(copyWaitMsMax, resolve);
+      void sent.then(cancel).then(resolve);
+    });
+  }
+
+  private addPeer(node: number): void {
+    const sender = new SubscriptionSender(node, this.calls, this.broker);
+    const peer = { sender, isChecking: false };
+    this.peers.set(node, peer);
+    sender.sendCopy();
+    const check = this.check(node, peer).finally(() => this.firstChecks.delete(check));
+    this.firstChecks.add(check);
+  }
+
+  private needsCheck(node: number, { sender, isChecking }: Peer): boolean {
+    if (isChecking) return false;
+    return (
+      sender.isStopped || !this.calls.isResponsive(node) || !this.broker.remote.isKnownEmpty(node)
+    );
+  }
+
+  private async check(node: number, peer: Peer): Promise<void> {
+    const { calls, broker } = this;
+    peer.isChecking = true;
+    const heldStream = broker.remote.findHeldStream(node);
+    const request = { nodeId: calls.options.node, heldStream };
+    const reply = await calls.probe(node, rpc.checkSubscriberCounts, request);
+    peer.isChecking = false;
+    if (this.peers.get(node) !== peer) return;
+    // A copy that has arrived meanwhile may be from a restarted node, which this failure does not concern.
+    if (reply === undefined && broker.remote.findHeldStream(node) === heldStream)
+      broker.remote.dropCounts(node);
+    if (reply !== undefined && peer.sender.isStopped) peer.sender.sendCopy();
+  }
+}
