@@ -30,6 +30,7 @@ import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { checkPatternLength } from '../support/scan-options.js';
 import { aclCommand } from './acl.js';
+import { moduleCommand } from './module.js';
 import { monitorCommand } from './monitor.js';
 
 const define = createCommandBuilder('server');
@@ -138,6 +139,7 @@ export const serverCommands: readonly Command[] = [
   define.node('lastsave', 1, lastsave, { permission: 'user' }),
   latencyCommand,
   memoryCommand,
+  moduleCommand,
   monitorCommand,
   slowLogCommand,
 ];
