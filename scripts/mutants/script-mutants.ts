@@ -18,4 +18,20 @@ export const scriptMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'return this.host(name, values);',
     checks: [tests('resp/scripts/lua-isolation', 'D65')],
   },
+  {
+    name: 'flushed-script-returns',
+    breaks: 'A node that has missed SCRIPT FLUSH brings the scripts back',
+    file: 'src/resp/scripts/loaded-scripts.ts',
+    find: '(known?.loadedAt ?? this.flushedAt)',
+    replace: '(known?.loadedAt ?? 0)',
+    checks: [tests('resp/peers/script-replicator', 'D620')],
+  },
+  {
+    name: 'script-load-trusts-its-clock',
+    breaks: 'A script is lost because an earlier flush has a later time',
+    file: 'src/resp/peers/script-replicator.ts',
+    find: 'attempt < 2',
+    replace: 'attempt < 1',
+    checks: [tests('resp/peers/script-replicator', 'D621')],
+  },
 ];

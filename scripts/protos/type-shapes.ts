@@ -86,6 +86,7 @@ export const omittableFields: Readonly<Record<string, 'all' | readonly string[]>
   ShardFiguresReply: ['databases', 'expiring'],
   ShardFiguresRequest: ['withSlots', 'withDatabases', 'withUsage', 'keysOnly', 'withExpiring'],
   ShardViewQuery: ['reverse', 'keysOnly', 'collections', 'stringId'],
+  ShareScriptsRequest: 'all',
   ShardViewRequest: ['pageBytes', 'close'],
   ShowLeaseReply: ['keys', 'remainingMs'],
   StatsRequest: 'all',

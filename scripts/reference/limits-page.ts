@@ -33,7 +33,8 @@ import { shardGibMax } from '../../src/node/node-status.js';
 import { connectionsMax, unreadReplyBytesPerClientMax } from '../../src/node/redis-port.js';
 import { keysReplyBytesMax } from '../../src/resp/commands/generic/scan-in-job.js';
 import { resultElementsMax } from '../../src/resp/commands/generic/sort.js';
-import { scriptCacheBytesMax } from '../../src/resp/commands/scripting.js';
+import { loadedScriptsLimits } from '../../src/resp/scripts/loaded-scripts.js';
+import { scriptCacheBytesMax } from '../../src/resp/scripts/script-cache.js';
 import {
   deliveredBytesMax,
   deliveredEntriesMax,
@@ -352,7 +353,12 @@ const redis: readonly Row[] = [
   [
     'cached scripts per node',
     size(scriptCacheBytesMax),
-    'The least recently used are evicted, and EVALSHA gets `NOSCRIPT`',
+    'The least recently used are evicted. EVALSHA then gets `NOSCRIPT`, unless the plain port finds the script among those of the next row, or on another node',
+  ],
+  [
+    'scripts that SCRIPT LOAD keeps on all nodes',
+    `${count(loadedScriptsLimits.count)}, ${size(loadedScriptsLimits.bytes)}, each up to the size of a value`,
+    'Those that were loaded first remain only in the caches, as does a larger script',
   ],
   ['reply that a node recovers after a leader fails', size(receiptBytesMax), '`UNKNOWN`'],
   [

@@ -27,6 +27,7 @@ export const defaultPorts = {
   http: 7402,
   redis: 7400 - redisPortOffset,
   redisPlain: 6379,
+  redisSentinel: 26379,
 } as const;
 
 /**

@@ -111,6 +111,11 @@ const configSchema = z
       .describe(
         'host:port advertised to Redis Sentinel clients, for example behind NAT (default: --redis-plain-address, with the host of the client address in place of a wildcard)',
       ),
+    redisSentinelAddress: addressOption(defaultPorts.redisSentinel)
+      .optional()
+      .describe(
+        'host:port for Redis Sentinel clients that need all sentinels to name one master, such as StackExchange.Redis and Redisson; needs --redis-plain-address (default: none)',
+      ),
     redisSentinelName: patternOption(
       /^[!-~]+$/,
       'must be a name of ASCII characters without spaces',
@@ -316,6 +321,8 @@ const configSchema = z
     if (new Set(ids).size !== ids.length) problem('initialCluster', 'names a node id twice');
     if (config.watchHistoryMib === 0 && (config.watchRetain ?? 'off') !== 'off')
       problem('watchRetain', 'needs watches, which watchHistoryMib 0 disables: remove one of them');
+    if (config.redisSentinelAddress !== undefined && config.redisPlainAddress === undefined)
+      problem('redisSentinelAddress', 'needs redisPlainAddress, to which it sends its clients');
     validateSeedOptions(config, problem);
     const [source, second] = (['seeds', 'join'] as const).filter((name) => config[name].length > 0);
     if (source !== undefined) {

@@ -47,6 +47,8 @@ export function instanceConfig(host: Config, instance: number): Config {
     redisAnnounce: redisAnnounce && shift(redisAnnounce),
     redisPlainAddress: redisPlainAddress && shift(redisPlainAddress),
     redisPlainAnnounce: redisPlainAnnounce && shift(redisPlainAnnounce),
+    // One sentinel on each host is enough.
+    redisSentinelAddress: undefined,
   };
 }
 

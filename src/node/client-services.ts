@@ -99,6 +99,8 @@ export class ClientServices {
   private readonly options: ClientServicesOptions;
   /** Returns this node's sections of INFO for forwarded scripts. The Redis ports set it. */
   buildRedisInfo: JobHost['info'] = () => ({});
+  /** Lets forwarded jobs find the scripts of other nodes. The Redis ports set it. */
+  redisPeers: JobHost['peers'];
 
   constructor(options: ClientServicesOptions) {
     this.options = options;
@@ -159,6 +161,7 @@ export class ClientServices {
           replyMemory,
           notifier: this.notifications.notifier,
           info: () => this.buildRedisInfo(),
+          getPeers: () => this.redisPeers,
           onDenied: components.accessControl.options.onDenied,
           clusterLevel,
         }),

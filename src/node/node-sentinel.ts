@@ -1,7 +1,9 @@
-/** Connects the Redis Sentinel of the plain port to this node's options, peers and shards. */
+/** Connects the sentinels of the plain port and of the Sentinel port to this node's options, peers and shards. */
 import { describeRemoval } from '../cluster/node-replacement.js';
 import { formatAddress, resolvePlainAnnounceAddress, type Address } from '../config/address.js';
 import type { RespListener } from '../resp/connection/resp-listener.js';
+import type { PeerCalls } from '../resp/peers/peer-calls.js';
+import { SentinelGroup } from '../resp/sentinel/sentinel-group.js';
 import type { PubSubBroker } from '../resp/pubsub/broker.js';
 import { Sentinel, type ShardPlacement } from '../resp/sentinel/sentinel.js';
 import type { NodeComponents } from './components.js';
@@ -10,7 +12,7 @@ export interface NodeSentinelOptions {
   readonly components: NodeComponents;
   readonly broker: PubSubBroker;
   readonly listenAddress: Address;
-  /** Returns the plain port's listener, once it is open. */
+  /** Returns the port's listener, once it is open. */
   readonly getListener: () => RespListener | undefined;
 }
 
@@ -41,6 +43,20 @@ export function createSentinel(options: NodeSentinelOptions): Sentinel {
       else log('warn', {}, 'this node is cut off, and closes the connections of its plain port');
     },
   });
+}
+
+/** Creates the sentinel of the Sentinel port, which is what `options` then describes. */
+export function createSentinelGroup(
+  { components, broker, listenAddress, getListener }: NodeSentinelOptions,
+  own: Sentinel,
+  calls: PeerCalls,
+): SentinelGroup {
+  const { config, announced } = components;
+  const { host } =
+    config.redisPlainAnnounce ??
+    resolvePlainAnnounceAddress(listenAddress, undefined, announced.clientAddress);
+  const getAddress = (): Address => ({ host, port: getListener()?.port ?? listenAddress.port });
+  return new SentinelGroup({ own, calls, broker, getAddress });
 }
 
 function listShards({ view, shards, infrastructure }: NodeComponents): readonly ShardPlacement[] {

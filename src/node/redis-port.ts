@@ -21,12 +21,14 @@ import { ScanCursors } from '../resp/commands/generic/scan-cursors.js';
 import { allowsAnyKeys } from '../resp/execution/plain-port.js';
 import { Store } from '../resp/execution/store.js';
 import { RedisPeers } from '../resp/peers/redis-peers.js';
+import { PubSubBroker } from '../resp/pubsub/broker.js';
+import { sentinelPortCommands } from '../resp/commands/server/sentinel-port.js';
 import type { Sentinel } from '../resp/sentinel/sentinel.js';
 import { Tracker } from '../resp/tracking/tracker.js';
 import { watchAllKeys } from '../resp/tracking/watch-all-keys.js';
 import type { ClientServices } from './client-services.js';
 import { resolveListenAddress } from './infrastructure.js';
-import { createSentinel } from './node-sentinel.js';
+import { createSentinel, createSentinelGroup } from './node-sentinel.js';
 import type { NodeComponents } from './components.js';
 import { RedisReport } from './redis-report.js';
 import { messageOf } from '../errors.js';
@@ -65,6 +67,7 @@ export class RedisPorts {
   private readonly sentinel: Sentinel | undefined;
   private plainListener: RespListener | undefined;
   private clusterListener: RespListener | undefined;
+  private sentinelListener: RespListener | undefined;
   private readonly info: RedisReport;
   private readonly clients = new ClientRegistry<ConnectedClient>();
   private readonly slowLog: SlowLog;
@@ -96,6 +99,7 @@ export class RedisPorts {
       watchAllKeys: (sink) => watchAllKeys(services.watches, sink),
     });
     this.peers = this.createPeers();
+    services.redisPeers = this.peers;
     services.buildRedisInfo = () => this.commandContext.info();
     this.commandContext = {
       store: this.createStore(() => false),
@@ -146,6 +150,8 @@ export class RedisPorts {
     }
     this.isOpen = true;
     this.sentinel?.start();
+    this.peers.scripts.start();
+    await this.openSentinelPort();
     this.stopPermissionChecks = this.options.components.clock.every(
       permissionCheckIntervalMs,
       () => {
@@ -153,6 +159,7 @@ export class RedisPorts {
         if (!this.options.components.accessControl.isEnabled) return;
         this.plainListener?.recheckPermissions();
         this.clusterListener?.recheckPermissions();
+        this.sentinelListener?.recheckPermissions();
       },
     );
   }
@@ -179,6 +186,9 @@ export class RedisPorts {
   async close(): Promise<void> {
     this.isOpen = false;
     this.stopPermissionChecks();
+    this.peers.scripts.close();
+    this.peers.sentinel?.close();
+    await this.sentinelListener?.close();
     await this.clusterPortOpening;
     await Promise.all([this.plainListener?.close(), this.clusterListener?.close()]);
     this.peers.subscriptions.close();
@@ -188,6 +198,7 @@ export class RedisPorts {
     const { components, services } = this.options;
     const { clock, log, view, infrastructure, findClientAddress } = components;
     return new RedisPeers({
+      limits: services.limits,
       node: infrastructure.node,
       link: infrastructure.link,
       clock,
@@ -197,6 +208,21 @@ export class RedisPorts {
       findAddress: findClientAddress,
       broker: services.messages,
     });
+  }
+
+  private async openSentinelPort(): Promise<void> {
+    const { components } = this.options;
+    const listenAddress = components.config.redisSentinelAddress;
+    if (listenAddress === undefined || this.sentinel === undefined) return;
+    // The port has a broker of its own, because its events name another master than those of the plain port.
+    const broker = new PubSubBroker(() => undefined);
+    const getListener = (): RespListener | undefined => this.sentinelListener;
+    const options = { components, broker, listenAddress, getListener };
+    const sentinel = createSentinelGroup(options, this.sentinel, this.peers.calls);
+    const context = { broker, sentinel, commands: sentinelPortCommands };
+    this.sentinelListener = await this.listen(listenAddress, context);
+    this.peers.sentinel = sentinel;
+    sentinel.start();
   }
 
   private async openClusterPort(isStarting: boolean): Promise<void> {

@@ -24,7 +24,7 @@ import type { SlowLog } from './connection/slow-log.js';
 import type { Login } from './connection/login.js';
 import type { ConfigParameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
-import type { Sentinel } from './sentinel/sentinel.js';
+import type { SentinelView } from './sentinel/sentinel.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
 import type { FlushFences } from './execution/flush-fences.js';
 import type { ReplicaWaits } from './execution/replica-waits.js';
@@ -132,8 +132,10 @@ export interface CommandContext {
   readonly plainOrder?: 'connection' | 'slot';
   /** Returns the cluster level, as far as this node knows. */
   readonly clusterLevel?: () => number;
-  /** The node as Redis Sentinel clients see it. This field is set only on the plain port. */
-  readonly sentinel?: Sentinel | undefined;
+  /** The commands of the Sentinel port. The other ports have all commands, and leave this field undefined. */
+  readonly commands?: ReadonlyMap<string, Command>;
+  /** The node as Redis Sentinel clients see it. This field is undefined on the cluster port. */
+  readonly sentinel?: SentinelView | undefined;
   /** Reaches the clients of the other nodes. This field is set only on the plain port. */
   readonly peers?: RedisPeers | undefined;
   /** Returns this node's sections of the INFO reply. */
@@ -321,7 +323,7 @@ export type SlotHandler = (
 /** What the node that executes a job provides to it. */
 export type JobHost = Pick<
   CommandContext,
-  'broker' | 'notifier' | 'info' | 'clusterLevel' | 'replyMemory'
+  'broker' | 'notifier' | 'info' | 'clusterLevel' | 'replyMemory' | 'peers'
 >;
 
 /** Describes the plain port to the node that executes a job of one of its clients. */
@@ -338,6 +340,8 @@ export interface JobContext {
   readonly limits: ApiLimits;
   readonly info: CommandContext['info'];
   readonly outbox: Outbox;
+  /** The scripts of the whole cluster. Undefined for a client of the cluster port. */
+  readonly scripts?: RedisPeers['scripts'] | undefined;
   /** Undefined for a client of the cluster port. */
   readonly plainPort?: PlainPort | undefined;
   /** True for the commands that a script calls. */

@@ -49,6 +49,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     redisPlainDatabase: 1,
     redisPlainOrder: 'slot',
     redisPlainAnnounce: 'db2.example.com:6379',
+    redisSentinelAddress: '10.0.0.2:26379',
     redisSentinelName: 'jobs',
     redisFlush: true,
     redisTrackingMib: 16,

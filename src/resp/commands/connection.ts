@@ -8,13 +8,14 @@ import {
   type NodeHandler,
 } from '../command.js';
 import { clientCommand, parseClientName } from './client.js';
-import { findRedisVersion } from './server/server-report.js';
+import { findRedisMode, findRedisVersion } from './server/server-report.js';
 import { array, bulk, error, fieldsReply, integer, ok, type Reply } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('connection');
 
-function hello(args: readonly Buffer[], { client, cluster, clusterLevel }: CommandContext): Reply {
+function hello(args: readonly Buffer[], context: CommandContext): Reply {
+  const { client, clusterLevel } = context;
   const [version, ...options] = args.map((arg) => arg.toString('latin1').toUpperCase());
   if (version !== undefined && version !== '2' && version !== '3')
     return error('NOPROTO unsupported protocol version');
@@ -34,7 +35,7 @@ function hello(args: readonly Buffer[], { client, cluster, clusterLevel }: Comma
     version: bulk(findRedisVersion(clusterLevel?.())),
     proto: integer(client.version),
     id: integer(client.id),
-    mode: bulk(cluster === undefined ? 'standalone' : 'cluster'),
+    mode: bulk(findRedisMode(context)),
     role: bulk('master'),
     modules: array([]),
   };

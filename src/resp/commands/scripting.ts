@@ -1,10 +1,8 @@
 /**
  * The scripting commands EVAL, EVALSHA, SCRIPT and FUNCTION. A script executes as a slot command,
- * and can use keys that it has not declared. Each node caches the scripts that it has seen, so that
- * clients can refer to them by their SHA-1 hash.
+ * and can use keys that it has not declared. Clients refer to a script by its SHA-1 hash, which on the
+ * plain port is valid on all nodes.
  */
-import { LRUCache } from 'lru-cache';
-import { MiB, noBytes } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { isCrossSlotError } from '../../shard/base/shard-errors.js';
 import {
@@ -15,99 +13,67 @@ import {
   toUpperCase,
   arityError,
 } from '../protocol/arguments.js';
-import { CommandError, noKeys, type Command, type SlotHandler } from '../command.js';
+import {
+  CommandError,
+  noKeys,
+  type Command,
+  type JobContext,
+  type SlotHandler,
+} from '../command.js';
 import { listSubcommands } from './support/subcommands.js';
 import { createCommandBuilder } from './support/command-builder.js';
 import { array, bulk, integer, ok, type Reply } from '../protocol/reply.js';
-import { sha1hex } from '../scripts/lua-library.js';
-import { compileLua } from '../scripts/lua.js';
+import {
+  clearScriptCache,
+  compileAndCache,
+  hashSource,
+  leavingScripts,
+  normalizeHash,
+  scriptCache,
+  type Script,
+} from '../scripts/script-cache.js';
 import { runScript, type ScriptExecution } from '../scripts/script-run.js';
 
 const define = createCommandBuilder('scripting');
-
-interface Script extends Pick<ScriptExecution, 'code' | 'hash' | 'isReadOnly'> {
-  /** The script exactly as the client sent it, including any shebang line. */
-  readonly source: Buffer;
-  /** True if the script has a shebang line without the flag `no-writes`. */
-  readonly declaresWrites: boolean;
-}
-
-export const scriptCacheBytesMax = 32 * MiB;
-
-const scriptCache = new LRUCache<string, Script>({
-  maxSize: scriptCacheBytesMax,
-  sizeCalculation: ({ code, source, hash }) => code.length + source.byteLength + hash.length,
-});
-
-/** Recognises the source that EVALSHA was rewritten to, so that it is not hashed on every call. */
-const scriptsBySource = new WeakMap<Buffer, Script>();
-
-/**
- * The hashes of the scripts that have accessed a key of another slot in database 0. They start in a
- * round at once, because each failed attempt in one slot makes the other jobs of its batch run again.
- */
-const leavingScripts = new LRUCache<string, true>({ max: 4096 });
-
-const knownShebangFlags = [
-  'no-writes',
-  'allow-oom',
-  'allow-stale',
-  'no-cluster',
-  'allow-cross-slot-keys',
-];
-
-/** Parses the flags in a script's shebang line, such as `#!lua flags=no-writes`. */
-function parseShebangFlags(source: string): readonly string[] {
-  if (!source.startsWith('#!')) return [];
-  const end = source.indexOf('\n');
-  if (end < 0) throw new CommandError('ERR Invalid script shebang');
-  const [engine = '', ...options] = source.slice(0, end).split(' ');
-  if (engine !== '#!lua')
-    throw new CommandError(`ERR Unexpected engine in script shebang: ${engine}`);
-  const flags = options.flatMap((option) => {
-    if (option.startsWith('flags=')) return option.slice(6).split(',').filter(Boolean);
-    throw new CommandError(`ERR Unknown lua shebang option: ${option}`);
-  });
-  const unknown = flags.find((flag) => !knownShebangFlags.includes(flag));
-  if (unknown === undefined) return flags;
-  throw new CommandError(`ERR Unexpected flag in script shebang: ${unknown}`);
-}
-
-async function compileAndCache(arg = noBytes): Promise<Script> {
-  const rewritten = scriptsBySource.get(arg);
-  if (rewritten !== undefined && scriptCache.has(rewritten.hash)) return rewritten;
-  const source = arg.toString('latin1');
-  const hash = sha1hex(source);
-  const cached = scriptCache.get(hash);
-  if (cached !== undefined) return cached;
-  const isReadOnly = parseShebangFlags(source).includes('no-writes');
-  // The shebang's line break is kept, so that line numbers in errors match the original source.
-  const code = source.replace(/^#!.*/, '');
-  const syntaxProblem = await compileLua(code);
-  if (syntaxProblem !== undefined)
-    throw new CommandError(`ERR Error compiling script (new function): ${syntaxProblem}`);
-  const declaresWrites = source.startsWith('#!') && !isReadOnly;
-  const script = { source: Buffer.from(arg), hash, code, isReadOnly, declaresWrites };
-  scriptCache.set(hash, script);
-  scriptsBySource.set(script.source, script);
-  return script;
-}
-
-const normalizeHash = (hash = noBytes): string => hash.toString('latin1').toLowerCase();
-
-function hashSource(source = noBytes): string {
-  return scriptsBySource.get(source)?.hash ?? sha1hex(source.toString('latin1'));
-}
 
 const createLeavingTest =
   (findHash: (arg?: Buffer) => string) =>
   (argv: readonly Buffer[], database: number): boolean =>
     database === 0 && leavingScripts.size > 0 && leavingScripts.has(findHash(argv[1]));
 
-function getCachedScript(arg?: Buffer): Script {
-  const script = scriptCache.get(normalizeHash(arg));
-  if (script !== undefined) return script;
+/** The hashes that each job has searched in vain, so that a pipeline asks the other nodes only once for each. */
+const missesByJob = new WeakMap<JobContext, Set<string>>();
+
+function findScriptByHash(arg?: Buffer, job?: JobContext): Script | Promise<Script> {
+  const hash = normalizeHash(arg);
+  return scriptCache.get(hash) ?? findScriptInCluster(hash, job);
+}
+
+async function findScriptInCluster(hash: string, job: JobContext | undefined): Promise<Script> {
+  if (job?.scripts !== undefined && isHash(hash)) {
+    const misses = missesByJob.get(job) ?? new Set();
+    const source =
+      job.scripts.findLoadedSource(hash) ??
+      (misses.has(hash) ? undefined : await job.scripts.fetchSource(hash));
+    if (source !== undefined) return compileAndCache(source);
+    missesByJob.set(job, misses.add(hash));
+  }
   throw new CommandError('NOSCRIPT No matching script. Please use EVAL.');
+}
+
+const isHash = (text: string): boolean => /^[\da-f]{40}$/.test(text);
+
+/** Handles SCRIPT EXISTS. */
+async function testScripts(args: readonly Buffer[], job: JobContext | undefined): Promise<Reply> {
+  const hashes = args.map((arg) => normalizeHash(arg));
+  const isHere = hashes.map(
+    (hash) => scriptCache.has(hash) || job?.scripts?.findLoadedSource(hash) !== undefined,
+  );
+  const missing = hashes.filter((hash, n) => isHere[n] === false && isHash(hash));
+  const elsewhere = await job?.scripts?.findOnOtherNodes(missing);
+  return array(
+    hashes.map((hash, n) => integer(isHere[n] === true || elsewhere?.has(hash) === true ? 1 : 0)),
+  );
 }
 
 /**
@@ -157,32 +123,34 @@ function splitKeysAndArgs([countArg, ...rest]: readonly Buffer[]): Pick<
 const scriptHelp = [
   'SCRIPT <subcommand> [<arg> ...]. Subcommands are:',
   'EXISTS <sha1> [<sha1> ...]',
-  '    Tell which of these scripts this node has cached.',
+  '    Tell which of these scripts are known.',
   'FLUSH [ASYNC|SYNC]',
-  "    Empty this node's script cache.",
+  '    Remove all scripts.',
   'KILL',
   '    Reply NOTBUSY, because a script that runs too long is stopped automatically.',
   'LOAD <script>',
-  '    Compile and cache a script, and return its SHA-1 hash.',
+  '    Compile and store a script, and return its SHA-1 hash.',
   'HELP',
   '    Show this text.',
 ];
 
-const scriptCommand: SlotHandler = async ([subcommand, ...args]) => {
+const scriptCommand: SlotHandler = async ([subcommand, ...args], _, job) => {
   const name = toUpperCase(subcommand);
   if (name === 'LOAD') {
     if (args.length !== 1) throw arityError('script|load');
-    return bulk((await compileAndCache(args[0])).hash);
+    const { hash, source } = await compileAndCache(args[0]);
+    await job?.scripts?.load(hash, source);
+    return bulk(hash);
   }
   if (name === 'EXISTS') {
     if (args.length === 0) throw arityError('script|exists');
-    return array(args.map((arg) => integer(scriptCache.has(normalizeHash(arg)) ? 1 : 0)));
+    return testScripts(args, job);
   }
   if (name === 'FLUSH') {
     if (args.length > 1 || !['', 'SYNC', 'ASYNC'].includes(toUpperCase(args[0])))
       throw new CommandError('ERR SCRIPT FLUSH only support SYNC|ASYNC option');
-    scriptCache.clear();
-    leavingScripts.clear();
+    clearScriptCache();
+    await job?.scripts?.flush();
     return ok;
   }
   if (name === 'KILL' || name === 'HELP') {
@@ -196,15 +164,25 @@ const scriptCommand: SlotHandler = async ([subcommand, ...args]) => {
   );
 };
 
-/**
- * Handles FUNCTION FLUSH, which trivially succeeds because Quorate does not support Redis
- * functions.
- */
+/** Handles FUNCTION LIST and FLUSH. Quorate does not support Redis functions, so there are none. */
 function functionCommand([subcommand, ...rest]: readonly Buffer[]): Reply {
-  if (toUpperCase(subcommand) !== 'FLUSH')
-    throw unknownSubcommandError(subcommand, 'FUNCTION FLUSH');
+  const name = toUpperCase(subcommand);
+  if (name === 'LIST') return listFunctions(rest);
+  if (name !== 'FLUSH') throw unknownSubcommandError(subcommand, 'FUNCTION LIST or FLUSH');
   if (areValidFlushArgs(rest)) return ok;
   throw new CommandError('ERR FUNCTION FLUSH only supports SYNC|ASYNC option');
+}
+
+function listFunctions(args: readonly Buffer[]): Reply {
+  const unused = new Set(['WITHCODE', 'LIBRARYNAME']);
+  for (let at = 0; at < args.length; at++) {
+    const option = toUpperCase(args[at]);
+    if (!unused.delete(option))
+      throw new CommandError(`ERR Unknown argument ${args[at]?.toString() ?? ''}`);
+    if (option === 'LIBRARYNAME' && ++at === args.length)
+      throw new CommandError('ERR library name argument was not given');
+  }
+  return array([]);
 }
 
 const scriptOptions = {
@@ -220,10 +198,13 @@ export function createScriptingCommands(
   findCommand: ScriptExecution['findCommand'],
 ): readonly Command[] {
   const createEvalHandler =
-    (findScript: (arg?: Buffer) => Script | Promise<Script>, isReadOnly: boolean): SlotHandler =>
+    (
+      findScript: (arg?: Buffer, job?: JobContext) => Script | Promise<Script>,
+      isReadOnly: boolean,
+    ): SlotHandler =>
     async ([arg, ...rest], keyspace, job) => {
       const { keys, args } = splitKeysAndArgs(rest);
-      const found = await findScript(arg);
+      const found = await findScript(arg, job);
       if (isReadOnly && found.declaresWrites)
         throw new CommandError('ERR Can not execute a script with write flag using *_ro command.');
       // A spread would give this object a new V8 hidden class each time, which slows every call.
@@ -260,11 +241,11 @@ export function createScriptingCommands(
       ...evalOptions,
       shortenForLeader: createEvalShortener('evalsha_ro'),
     }),
-    define.write('evalsha', -3, createEvalHandler(getCachedScript, false), {
+    define.write('evalsha', -3, createEvalHandler(findScriptByHash, false), {
       ...options,
       rewriteForLeader: createEvalRewriter('eval'),
     }),
-    define.read('evalsha_ro', -3, createEvalHandler(getCachedScript, true), {
+    define.read('evalsha_ro', -3, createEvalHandler(findScriptByHash, true), {
       ...options,
       rewriteForLeader: createEvalRewriter('eval_ro'),
     }),
@@ -279,7 +260,7 @@ export function createScriptingCommands(
     }),
     define.node('function', -2, functionCommand, {
       forbiddenInScripts: true,
-      subcommands: listSubcommands({ flush: -2 }),
+      subcommands: listSubcommands({ list: -2, flush: -2 }),
     }),
   ];
 }

@@ -380,7 +380,7 @@ export class RespConnection implements ConnectedClient {
     }
     const { argv } = parsed;
     const name = parseCommandName(argv[0]);
-    const command = commands.get(name);
+    const command = (this.context.commands ?? commands).get(name);
     this.details.lastCommand = command === undefined ? 'NULL' : formatFullName(command, argv);
     this.tracking.onCommandArrived(name);
     if (httpRequestMarkers.has(name)) {

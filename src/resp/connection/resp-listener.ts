@@ -119,7 +119,7 @@ export class RespListener {
         const isInUse = cause.code === 'EADDRINUSE';
         const text =
           `Redis address ${formatAddress(options.address)} is in use by another process: ` +
-          'stop it, or choose another port with --redis-address or --redis-plain-address';
+          'stop it, or choose another port with --redis-address, --redis-plain-address or --redis-sentinel-address';
         reject(isInUse ? new Error(text, { cause }) : cause);
       });
       listener.listeningServer.listen({ host, port }, resolve);

@@ -33,6 +33,8 @@ export interface CommandMethodOptions extends JobHost {
   /** The request router, which executes a request on the local replica or forwards it. */
   readonly dispatch: Dispatch;
   readonly jobs: JobRouter;
+  /** Returns the link to the other nodes' plain ports, which is created after this method. */
+  readonly getPeers?: () => JobHost['peers'];
   readonly limits: ApiLimits;
   /** Reports a call of a forwarded script that its user may not make. */
   readonly onDenied: AccessControlOptions['onDenied'];
@@ -129,7 +131,7 @@ function executeJob(
   const { replyMemory } = options;
   const ticket = decodeTicket(request);
   const built = buildJobRequest(slotJob, limits, {
-    host: { broker, notifier, info, clusterLevel, replyMemory },
+    host: { broker, notifier, info, clusterLevel, replyMemory, peers: options.getPeers?.() },
     getPermissions: () => findPermissions(call, request.grant, onDenied),
   });
   if (call.forwarded) call.isReadOnly = built.isRead;

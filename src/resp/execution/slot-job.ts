@@ -302,6 +302,7 @@ export function buildJobRequest(
           permissions,
           limits,
           plainPort: slotJob.plainPort,
+          scripts: slotJob.plainPort && origin.host.peers?.scripts,
           info: origin.host.info,
           outbox: new Outbox(origin.host.broker, origin.host.notifier, limits.redisRequestBytesMax),
         };

@@ -21,7 +21,7 @@ export interface ShardPlacement {
 }
 
 export interface SentinelOptions {
-  readonly clock: Pick<Clock, 'every'>;
+  readonly clock: Pick<Clock, 'every' | 'wallMs'>;
   readonly masterName: string;
   readonly clusterId: string;
   readonly node: number;
@@ -41,6 +41,14 @@ export interface SentinelInstance extends Address {
   readonly isDown: boolean;
 }
 
+/** What the command SENTINEL reports. */
+export interface SentinelView {
+  readonly masterName: string;
+  describeMaster(): SentinelInstance;
+  listOtherSentinels(): readonly SentinelInstance[];
+  getRunId(node: number): string;
+}
+
 const checkIntervalMs = 500;
 /**
  * A node is cut off after this many consecutive failed checks, which outlast the delay before a peer
@@ -54,10 +62,12 @@ export const downAfterMs = failedChecksMax * checkIntervalMs;
  */
 const cutOffConnectionAgeMsMax = 5000;
 
-export class Sentinel {
+export class Sentinel implements SentinelView {
   private readonly options: SentinelOptions;
   /** A `starting` node has never reached the cluster, and so has no clients to send away. */
   private state: 'starting' | 'serving' | 'cutOff' | 'stopping' = 'starting';
+  /** The wall-clock time at which the state last became `serving`. */
+  private recoveredAtMs = 0;
   private failedChecks = 0;
   /** The other sentinels at the previous successful check, by node id. */
   private previous: ReadonlyMap<number, SentinelInstance> = new Map();
@@ -69,6 +79,11 @@ export class Sentinel {
 
   get masterName(): string {
     return this.options.masterName;
+  }
+
+  /** The wall-clock time since which this node has been serving, or undefined if it is not serving. */
+  get servingSinceMs(): number | undefined {
+    return this.state === 'serving' ? this.recoveredAtMs : undefined;
   }
 
   start(): void {
@@ -91,7 +106,7 @@ export class Sentinel {
   /** Describes this node, which is the only master that it reports. */
   describeMaster(): SentinelInstance {
     // The first client need not wait for the next check.
-    if (this.state === 'starting' && this.reachesCluster()) this.state = 'serving';
+    if (this.state === 'starting' && this.reachesCluster()) this.markServing();
     const { node, getAddress } = this.options;
     return { ...getAddress(), node, isDown: this.state !== 'serving' };
   }
@@ -110,12 +125,17 @@ export class Sentinel {
     return createHash('sha1').update(`${this.options.clusterId}/${node}`).digest('hex');
   }
 
+  private markServing(): void {
+    if (this.state !== 'serving') this.recoveredAtMs = Math.floor(this.options.clock.wallMs());
+    this.state = 'serving';
+  }
+
   private check(): void {
     const { closeConnections, onChange } = this.options;
     this.failedChecks = this.reachesCluster() ? 0 : this.failedChecks + 1;
     if (this.failedChecks === 0) {
       if (this.state === 'cutOff') onChange('serving');
-      this.state = 'serving';
+      this.markServing();
       this.announceLostNodes();
     } else if (this.state === 'cutOff') closeConnections(cutOffConnectionAgeMsMax);
     else if (this.state === 'serving' && this.failedChecks >= failedChecksMax) {

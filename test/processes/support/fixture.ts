@@ -30,6 +30,8 @@ export interface ClusterOptions {
   /** If true, the election timeout is as short as in production. Tests of elections set this. */
   readonly hasDefaultTimers?: boolean;
   readonly flags?: Readonly<Record<string, string>>;
+  /** Returns the environment variables that only one node gets. */
+  readonly nodeEnvironment?: (node: number) => Readonly<Record<string, string>>;
   /** The path of the server entry point. Default: the current build. */
   readonly program?: string;
   /** The time limit for the start, if the cluster is unusually large. */

@@ -26,6 +26,18 @@ describe('a Redis port', () => {
     ]);
   });
 
+  it('lists no modules and no functions', async () => {
+    redis = await ShardRedis.open();
+    const expected = {
+      'MODULE LIST': [],
+      'FUNCTION LIST': [],
+      'FUNCTION LIST LIBRARYNAME a* WITHCODE': [],
+      'FUNCTION LIST x': '-ERR Unknown argument x',
+      'FUNCTION LIST LIBRARYNAME': '-ERR library name argument was not given',
+    };
+    expect(await redis.client().askAll(Object.keys(expected))).to.eql(Object.values(expected));
+  });
+
   it('accepts SET IFEQ only from cluster level 6 (D451)', async () => {
     const [before, after] = await askAroundUpgrade('SET k a', 'SET k b IFEQ a', 'GET k');
     expect(before).to.match(/^OK,-ERR SET IFEQ needs cluster level 6.*,a$/);

@@ -102,6 +102,7 @@ export class PeerNetwork {
     const broker = new PubSubBroker(() => undefined, undefined, remote);
     const peers = new RedisPeers({
       node: id,
+      limits: { valueBytesMax: MiB },
       link: new NodeLink(this.createForwarder(id), clock),
       clock,
       log: silentLog,

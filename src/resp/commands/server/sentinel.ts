@@ -2,7 +2,7 @@
 import { CommandError, type NodeCommand, type NodeHandler } from '../../command.js';
 import { arityError, toUpperCase, unknownSubcommandError } from '../../protocol/arguments.js';
 import { array, bulk, integer, nilArray, type Reply } from '../../protocol/reply.js';
-import { downAfterMs, type Sentinel, type SentinelInstance } from '../../sentinel/sentinel.js';
+import { downAfterMs, type SentinelView, type SentinelInstance } from '../../sentinel/sentinel.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('server');
@@ -11,7 +11,7 @@ type Fields = Readonly<Record<string, string | number>>;
 
 /** Formats the fields that masters and sentinels share, followed by `fields`. All values are strings. */
 function formatInstance(
-  sentinel: Sentinel,
+  sentinel: SentinelView,
   { node, host, port }: SentinelInstance,
   { name, flags, ...fields }: Fields & { readonly name: string; readonly flags: string },
 ): Reply {
@@ -35,7 +35,7 @@ function formatInstance(
   };
 }
 
-function master(sentinel: Sentinel): Reply {
+function master(sentinel: SentinelView): Reply {
   const instance = sentinel.describeMaster();
   return formatInstance(sentinel, instance, {
     name: sentinel.masterName,
@@ -52,7 +52,7 @@ function master(sentinel: Sentinel): Reply {
   });
 }
 
-function sentinels(sentinel: Sentinel): Reply {
+function sentinels(sentinel: SentinelView): Reply {
   // node-redis asks the next sentinel only after an error. Otherwise it would wait for this master.
   if (sentinel.describeMaster().isDown)
     throw new CommandError(
@@ -71,7 +71,7 @@ function sentinels(sentinel: Sentinel): Reply {
   );
 }
 
-function getMasterAddress(sentinel: Sentinel): Reply {
+function getMasterAddress(sentinel: SentinelView): Reply {
   const { host, port, isDown } = sentinel.describeMaster();
   return isDown ? nilArray : array([bulk(host), bulk(String(port))]);
 }
@@ -81,7 +81,7 @@ const replicas = (): Reply => array([]);
 
 interface Subcommand {
   readonly takesName: boolean;
-  readonly execute: (sentinel: Sentinel) => Reply;
+  readonly execute: (sentinel: SentinelView) => Reply;
   /** The reply for an unknown master name. The default is an error. */
   readonly unknownNameReply?: Reply;
 }

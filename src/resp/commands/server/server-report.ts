@@ -13,6 +13,12 @@ export function findRedisVersion(clusterLevel = 0): string {
   return hasFeature(clusterLevel, 'redis74') ? '7.4.0' : '7.0.15';
 }
 
+/** Returns the kind of server that a client's port is, as INFO and HELLO name it. */
+export function findRedisMode({ cluster, commands }: CommandContext): string {
+  if (cluster !== undefined) return 'cluster';
+  return commands === undefined ? 'standalone' : 'sentinel';
+}
+
 const allSectionsKeywords = ['all', 'everything'];
 /** INFO includes this long section only on request. */
 const optionalSection = 'commandstats';
@@ -33,9 +39,7 @@ export const infoInScript: SlotHandler = (args, { clusterLevel }, job) => {
     ...others,
     Replication: { role: 'master', connected_slaves: 0 },
   };
-  const isWanted = createSectionFilter(args);
-  const shown = Object.entries(sections).filter(([name]) => isWanted(name.toLowerCase()));
-  return bulk(shown.map(([name, section]) => formatSection(name, section)).join('\r\n'));
+  return formatReport(sections, createSectionFilter(args));
 };
 
 export function info(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
@@ -47,9 +51,7 @@ export function info(args: readonly Buffer[], context: CommandContext): Reply | 
         keys > 0 ? [[`db${database}`, `keys=${keys},expires=${expires},avg_ttl=${meanTtlMs}`]] : [],
       ),
     );
-    const sections = Object.entries({ ...collectSections(context), Keyspace });
-    const shown = sections.filter(([name]) => isWanted(name.toLowerCase()));
-    return bulk(shown.map(([name, section]) => formatSection(name, section)).join('\r\n'));
+    return formatReport({ ...collectSections(context), Keyspace }, isWanted);
   };
   return (isWanted('keyspace') ? context.keyCount?.read().then(reply) : undefined) ?? reply();
 }
@@ -72,6 +74,15 @@ export function buildCommandStatsSection(
   return Object.fromEntries(lines) as InfoSection;
 }
 
+/** Handles INFO on the Sentinel port, which has no data to report. */
+export function infoOfSentinel(args: readonly Buffer[], context: CommandContext): Reply {
+  const { Server = {}, Clients = {} } = collectSections(context);
+  return formatReport(
+    { Server, Clients, Sentinel: { sentinel_masters: 1 } },
+    createSectionFilter(args),
+  );
+}
+
 function collectSections(context: CommandContext): Record<string, InfoSection> {
   const { cluster, client, clients, broker, tracker } = context;
   const { Server, Stats, ...others } = context.info();
@@ -80,7 +91,7 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
   return {
     Server: {
       redis_version: findRedisVersion(context.clusterLevel?.()),
-      redis_mode: isCluster ? 'cluster' : 'standalone',
+      redis_mode: findRedisMode(context),
       ...Server,
       quorate_cluster_level: context.clusterLevel?.() ?? 0,
       tcp_port: client.socket.localPort ?? 0,
@@ -102,6 +113,14 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
     Replication: { role: 'master', connected_slaves: 0, master_repl_offset: 0 },
     Cluster: { cluster_enabled: Number(isCluster) },
   };
+}
+
+function formatReport(
+  sections: Readonly<Record<string, InfoSection>>,
+  isWanted: (section: string) => boolean,
+): Reply {
+  const shown = Object.entries(sections).filter(([name]) => isWanted(name.toLowerCase()));
+  return bulk(shown.map(([name, section]) => formatSection(name, section)).join('\r\n'));
 }
 
 function formatSection(name: string, section: InfoSection): string {
