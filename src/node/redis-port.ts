@@ -14,6 +14,7 @@ import type { ConnectedClient } from '../resp/command.js';
 import { LatestValue } from '../observe/latest-value.js';
 import { BufferBudget } from '../resp/connection/buffers/buffer-budget.js';
 import { SlowLog } from '../resp/connection/slow-log.js';
+import { createClientIdSource } from '../resp/connection/client-ids.js';
 import { ClientRegistry } from '../resp/connection/client-registry.js';
 import { ConfigParameters } from '../resp/commands/server/config-parameters.js';
 import { RespListener, type RespListenerOptions } from '../resp/connection/resp-listener.js';
@@ -66,7 +67,7 @@ export class RedisPorts {
   private plainListener: RespListener | undefined;
   private clusterListener: RespListener | undefined;
   private readonly info: RedisReport;
-  private readonly clients = new ClientRegistry<ConnectedClient>();
+  private readonly clients: ClientRegistry<ConnectedClient>;
   private readonly slowLog: SlowLog;
   private isOpen = false;
   private stopPermissionChecks: Cancel = () => undefined;
@@ -83,9 +84,11 @@ export class RedisPorts {
     const { admission, replyMemory } = services;
     this.buffers = new BufferBudget({ bytesMax, clock, log, admission, replyMemory });
     const { meters } = components.infrastructure;
+    const { node } = components.infrastructure;
+    this.clients = new ClientRegistry(createClientIdSource(node, () => clock.wallMs()));
     const parameters = new ConfigParameters();
     this.slowLog = new SlowLog(parameters);
-    this.info = new RedisReport(clock, meters.commandCounts, components.infrastructure.node);
+    this.info = new RedisReport(clock, meters.commandCounts, node);
     const listenAddress = config.redisPlainAddress;
     const getListener = (): RespListener | undefined => this.plainListener;
     this.sentinel =
@@ -196,6 +199,7 @@ export class RedisPorts {
       listNodes: () => view.topology.nodes.map(({ id }) => id),
       findAddress: findClientAddress,
       broker: services.messages,
+      clients: this.clients,
     });
   }
 

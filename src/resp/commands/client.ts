@@ -1,26 +1,32 @@
 /**
- * CLIENT, which names, lists and closes the connections of this node.
+ * CLIENT, which names, lists and closes connections: those of the cluster on the plain port, and
+ * those of this node on the cluster port.
  *
  * Invariant: a user without the permission `operate` neither sees nor closes a connection of
  * another user (rule D120). To such a user, those connections do not exist.
  */
+import type { RedisClientFilter, RedisClientLine } from '../../../proto/messages.js';
 import { KiB, noBytes } from '../../bytes.js';
 import {
   CommandError,
   type ClientState,
   type CommandContext,
-  type ConnectedClient,
   type NodeHandler,
 } from '../command.js';
-import { formatEndpoint } from '../connection/client-registry.js';
+import { describeClient } from '../connection/client-description.js';
+import { toClientId } from '../connection/client-ids.js';
+import {
+  createVisibilityFilter,
+  killClient,
+  selectClients,
+  unblockClient,
+} from '../connection/client-selection.js';
 import { defaultUserName } from '../connection/login.js';
 import { parseCountArg, parseIntegerArg, syntaxError, toUpperCase } from '../protocol/arguments.js';
-import { bulk, error, integer, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
+import { bulk, error, integer, nil, ok } from '../protocol/reply.js';
 import { trackingSubcommands } from '../tracking/tracking-commands.js';
 import { createCommandBuilder } from './support/command-builder.js';
 import { defineContainer } from './support/subcommands.js';
-
-type ClientFilter = (client: ConnectedClient) => boolean;
 
 /** Limits each text that a client chooses, and with it the size of the reply of CLIENT LIST. */
 const labelBytesMax = KiB;
@@ -37,180 +43,120 @@ function parseLabel(arg: Buffer | undefined, subject: string): string {
 
 export const parseClientName = (arg: Buffer | undefined): string => parseLabel(arg, 'Client names');
 
-function listVisibleClients({ clients, client }: CommandContext): readonly ConnectedClient[] {
-  const isVisible = client.login.createOwnerFilter();
-  return clients.list().filter(({ login }) => isVisible(login.user));
-}
-
-function formatFlags(client: ConnectedClient): string {
-  const flags = {
-    O: client.isMonitor,
-    P: client.subscriptions.isActive,
-    x: client.transaction.queueSize !== undefined,
-    b: client.isBlocked,
-    t: client.tracking.settings !== undefined,
-    R: client.tracking.isRedirectBroken,
-    B: client.tracking.settings?.mode === 'bcast',
-    c: client.isClosing,
-    r: client.readsReplicas,
-    e: client.details.isNoEvict,
-    T: client.details.isNoTouch,
-  };
-  const letters = Object.entries(flags).flatMap(([letter, isSet]) => (isSet ? [letter] : []));
-  return letters.join('') || 'N';
-}
-
-/** Formats one line of CLIENT LIST. The fields of Redis' preallocated buffers are always 0. */
-function formatClient(client: ConnectedClient, nowMs: number): string {
-  const { socket, details, subscriptions, buffers } = client;
-  const { commands = -1, bytes: multiBytes = 0 } = client.transaction.queueSize ?? {};
-  const fields = {
-    id: client.id,
-    addr: formatEndpoint(socket, 'remote'),
-    laddr: formatEndpoint(socket, 'local'),
-    // Node.js has no public way to get a socket's descriptor. Redis shows -1 for a client without one.
-    fd: -1,
-    name: client.name,
-    age: Math.floor((nowMs - details.connectedAtMs) / 1000),
-    idle: Math.floor((nowMs - details.lastInputAtMs) / 1000),
-    flags: formatFlags(client),
-    db: client.database,
-    sub: subscriptions.count('channel'),
-    psub: subscriptions.count('pattern'),
-    ssub: subscriptions.count('shard'),
-    multi: commands,
-    watch: client.transaction.watchedCount,
-    qbuf: buffers.inputBytes,
-    'qbuf-free': 0,
-    'argv-mem': 0,
-    'multi-mem': multiBytes,
-    rbs: 0,
-    rbp: 0,
-    obl: 0,
-    oll: buffers.replies,
-    omem: buffers.replyBytes,
-    'tot-mem': buffers.inputBytes + multiBytes + buffers.replyBytes,
-    events: `${socket.isPaused() ? '' : 'r'}${socket.writableLength > 0 ? 'w' : ''}`,
-    cmd: details.lastCommand,
-    user: client.login.user ?? defaultUserName,
-    redir: client.tracking.redirectId,
-    resp: client.version,
-    'lib-name': details.libraryName,
-    'lib-ver': details.libraryVersion,
-  };
-  const pairs = Object.entries(fields).map(([name, value]) => `${name}=${value}`);
-  return `${pairs.join(' ')}\n`;
-}
-
-function formatClients(clients: readonly ConnectedClient[], { store }: CommandContext): Reply {
-  const nowMs = store.monotonicMs();
-  return bulk(clients.map((client) => formatClient(client, nowMs)).join(''));
-}
-
 /** Nodes replicate on their peer ports, so no Redis connection is a master or a replica. */
-function parseTypeFilter(arg: Buffer): ClientFilter {
-  const type = toUpperCase(arg);
-  if (type === 'NORMAL') return ({ subscriptions }) => !subscriptions.isActive;
-  if (type === 'PUBSUB') return ({ subscriptions }) => subscriptions.isActive;
-  if (['MASTER', 'REPLICA', 'SLAVE'].includes(type)) return () => false;
+function parseClientType(arg: Buffer): string {
+  const type = toUpperCase(arg).toLowerCase();
+  if (['normal', 'pubsub', 'master', 'replica', 'slave'].includes(type)) return type;
   throw new CommandError(`ERR Unknown client type '${arg.toString('latin1', 0, 128)}'`);
 }
 
-const list: NodeHandler = ([option, ...values], context) => {
-  const clients = listVisibleClients(context);
+function parseListFilter([option, ...values]: readonly Buffer[]): Partial<RedisClientFilter> {
   const [value] = values;
-  if (option === undefined) return formatClients(clients, context);
+  if (option === undefined) return {};
   if (toUpperCase(option) === 'TYPE' && value !== undefined && values.length === 1)
-    return formatClients(clients.filter(parseTypeFilter(value)), context);
+    return { types: [parseClientType(value)] };
   if (toUpperCase(option) !== 'ID' || value === undefined) throw new CommandError(syntaxError);
-  const clientsById = new Map(clients.map((client) => [client.id, client]));
-  const ids = values.map((arg) => parseIntegerArg(arg, 'ERR Invalid client ID'));
-  return formatClients(
-    [...new Set(ids)].flatMap((id) => clientsById.get(id) ?? []),
-    context,
-  );
+  const ids = values.map((arg) => toClientId(parseIntegerArg(arg, 'ERR Invalid client ID')));
+  return { ids: [...new Set(ids)] };
+}
+
+const list: NodeHandler = async (args, { client, clients, peers, store }) => {
+  const filter = { ...createVisibilityFilter(client.login), ...parseListFilter(args) };
+  const nowMs = store.monotonicMs();
+  const local = selectClients(clients, filter, nowMs).map((each) => describeClient(each, nowMs));
+  const remote = (await peers?.clients.list(filter, store.limits.largeReplyBytesMax)) ?? [];
+  // As in Redis, the lines have the order of the given ids, or else the oldest comes first.
+  const positions = new Map(filter.ids.map((id, position) => [id, position]));
+  const rank = ({ id }: RedisClientLine): number => positions.get(id) ?? id;
+  const lines = [...local, ...remote].sort((one, other) => rank(one) - rank(other));
+  return bulk(lines.map(({ text }) => text).join(''));
 };
 
-const info: NodeHandler = (_, context) => {
-  const own = context.clients.find(context.client.id);
-  return formatClients(own === undefined ? [] : [own], context);
+const info: NodeHandler = (_, { clients, client, store }) => {
+  const own = clients.find(client.id);
+  return bulk(own === undefined ? '' : describeClient(own, store.monotonicMs()).text);
 };
 
-function parseUserFilter(name: string, { accessControl, client }: CommandContext): ClientFilter {
+function checkUserExists(name: string, { accessControl, client }: CommandContext): void {
   const users = accessControl?.options.permissions()?.users ?? [];
   const exists = name === defaultUserName || users.some((user) => user.name === name);
   // Only a caller who may see the user's connections learns whether the user exists.
   if (!exists && client.login.createOwnerFilter()(name))
     throw new CommandError(`ERR No such user '${name.slice(0, 128)}'`);
-  return ({ login }) => (login.user ?? defaultUserName) === name;
 }
 
-function parseKillFilter(option: string, value: Buffer, context: CommandContext): ClientFilter {
-  const text = value.toString('latin1');
+function parseKillFilter(
+  option: string,
+  value: Buffer,
+  context: CommandContext,
+): Partial<RedisClientFilter> {
+  // No address or user name is this long, and the filter must fit in a call to another node.
+  const text = value.toString('latin1', 0, labelBytesMax);
   switch (option) {
-    case 'ID': {
-      const wanted = parseCountArg(value, 1, 'ERR client-id should be greater than 0');
-      return ({ id }) => id === wanted;
-    }
+    case 'ID':
+      return {
+        ids: [toClientId(parseCountArg(value, 1, 'ERR client-id should be greater than 0'))],
+      };
     case 'TYPE':
-      return parseTypeFilter(value);
+      return { types: [parseClientType(value)] };
     case 'ADDR':
-      return ({ socket }) => formatEndpoint(socket, 'remote') === text;
+      return { addresses: [text] };
     case 'LADDR':
-      return ({ socket }) => formatEndpoint(socket, 'local') === text;
+      return { localAddresses: [text] };
     case 'USER':
-      return parseUserFilter(text, context);
+      checkUserExists(text, context);
+      return { users: [text] };
     case 'MAXAGE': {
       const seconds = parseIntegerArg(value, 'ERR maxage is not an integer or out of range');
       if (seconds <= 0) throw new CommandError('ERR maxage should be greater than 0');
-      return ({ details }) => context.store.monotonicMs() - details.connectedAtMs >= seconds * 1000;
+      return { ageSecondsMin: Math.min(seconds, Number.MAX_SAFE_INTEGER) };
     }
     case 'SKIPME':
-      if (toUpperCase(value) === 'NO') return () => true;
-      if (toUpperCase(value) === 'YES') return ({ id }) => id !== context.client.id;
+      if (toUpperCase(value) === 'NO') return { skippedId: 0 };
+      if (toUpperCase(value) === 'YES') return { skippedId: context.client.id };
   }
   throw new CommandError(syntaxError);
 }
 
-/** Closes the connections that match all filters, and returns their number. */
-function killClients(filters: readonly ClientFilter[], context: CommandContext): number {
-  const victims = listVisibleClients(context).filter((client) =>
-    filters.every((matches) => matches(client)),
-  );
+/** Closes the connections that meet all conditions, and returns their number. */
+async function killClients(
+  conditions: Partial<RedisClientFilter>,
+  { client, clients, peers, store }: CommandContext,
+): Promise<number> {
+  const filter = { ...createVisibilityFilter(client.login), ...conditions };
+  const victims = selectClients(clients, filter, store.monotonicMs());
   for (const victim of victims) {
     // The caller still receives the reply of this command.
-    if (victim.id === context.client.id) victim.isClosing = true;
-    else {
-      victim.abortBlockedCommand();
-      victim.socket.destroy();
-    }
+    if (victim.id === client.id) victim.isClosing = true;
+    else killClient(victim);
   }
-  return victims.length;
+  return victims.length + ((await peers?.clients.kill(filter)) ?? 0);
 }
 
-const kill: NodeHandler = (args, context) => {
+const kill: NodeHandler = async (args, context) => {
   if (args.length === 1) {
-    const filter = parseKillFilter('ADDR', args[0] ?? noBytes, context);
-    return killClients([filter], context) > 0 ? ok : error('ERR No such client');
+    const conditions = parseKillFilter('ADDR', args[0] ?? noBytes, context);
+    return (await killClients(conditions, context)) > 0 ? ok : error('ERR No such client');
   }
   // As in Redis, a repeated option replaces the earlier one.
-  const filters = new Map([['SKIPME', parseKillFilter('SKIPME', Buffer.from('YES'), context)]]);
+  const conditions: Partial<RedisClientFilter> = { skippedId: context.client.id };
   for (let index = 0; index < args.length; index += 2) {
     const [option, value] = [toUpperCase(args[index]), args[index + 1]];
     if (value === undefined) throw new CommandError(syntaxError);
-    filters.set(option, parseKillFilter(option, value, context));
+    Object.assign(conditions, parseKillFilter(option, value, context));
   }
-  return integer(killClients([...filters.values()], context));
+  return integer(await killClients(conditions, context));
 };
 
-const unblock: NodeHandler = async ([id, arg, ...extra], { clients }) => {
+const unblock: NodeHandler = async ([id, arg, ...extra], { clients, peers }) => {
   const reason = arg === undefined ? 'TIMEOUT' : toUpperCase(arg);
   if (extra.length > 0) throw new CommandError(syntaxError);
   if (reason !== 'TIMEOUT' && reason !== 'ERROR')
     throw new CommandError('ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR');
-  const reply =
-    reason === 'ERROR' ? error('UNBLOCKED client unblocked via CLIENT UNBLOCK') : nilArray;
-  return integer((await clients.find(parseIntegerArg(id))?.unblock(reply)) === true ? 1 : 0);
+  const request = { id: toClientId(parseIntegerArg(id)), withError: reason === 'ERROR' };
+  const isUnblocked =
+    (await unblockClient(clients, request)) || (await peers?.clients.unblock(request)) === true;
+  return integer(Number(isUnblocked));
 };
 
 function parseChoice<T extends string>(arg: Buffer | undefined, choices: readonly T[]): T {
@@ -262,7 +208,7 @@ export const clientCommand = defineContainer(
     info: { arity: 2, help: ['', 'Describe this connection.'], execute: info },
     list: {
       arity: -2,
-      help: ['[TYPE (NORMAL|PUBSUB) | ID <id> ...]', 'Describe the connections of this node.'],
+      help: ['[TYPE (NORMAL|PUBSUB) | ID <id> ...]', 'Describe the connections.'],
       hasLargeReply: true,
       execute: list,
     },
@@ -270,13 +216,15 @@ export const clientCommand = defineContainer(
       arity: -3,
       help: [
         '<ip:port> | (ID|TYPE|ADDR|LADDR|USER|MAXAGE|SKIPME) <value> ...',
-        'Close the connections of this node that match all filters.',
+        'Close the connections that match all filters.',
       ],
+      runsAlone: true,
       execute: kill,
     },
     unblock: {
       arity: -3,
       help: ['<id> [TIMEOUT|ERROR]', 'End the blocking command of a connection.'],
+      runsAlone: true,
       execute: unblock,
     },
     reply: {

@@ -55,14 +55,20 @@ const errorCodesMax = 128;
 export class ClientRegistry<Client extends RegisteredClient> {
   readonly monitors = new Monitors();
   private readonly clients = new Map<number, Client>();
-  private lastId = 0;
+  private readonly issueId: () => number;
   /** The totals since the last reset. The byte counts omit the open connections. */
   private totals = { connections: 0, rejected: 0, errors: 0, inputBytes: 0, outputBytes: 0 };
   private readonly errorsByCode = new Map<string, number>();
 
+  /** `issueId` returns ascending ids. By default they count from 1, and are unique only in this registry. */
+  constructor(issueId?: () => number) {
+    let lastId = 0;
+    this.issueId = issueId ?? ((): number => ++lastId);
+  }
+
   /** Registers the connection that `create` builds with a new id, until its socket closes. */
   add<C extends Client>(socket: Socket, create: (id: number) => C): C {
-    const client = create(++this.lastId);
+    const client = create(this.issueId());
     this.clients.set(client.id, client);
     this.totals.connections++;
     socket.on('close', () => {

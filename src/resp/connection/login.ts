@@ -103,8 +103,14 @@ export class Login {
    * see those of all users, and others only their own (rule D120).
    */
   createOwnerFilter(): (owner: string | undefined) => boolean {
+    const visible = this.findVisibleOwner();
+    return (owner) => visible === undefined || owner === visible;
+  }
+
+  /** Returns the only user whose connections this client may see, or undefined if it may see all. */
+  findVisibleOwner(): string | undefined {
     const access = this.getPermissions();
-    return (owner) => access === undefined || access.has('operate') || owner === access.user;
+    return access === undefined || access.has('operate') ? undefined : access.user;
   }
 
   get userName(): string {

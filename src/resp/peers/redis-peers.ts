@@ -2,36 +2,71 @@
  * Makes the plain ports of all nodes one Redis server: assembles what a node asks of the others, and
  * serves what they ask of it.
  */
+import type { RedisClientFilter } from '../../../proto/messages.js';
 import type { RpcMethod } from '../../../proto/rpc-method.js';
+import { invalid } from '../../errors.js';
 import type { UnaryMethod, UnaryMethods } from '../../router/unary.js';
 import { decodeRequest } from '../../wire/decode-request.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
+import {
+  killClient,
+  selectClients,
+  unblockClient,
+  type Clients,
+} from '../connection/client-selection.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { PeerCalls, type PeerCallsOptions } from './peer-calls.js';
+import { listClientPage, RemoteClients } from './remote-clients.js';
+import { deliverInvalidations, RemoteRedirects } from './remote-redirects.js';
 import { SubscriptionReplicator } from './subscription-replicator.js';
 
 export interface RedisPeersOptions extends PeerCallsOptions {
   readonly broker: PubSubBroker;
+  /** The connections of this node, on both ports. */
+  readonly clients: Clients;
 }
 
 export class RedisPeers {
   readonly subscriptions: SubscriptionReplicator;
+  readonly clients: RemoteClients;
+  readonly redirects: RemoteRedirects;
   /** The handlers of the RPCs that other nodes send. */
   readonly unaryMethods: UnaryMethods;
 
   constructor(options: RedisPeersOptions) {
-    const { broker } = options;
+    const { broker, clients, clock } = options;
     const calls = new PeerCalls(options);
     this.subscriptions = new SubscriptionReplicator(calls, broker);
+    this.clients = new RemoteClients(calls);
+    this.redirects = new RemoteRedirects(calls);
     this.unaryMethods = new Map([
       serve(rpc.sendSubscriberCounts, (batch) => broker.remote.receive(batch)),
       serve(rpc.checkSubscriberCounts, async (check) => {
         await this.subscriptions.answerCheck(check);
         return {};
       }),
+      serve(rpc.listRedisClients, ({ filter, afterId }) =>
+        listClientPage(clients, { filter: requireFilter(filter), afterId }, clock.monotonicMs()),
+      ),
+      serve(rpc.killRedisClients, ({ filter }) => {
+        const victims = selectClients(clients, requireFilter(filter), clock.monotonicMs());
+        for (const victim of victims) killClient(victim);
+        return { count: victims.length };
+      }),
+      serve(rpc.unblockRedisClient, async (request) => ({
+        isUnblocked: await unblockClient(clients, request),
+      })),
+      serve(rpc.sendInvalidations, ({ invalidations }) =>
+        deliverInvalidations(clients, invalidations),
+      ),
     ]);
   }
+}
+
+function requireFilter(filter: RedisClientFilter | null | undefined): RedisClientFilter {
+  if (filter === undefined || filter === null) throw invalid('the request has no filter');
+  return filter;
 }
 
 function serve<Q extends object, R extends object>(

@@ -14,8 +14,9 @@ import { peerTimeoutMs, type PeerCalls } from './peer-calls.js';
 
 /** A channel or pattern with a longer name is counted only by the node of its subscribers. */
 export const replicatedNameBytesMax = 4 * KiB;
-const batchBytesMax = 64 * KiB;
-/** The cost of a count beside its name, which limits a batch to 1,024 counts. */
+/** A batch ends once it has this size, so that it stays small even for a low `--request-bytes-max`. */
+const batchBytesMax = 32 * KiB;
+/** The cost of a count beside its name, which limits a batch to 512 counts. */
 const countOverheadBytes = 64;
 /** If more topics than this have changed and are unsent, a new copy replaces them. */
 const changesMax = 100_000;

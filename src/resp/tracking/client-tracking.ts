@@ -39,11 +39,21 @@ export interface TrackedConnection {
   pushInvalidation(bytes: Buffer, onWritten?: () => void, size?: number): void;
 }
 
+/** The names of outdated keys, with one character per byte, or the whole cache. */
+export type Invalidation = readonly string[] | 'all';
+
+/** A connection of any node that receives the invalidations of another. */
+export interface RedirectTarget {
+  readonly id: number;
+  /** Calls `onLost`, at once or later, if the invalidation may not have reached the connection. */
+  send(names: Invalidation, onLost: () => void): void;
+}
+
 export interface TrackingSettings {
   readonly mode: TrackingMode;
   readonly isNoLoop: boolean;
   /** The connection that receives the invalidations instead. */
-  readonly redirect: TrackedConnection | undefined;
+  readonly redirect: RedirectTarget | undefined;
   /** These are added to the earlier prefixes. */
   readonly prefixes: readonly string[];
 }
@@ -152,35 +162,54 @@ export class ClientTracking implements TrackingClient {
     this.disable();
   }
 
-  invalidate(names: readonly string[] | 'all'): void {
+  invalidate(names: Invalidation): void {
     const { connection, settings } = this;
     if (settings === undefined) return;
-    const keys =
-      names === 'all' ? nil : array(names.map((name) => bulk(Buffer.from(name, 'latin1'))));
     const { redirect } = settings;
     if (redirect !== undefined) {
       const send = (): void => {
-        this.sendToRedirect(redirect, keys);
+        redirect.send(names, () => this.reportBrokenRedirect(redirect));
       };
       // A redirected invalidation also waits for this connection's replies, which it may concern.
-      connection.pushInvalidation(noBytes, send, estimateReplyBytes(keys));
+      connection.pushInvalidation(noBytes, send, estimateReplyBytes(toKeysReply(names)));
     }
     // As in Redis, a RESP2 client without a redirect has asked for messages that it cannot receive.
-    else if (connection.version === 3) push(connection, [bulk('invalidate'), keys]);
+    else if (connection.version === 3) push(connection, [bulk('invalidate'), toKeysReply(names)]);
   }
 
-  private sendToRedirect(target: TrackedConnection, keys: Reply): void {
-    const isOpen = !target.socket.destroyed && !target.isClosing;
-    if (isOpen && target.version === 3) push(target, [bulk('invalidate'), keys]);
-    else if (isOpen && target.subscriptions.isActive)
-      push(target, [bulk('message'), bulk(redirectChannel), keys]);
-    // The invalidation is lost. A RESP2 client can be told only by closing its connection (D169).
-    else if (this.connection.version === 2) this.disconnect();
+  /** Called when an invalidation is lost. A RESP2 client can be told only by closing its connection (D169). */
+  private reportBrokenRedirect(target: RedirectTarget): void {
+    // Another node reports a loss later, when the client may have closed or turned tracking off.
+    if (this.settings === undefined) return;
+    if (this.connection.version === 2) this.disconnect();
     else {
-      this.isRedirectBroken = true;
+      this.isRedirectBroken ||= this.redirectId === target.id;
       push(this.connection, [bulk('tracking-redir-broken'), integer(target.id)]);
     }
   }
+}
+
+/** Returns the target that stands for a connection of this node. */
+export function createLocalTarget(target: TrackedConnection): RedirectTarget {
+  return {
+    id: target.id,
+    send: (names, onLost) => {
+      if (!pushRedirected(target, names)) onLost();
+    },
+  };
+}
+
+/** Sends another client's invalidation to a connection. Returns false if that cannot receive it. */
+export function pushRedirected(target: TrackedConnection, names: Invalidation): boolean {
+  if (target.socket.destroyed || target.isClosing) return false;
+  if (target.version === 3) push(target, [bulk('invalidate'), toKeysReply(names)]);
+  else if (!target.subscriptions.isActive) return false;
+  else push(target, [bulk('message'), bulk(redirectChannel), toKeysReply(names)]);
+  return true;
+}
+
+function toKeysReply(names: Invalidation): Reply {
+  return names === 'all' ? nil : array(names.map((name) => bulk(Buffer.from(name, 'latin1'))));
 }
 
 function push(connection: TrackedConnection, items: readonly Reply[]): void {

@@ -1,14 +1,16 @@
 /** The subcommands of CLIENT for client-side caching: TRACKING, CACHING, TRACKINGINFO and GETREDIR. */
-import {
-  CommandError,
-  type CommandContext,
-  type ConnectedClient,
-  type NodeHandler,
-} from '../command.js';
+import { CommandError, type CommandContext, type NodeHandler } from '../command.js';
 import type { NodeSubcommand } from '../commands/support/subcommands.js';
+import { toClientId } from '../connection/client-ids.js';
+import { createVisibilityFilter, selectClients } from '../connection/client-selection.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../protocol/arguments.js';
 import { array, bulk, integer, ok } from '../protocol/reply.js';
-import type { ClientTracking, TrackingSettings } from './client-tracking.js';
+import {
+  createLocalTarget,
+  type ClientTracking,
+  type RedirectTarget,
+  type TrackingSettings,
+} from './client-tracking.js';
 
 export const prefixesMax = 128;
 const flagNames = ['BCAST', 'OPTIN', 'OPTOUT', 'NOLOOP'];
@@ -16,17 +18,27 @@ const flagNames = ['BCAST', 'OPTIN', 'OPTOUT', 'NOLOOP'];
 interface TrackingOptions {
   readonly flags: Set<string>;
   readonly prefixes: string[];
-  redirect: ConnectedClient | undefined;
+  redirect: RedirectTarget | undefined;
 }
 
 /** To a user without the permission `operate`, the connections of other users do not exist (D120). */
-function findRedirectTarget(arg: Buffer, { clients, client }: CommandContext): ConnectedClient {
-  const target = clients.find(parseIntegerArg(arg));
-  if (target !== undefined && client.login.createOwnerFilter()(target.login.user)) return target;
+async function findRedirectTarget(
+  arg: Buffer,
+  { clients, client, peers, store }: CommandContext,
+): Promise<RedirectTarget> {
+  const id = toClientId(parseIntegerArg(arg));
+  const filter = { ...createVisibilityFilter(client.login), ids: [id] };
+  const [local] = selectClients(clients, filter, store.monotonicMs());
+  if (local !== undefined) return createLocalTarget(local);
+  const node = await peers?.clients.findNode(filter);
+  if (peers !== undefined && node !== undefined) return peers.redirects.createTarget(node, id);
   throw new CommandError('ERR The client ID you want redirect to does not exist');
 }
 
-function parseOptions(args: readonly Buffer[], context: CommandContext): TrackingOptions {
+async function parseOptions(
+  args: readonly Buffer[],
+  context: CommandContext,
+): Promise<TrackingOptions> {
   const options: TrackingOptions = { flags: new Set(), prefixes: [], redirect: undefined };
   const { keyBytesMax } = context.store.limits;
   for (let index = 0; index < args.length; index++) {
@@ -36,7 +48,7 @@ function parseOptions(args: readonly Buffer[], context: CommandContext): Trackin
     else if (value === undefined) throw new CommandError(syntaxError);
     else if (name === 'REDIRECT' && options.redirect !== undefined)
       throw new CommandError('ERR A client can only redirect to a single other client');
-    else if (name === 'REDIRECT') options.redirect = findRedirectTarget(value, context);
+    else if (name === 'REDIRECT') options.redirect = await findRedirectTarget(value, context);
     else if (value.length > keyBytesMax)
       throw new CommandError(`ERR a prefix is over the limit of ${keyBytesMax} bytes`);
     else options.prefixes.push(value.toString('latin1'));
@@ -97,7 +109,7 @@ function toSettings(
 
 const setTracking: NodeHandler = async ([state, ...args], context) => {
   const { tracking } = context.client;
-  const options = parseOptions(args, context);
+  const options = await parseOptions(args, context);
   if (toUpperCase(state) === 'ON') await tracking.enable(toSettings(options, tracking));
   else if (toUpperCase(state) === 'OFF') tracking.disable();
   else throw new CommandError(syntaxError);

@@ -4,7 +4,7 @@ import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js
 import type { RedisClient } from '../../support/redis-client.js';
 import { ShardRedis } from './shard-redis.js';
 
-const users: Permissions = rightsOf({
+export const users: Permissions = rightsOf({
   shop: { read: ['shop'], write: ['shop'] },
   hr: { read: ['hr'], write: ['hr'] },
   operator: { operate: true },

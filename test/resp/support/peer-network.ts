@@ -3,6 +3,9 @@ import { MiB } from '../../../src/bytes.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { silentLog } from '../../../src/observe/log.js';
 import type { CommandContext } from '../../../src/resp/command.js';
+import { createClientIdSource } from '../../../src/resp/connection/client-ids.js';
+import { ClientRegistry } from '../../../src/resp/connection/client-registry.js';
+import type { Clients } from '../../../src/resp/connection/client-selection.js';
 import { RedisPeers } from '../../../src/resp/peers/redis-peers.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { RemoteSubscriptions } from '../../../src/resp/pubsub/remote-subscriptions.js';
@@ -100,6 +103,7 @@ export class PeerNetwork {
       onFull: (node) => this.truncated.push(node),
     });
     const broker = new PubSubBroker(() => undefined, undefined, remote);
+    const clients: Clients = new ClientRegistry(createClientIdSource(id, () => clock.wallMs()));
     const peers = new RedisPeers({
       node: id,
       link: new NodeLink(this.createForwarder(id), clock),
@@ -109,8 +113,10 @@ export class PeerNetwork {
       listNodes: () => [...this.members],
       findAddress: String,
       broker,
+      clients,
     });
-    return { redis: await ShardRedis.open({ broker, peers, ...context }), peers, broker };
+    const redis = await ShardRedis.open({ broker, peers, clients, ...context });
+    return { redis, peers, broker };
   }
 
   private createForwarder(from: number): RpcForwarder {

@@ -106,6 +106,7 @@ export class ShardRedis {
         ...context,
       },
       limits: { ...limits, ...connectionLimits },
+      ...(context.clients && { clients: context.clients }),
       ...(buffers && { buffers }),
     });
     return new ShardRedis(served, listener, dispatch, jobs);

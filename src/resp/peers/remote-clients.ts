@@ -1,0 +1,94 @@
+/**
+ * CLIENT LIST, KILL and UNBLOCK for the connections of other nodes, by scatter-gather. A filter with
+ * ids goes only to the nodes that issued them. An unresponsive node counts as having no connections.
+ *
+ * The node that received the command has checked the permissions, and its filter names the user to
+ * whose connections the command is restricted (rule D120).
+ */
+import type {
+  ListRedisClientsReply,
+  RedisClientFilter,
+  RedisClientLine,
+} from '../../../proto/messages.js';
+import { rpc } from '../../wire/rpc.js';
+import { CommandError } from '../command.js';
+import { describeClient } from '../connection/client-description.js';
+import { mayHaveIssued } from '../connection/client-ids.js';
+import { selectClients, type Clients } from '../connection/client-selection.js';
+import type { PeerCalls } from './peer-calls.js';
+
+/** A line has about 350 bytes, and at most 3.5 KiB, so a page takes a few milliseconds. */
+export const pageLinesMax = 500;
+
+export class RemoteClients {
+  private readonly calls: PeerCalls;
+
+  constructor(calls: PeerCalls) {
+    this.calls = calls;
+  }
+
+  /** Returns the lines of CLIENT LIST. Throws CommandError if they exceed `bytesMax`. */
+  async list(filter: RedisClientFilter, bytesMax: number): Promise<readonly RedisClientLine[]> {
+    const lines: RedisClientLine[] = [];
+    let bytes = 0;
+    const listNode = async (node: number): Promise<void> => {
+      for (let afterId: number | undefined = 0; afterId !== undefined && bytes <= bytesMax;) {
+        const request: { filter: RedisClientFilter; afterId: number } = { filter, afterId };
+        const page = (await this.calls.call(node, rpc.listRedisClients, request))?.lines ?? [];
+        lines.push(...page);
+        for (const { text } of page) bytes += text.length;
+        afterId = page.length < pageLinesMax ? undefined : page.at(-1)?.id;
+      }
+    };
+    await Promise.all(this.findNodes(filter.ids).map(listNode));
+    if (bytes <= bytesMax) return lines;
+    throw new CommandError(`ERR the list exceeds ${bytesMax} bytes: filter it by TYPE or ID`);
+  }
+
+  /** Returns the node that has a connection which matches the filter, if any. */
+  async findNode(filter: RedisClientFilter): Promise<number | undefined> {
+    const nodes = this.findNodes(filter.ids);
+    const replies = await Promise.all(
+      nodes.map((node) => this.calls.call(node, rpc.listRedisClients, { filter, afterId: 0 })),
+    );
+    return nodes.find((_, n) => (replies[n]?.lines.length ?? 0) > 0);
+  }
+
+  /** Closes the connections that match the filter, and returns their number. */
+  async kill(filter: RedisClientFilter): Promise<number> {
+    const replies = await Promise.all(
+      this.findNodes(filter.ids).map((node) =>
+        this.calls.call(node, rpc.killRedisClients, { filter }),
+      ),
+    );
+    return replies.reduce((sum, reply) => sum + (reply?.count ?? 0), 0);
+  }
+
+  async unblock(request: { readonly id: number; readonly withError: boolean }): Promise<boolean> {
+    const replies = await Promise.all(
+      this.findNodes([request.id]).map((node) =>
+        this.calls.call(node, rpc.unblockRedisClient, request),
+      ),
+    );
+    return replies.some((reply) => reply?.isUnblocked === true);
+  }
+
+  private findNodes(ids: readonly number[]): readonly number[] {
+    return this.calls
+      .listPeers()
+      .filter((node) => ids.length === 0 || ids.some((id) => mayHaveIssued(node, id)));
+  }
+}
+
+/** Serves one page of another node's CLIENT LIST, in the order of the ids. */
+export function listClientPage(
+  clients: Clients,
+  { filter, afterId }: { readonly filter: RedisClientFilter; readonly afterId: number },
+  nowMs: number,
+): ListRedisClientsReply {
+  const page = selectClients(clients, filter, nowMs)
+    .filter(({ id }) => id > afterId)
+    .sort((one, other) => one.id - other.id)
+    .slice(0, pageLinesMax);
+  return { lines: page.map((client) => describeClient(client, nowMs)) };
+}
