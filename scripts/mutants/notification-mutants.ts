@@ -1,8 +1,10 @@
-/** Mutants of keyspace notifications and client-side caching. */
+/** Mutants of keyspace notifications, client-side caching, and the commands that reach other nodes' clients. */
 import { tests, type Mutant } from './mutant.js';
 
 const notifications = 'resp/pubsub/notifications';
 const tracking = 'resp/tracking/tracking';
+const subscriberCounts = 'resp/peers/subscriber-counts';
+const remoteClients = 'resp/peers/remote-clients';
 
 export const notificationMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -36,5 +38,37 @@ export const notificationMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'for (const client of this.clients) this.flush(client);',
     replace: '',
     checks: [tests(tracking, 'D169')],
+  },
+  {
+    name: 'subscription-confirmed-early',
+    breaks: 'A subscription is confirmed before the other nodes count it',
+    file: 'src/resp/connection/connection.ts',
+    find: 'this.flow.replies.add(barrier, confirmation);',
+    replace: 'this.flow.replies.add(barrier);',
+    checks: [tests(subscriberCounts, 'D600')],
+  },
+  {
+    name: 'old-subscriber-counts-return',
+    breaks: 'A delayed copy of subscriber counts replaces a newer one',
+    file: 'src/resp/pubsub/remote-subscriptions.ts',
+    find: 'stream > node.latestStream',
+    replace: 'stream !== node.latestStream',
+    checks: [tests(subscriberCounts, 'D601')],
+  },
+  {
+    name: 'client-id-lacks-node',
+    breaks: 'Two nodes issue the same connection id',
+    file: 'src/resp/connection/client-ids.ts',
+    find: 'tick * nodeSuffixes + (node % nodeSuffixes)',
+    replace: 'tick * nodeSuffixes + Math.sign(node)',
+    checks: [tests(remoteClients, 'D603')],
+  },
+  {
+    name: 'remote-invalidation-lost-silently',
+    breaks: 'A client is not told that its invalidation never reached another node',
+    file: 'src/resp/peers/remote-redirects.ts',
+    find: 'lostIds?.has(message.targetId) ?? true',
+    replace: 'lostIds?.has(message.targetId) ?? false',
+    checks: [tests(remoteClients, 'D604')],
   },
 ];

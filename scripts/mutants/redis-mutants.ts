@@ -117,8 +117,8 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'user-sees-all-clients',
     breaks: "An ordinary user lists and closes other users' connections (D120)",
     file: 'src/resp/connection/login.ts',
-    find: 'owner === access.user',
-    replace: 'owner !== undefined',
+    find: "access.has('operate') ? undefined : access.user",
+    replace: "access.user !== '' ? undefined : access.user",
     checks: [tests('resp/commands/client', 'D120')],
   },
   {

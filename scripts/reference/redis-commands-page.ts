@@ -71,6 +71,21 @@ function renderCommandRow(command: Command): readonly string[] {
   ];
 }
 
+/** Lists the commands and subcommands that have the scope `node`. Those with the same reason share a row. */
+function renderNodeCommandRows(sorted: readonly Command[]): readonly (readonly string[])[] {
+  const namesByReason = new Map<string, readonly string[]>();
+  for (const { name, scope, subcommands = [] } of sorted) {
+    const scopes = [
+      [name, scope] as const,
+      ...Array.from(subcommands, ([word, each]) => [`${name} ${word}`, each.scope] as const),
+    ];
+    for (const [fullName, each] of scopes)
+      if (each?.kind === 'node')
+        namesByReason.set(each.reason, [...(namesByReason.get(each.reason) ?? []), fullName]);
+  }
+  return Array.from(namesByReason, ([reason, names]) => [names.join(', ').toUpperCase(), reason]);
+}
+
 export function renderRedisCommandsPage(): string {
   const sorted = [...commands.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
   return renderPage('Redis commands', [
@@ -86,5 +101,8 @@ export function renderRedisCommandsPage(): string {
         sorted.filter((command) => command.group === group).map(renderCommandRow),
       ),
     ]),
+    '## Commands that describe one node',
+    'On the plain port, a reply does not depend on the node that a connection has reached, except for these commands.',
+    renderTable(['command', 'reason'], renderNodeCommandRows(sorted)),
   ]);
 }

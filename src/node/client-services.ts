@@ -120,11 +120,7 @@ export class ClientServices {
     const batches = new BatchService({ ...terms, onBatch: () => meters.startBatch() });
     const scans = new ScanService(terms);
     const relay = this.createRelay(clusterLevel);
-    const messages = new PubSubBroker(
-      relay.send.bind(relay),
-      relay.waitForRoom.bind(relay),
-      createRemoteSubscriptions(components),
-    );
+    const messages = createBroker(components, relay);
     this.relay = relay;
     this.keyCounts = new KeyCounts(components, options.leaderCalls);
     const views = createRangeViews(components);
@@ -371,13 +367,12 @@ function createWatchService(
   });
 }
 
-function createRemoteSubscriptions({ config, log }: NodeComponents): RemoteSubscriptions {
+function createBroker({ config, log }: NodeComponents, relay: PubSubRelay): PubSubBroker {
   const bytesMax = config.memoryMib * MiB * remoteSubscriptionsShare;
   const message = 'PUBLISH and PUBSUB omit some channels of another node: raise --memory-mib';
-  return new RemoteSubscriptions({
-    bytesMax,
-    onFull: (peer) => log('warn', { peer, bytesMax }, message),
-  });
+  const onFull = (peer: number): void => log('warn', { peer, bytesMax }, message);
+  const remote = new RemoteSubscriptions({ bytesMax, onFull });
+  return new PubSubBroker(relay.send.bind(relay), relay.waitForRoom.bind(relay), remote);
 }
 
 function createCallMemory({ config, clock, log }: NodeComponents): CallMemory {

@@ -32,7 +32,7 @@ import type { ClientTracking, TrackedConnection } from './tracking/client-tracki
 import type { Tracker } from './tracking/tracker.js';
 import type { ReplyMemory } from '../router/reply-memory.js';
 import type { Store } from './execution/store.js';
-import type { RedisPeers } from './peers/redis-peers.js';
+import type { Peers } from './peers/peers.js';
 import type { Monitor } from './connection/monitors.js';
 
 /** One section of the INFO reply, which maps field names to values. */
@@ -135,7 +135,7 @@ export interface CommandContext {
   /** The node as Redis Sentinel clients see it. This field is set only on the plain port. */
   readonly sentinel?: Sentinel | undefined;
   /** Reaches the clients of the other nodes. This field is set only on the plain port. */
-  readonly peers?: RedisPeers | undefined;
+  readonly peers?: Peers | undefined;
   /** Returns this node's sections of the INFO reply. */
   readonly info: () => Readonly<Record<string, InfoSection>>;
   /** Provides the key count of each database for INFO, which counts the same keys as DBSIZE. */
@@ -234,10 +234,25 @@ export type CommandPermission =
   | 'readPrefix'
   | 'publish';
 
+/**
+ * What a command reads or changes on the plain port. Only the reply of a command with the scope `node`
+ * may depend on the node that the connection has reached. The manual lists those with their `reason`.
+ */
+export type CommandScope =
+  | { readonly kind: 'cluster' }
+  | { readonly kind: 'connection' }
+  | { readonly kind: 'node'; readonly reason: string };
+
+export const clusterScope: CommandScope = { kind: 'cluster' };
+export const connectionScope: CommandScope = { kind: 'connection' };
+export const nodeScope = (reason: string): CommandScope => ({ kind: 'node', reason });
+
 /** A subcommand of a container command, such as the LIST of CLIENT LIST. */
 export interface Subcommand {
   /** The length of argv, including both names. A negative arity -n means at least n. */
   readonly arity: number;
+  /** By default, a subcommand has the scope of its command. */
+  readonly scope?: CommandScope;
   readonly forbiddenInMulti?: boolean;
   /** True if later commands of the connection must wait for the effect of this one. */
   readonly runsAlone?: boolean;
@@ -265,6 +280,7 @@ interface CommandDefinition {
   /** Finds the keys of a command whose key positions depend on its arguments. This function overrides `keys`. */
   readonly findKeys: ((argv: Argv) => readonly Buffer[]) | undefined;
   readonly permission: CommandPermission;
+  readonly scope: CommandScope;
   /** The subcommands of a container command, by their names in lower case. */
   readonly subcommands: ReadonlyMap<string, Subcommand> | undefined;
   /** Returns true for an argument that may be a password, which the slow log and MONITOR must hide. */

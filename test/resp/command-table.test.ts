@@ -2,6 +2,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { projectRoot } from '../../scripts/project-root.js';
+import { renderRedisCommandsPage } from '../../scripts/reference/redis-commands-page.js';
 import type { CommandContext } from '../../src/resp/command.js';
 import { commands } from '../../src/resp/command-table.js';
 import { array, bulk } from '../../src/resp/protocol/reply.js';
@@ -26,6 +27,14 @@ describe('COMMAND LIST', () => {
 });
 
 describe('the Redis command reference', () => {
+  it('lists the commands and subcommands that describe one node, and no others', () => {
+    const [, section = ''] = renderRedisCommandsPage().split('## Commands that describe one node');
+    expect(section).to.match(/^\| MONITOR \| Sending every command/m);
+    expect(section).to.include('| CONFIG GET, CONFIG SET | Only `notify-keyspace-events`');
+    expect(section).to.include('| MEMORY STATS |');
+    expect(section).not.to.match(/CLIENT|PUBSUB|PUBLISH|MEMORY USAGE/);
+  });
+
   it('lists every command', () => {
     const words = new Set(
       readFileSync(join(projectRoot, 'docs/reference/redis-commands.md'), 'utf8').match(

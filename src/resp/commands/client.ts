@@ -8,6 +8,8 @@
 import type { RedisClientFilter, RedisClientLine } from '../../../proto/messages.js';
 import { KiB, noBytes } from '../../bytes.js';
 import {
+  clusterScope,
+  connectionScope,
   CommandError,
   type ClientState,
   type CommandContext,
@@ -210,6 +212,7 @@ export const clientCommand = defineContainer(
       arity: -2,
       help: ['[TYPE (NORMAL|PUBSUB) | ID <id> ...]', 'Describe the connections.'],
       hasLargeReply: true,
+      scope: clusterScope,
       execute: list,
     },
     kill: {
@@ -219,12 +222,14 @@ export const clientCommand = defineContainer(
         'Close the connections that match all filters.',
       ],
       runsAlone: true,
+      scope: clusterScope,
       execute: kill,
     },
     unblock: {
       arity: -3,
       help: ['<id> [TIMEOUT|ERROR]', 'End the blocking command of a connection.'],
       runsAlone: true,
+      scope: clusterScope,
       execute: unblock,
     },
     reply: {
@@ -252,6 +257,7 @@ export const clientCommand = defineContainer(
   },
   {
     permission: 'user',
+    scope: connectionScope,
     // CLIENT UNBLOCK needs the operator permission, because it interrupts another client's command.
     subcommandPermissions: new Map([['unblock', 'operate']]),
     forbiddenInScripts: true,

@@ -3,7 +3,12 @@ import { noBytes } from '../../bytes.js';
 import { countSlots } from '../../slots/slot-spans.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { ClusterTopology, Master } from '../cluster/cluster-topology.js';
-import { CommandError, type CommandContext, type NodeCommand } from '../command.js';
+import {
+  connectionScope,
+  CommandError,
+  type CommandContext,
+  type NodeCommand,
+} from '../command.js';
 import { array, bulk, error, fieldsReply, integer, ok, type Reply } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
 
@@ -211,7 +216,7 @@ export const clusterCommands: readonly NodeCommand[] = [
     ]),
     forbiddenInScripts: true,
   }),
-  define.node('readonly', 1, readonly, { permission: 'user' }),
-  define.node('readwrite', 1, readwrite, { permission: 'user' }),
-  define.node('asking', 1, asking, { permission: 'user' }),
+  define.node('readonly', 1, readonly, { scope: connectionScope, permission: 'user' }),
+  define.node('readwrite', 1, readwrite, { scope: connectionScope, permission: 'user' }),
+  define.node('asking', 1, asking, { scope: connectionScope, permission: 'user' }),
 ];

@@ -1,6 +1,7 @@
 /** The connection commands, such as HELLO, AUTH, CLIENT and PING. */
 import { arityError } from '../protocol/arguments.js';
 import {
+  connectionScope,
   CommandError,
   type ClientState,
   type CommandContext,
@@ -111,29 +112,38 @@ const reset: NodeHandler = (_, { client, clients, defaultDatabase = 0 }) => {
 
 export const connectionCommands: readonly NodeCommand[] = [
   define.node('ping', -1, ping, {
+    scope: connectionScope,
     permission: 'user',
     allowedWhileSubscribed: true,
     executeInScript: pingInScript,
   }),
-  define.node('echo', 2, echo, { permission: 'user', executeInScript: pingInScript }),
+  define.node('echo', 2, echo, {
+    scope: connectionScope,
+    permission: 'user',
+    executeInScript: pingInScript,
+  }),
   define.node('hello', -1, hello, {
+    scope: connectionScope,
     permission: 'open',
     forbiddenInScripts: true,
     isSecretArgument: (_, index) => index > 1,
   }),
   clientCommand,
   define.node('auth', -2, auth, {
+    scope: connectionScope,
     permission: 'open',
     forbiddenInScripts: true,
     isSecretArgument: (_, index) => index > 0,
   }),
   define.node('quit', -1, quit, {
+    scope: connectionScope,
     permission: 'open',
     bypassesMulti: true,
     forbiddenInScripts: true,
     allowedWhileSubscribed: true,
   }),
   define.node('reset', 1, reset, {
+    scope: connectionScope,
     permission: 'open',
     changesDatabase: true,
     bypassesMulti: true,

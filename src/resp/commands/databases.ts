@@ -1,6 +1,12 @@
 /** SELECT and SWAPDB. */
 import { databaseCount } from '../../slots/databases.js';
-import { CommandError, type Command, type CommandContext, type NodeHandler } from '../command.js';
+import {
+  connectionScope,
+  CommandError,
+  type Command,
+  type CommandContext,
+  type NodeHandler,
+} from '../command.js';
 import { findDatabaseLevelError } from '../execution/database-level.js';
 import { parseIntegerArg } from '../protocol/arguments.js';
 import { error, ok } from '../protocol/reply.js';
@@ -46,6 +52,7 @@ const options = { permission: 'user', forbiddenInScripts: true } as const;
 export const databaseCommands: readonly Command[] = [
   createCommandBuilder('connection').node('select', 2, select, {
     ...options,
+    scope: connectionScope,
     changesDatabase: true,
   }),
   createCommandBuilder('server').node('swapdb', 3, swapdb, options),

@@ -1,5 +1,11 @@
 /** MULTI, EXEC, DISCARD, WATCH and UNWATCH. The connection's `Transaction` holds their state and executes the queued commands. */
-import { allKeys, type Command, type NodeHandler, type SlotHandler } from '../command.js';
+import {
+  connectionScope,
+  allKeys,
+  type Command,
+  type NodeHandler,
+  type SlotHandler,
+} from '../command.js';
 import { error, integer, ok } from '../protocol/reply.js';
 import { arrayReply } from './support/array-replies.js';
 import { createCommandBuilder } from './support/command-builder.js';
@@ -29,9 +35,9 @@ const transactionControlOptions = {
 } as const;
 
 export const transactionCommands: readonly Command[] = [
-  define.node('multi', 1, multi, transactionControlOptions),
+  define.node('multi', 1, multi, { ...transactionControlOptions, scope: connectionScope }),
   define.node('exec', 1, exec, transactionControlOptions),
-  define.node('discard', 1, discard, transactionControlOptions),
+  define.node('discard', 1, discard, { ...transactionControlOptions, scope: connectionScope }),
   define.read('watch', -2, watch, {
     keys: allKeys,
     ignoresValues: true,
@@ -39,5 +45,9 @@ export const transactionCommands: readonly Command[] = [
     forbiddenInScripts: true,
     isBulk: true,
   }),
-  define.node('unwatch', 1, unwatch, { permission: 'user', forbiddenInScripts: true }),
+  define.node('unwatch', 1, unwatch, {
+    scope: connectionScope,
+    permission: 'user',
+    forbiddenInScripts: true,
+  }),
 ];

@@ -2,7 +2,7 @@
  * Selects, closes and unblocks the connections of this node, for a CLIENT command that this node or
  * another has received. The filter is a message, so that every node applies the same one.
  */
-import type { RedisClientFilter } from '../../../proto/messages.js';
+import type { RedisClientFilter, UnblockRedisClientRequest } from '../../../proto/messages.js';
 import type { ConnectedClient } from '../command.js';
 import { error, nilArray } from '../protocol/reply.js';
 import { formatEndpoint, type ClientRegistry } from './client-registry.js';
@@ -57,7 +57,7 @@ export function killClient(victim: ConnectedClient): void {
 /** Resolves to true if the connection was blocked, and has received the timeout or the error. */
 export async function unblockClient(
   clients: Clients,
-  { id, withError }: { readonly id: number; readonly withError: boolean },
+  { id, withError }: UnblockRedisClientRequest,
 ): Promise<boolean> {
   const reply = withError ? error('UNBLOCKED client unblocked via CLIENT UNBLOCK') : nilArray;
   return (await clients.find(id)?.unblock(reply)) === true;

@@ -17,6 +17,7 @@ import {
 } from '../connection/client-selection.js';
 import type { PubSubBroker } from '../pubsub/broker.js';
 import { PeerCalls, type PeerCallsOptions } from './peer-calls.js';
+import type { Peers } from './peers.js';
 import { listClientPage, RemoteClients } from './remote-clients.js';
 import { deliverInvalidations, RemoteRedirects } from './remote-redirects.js';
 import { SubscriptionReplicator } from './subscription-replicator.js';
@@ -27,7 +28,7 @@ export interface RedisPeersOptions extends PeerCallsOptions {
   readonly clients: Clients;
 }
 
-export class RedisPeers {
+export class RedisPeers implements Peers {
   readonly subscriptions: SubscriptionReplicator;
   readonly clients: RemoteClients;
   readonly redirects: RemoteRedirects;

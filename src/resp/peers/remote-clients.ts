@@ -1,6 +1,6 @@
 /**
  * CLIENT LIST, KILL and UNBLOCK for the connections of other nodes, by scatter-gather. A filter with
- * ids goes only to the nodes that issued them. An unresponsive node counts as having no connections.
+ * ids goes only to the nodes that issued them.
  *
  * The node that received the command has checked the permissions, and its filter names the user to
  * whose connections the command is restricted (rule D120).
@@ -9,6 +9,7 @@ import type {
   ListRedisClientsReply,
   RedisClientFilter,
   RedisClientLine,
+  UnblockRedisClientRequest,
 } from '../../../proto/messages.js';
 import { rpc } from '../../wire/rpc.js';
 import { CommandError } from '../command.js';
@@ -16,18 +17,18 @@ import { describeClient } from '../connection/client-description.js';
 import { mayHaveIssued } from '../connection/client-ids.js';
 import { selectClients, type Clients } from '../connection/client-selection.js';
 import type { PeerCalls } from './peer-calls.js';
+import type { PeerClients } from './peers.js';
 
 /** A line has about 350 bytes, and at most 3.5 KiB, so a page takes a few milliseconds. */
 export const pageLinesMax = 500;
 
-export class RemoteClients {
+export class RemoteClients implements PeerClients {
   private readonly calls: PeerCalls;
 
   constructor(calls: PeerCalls) {
     this.calls = calls;
   }
 
-  /** Returns the lines of CLIENT LIST. Throws CommandError if they exceed `bytesMax`. */
   async list(filter: RedisClientFilter, bytesMax: number): Promise<readonly RedisClientLine[]> {
     const lines: RedisClientLine[] = [];
     let bytes = 0;
@@ -45,7 +46,6 @@ export class RemoteClients {
     throw new CommandError(`ERR the list exceeds ${bytesMax} bytes: filter it by TYPE or ID`);
   }
 
-  /** Returns the node that has a connection which matches the filter, if any. */
   async findNode(filter: RedisClientFilter): Promise<number | undefined> {
     const nodes = this.findNodes(filter.ids);
     const replies = await Promise.all(
@@ -54,7 +54,6 @@ export class RemoteClients {
     return nodes.find((_, n) => (replies[n]?.lines.length ?? 0) > 0);
   }
 
-  /** Closes the connections that match the filter, and returns their number. */
   async kill(filter: RedisClientFilter): Promise<number> {
     const replies = await Promise.all(
       this.findNodes(filter.ids).map((node) =>
@@ -64,7 +63,7 @@ export class RemoteClients {
     return replies.reduce((sum, reply) => sum + (reply?.count ?? 0), 0);
   }
 
-  async unblock(request: { readonly id: number; readonly withError: boolean }): Promise<boolean> {
+  async unblock(request: UnblockRedisClientRequest): Promise<boolean> {
     const replies = await Promise.all(
       this.findNodes([request.id]).map((node) =>
         this.calls.call(node, rpc.unblockRedisClient, request),

@@ -1,5 +1,5 @@
 /** The subcommands of CLIENT for client-side caching: TRACKING, CACHING, TRACKINGINFO and GETREDIR. */
-import { CommandError, type CommandContext, type NodeHandler } from '../command.js';
+import { clusterScope, CommandError, type CommandContext, type NodeHandler } from '../command.js';
 import type { NodeSubcommand } from '../commands/support/subcommands.js';
 import { toClientId } from '../connection/client-ids.js';
 import { createVisibilityFilter, selectClients } from '../connection/client-selection.js';
@@ -167,6 +167,7 @@ export const trackingSubcommands: Readonly<Record<string, NodeSubcommand>> = {
     ],
     forbiddenInMulti: true,
     runsAlone: true,
+    scope: clusterScope,
     execute: setTracking,
   },
   caching: {

@@ -4,7 +4,12 @@
  */
 import { allPermissions, UserPermissions } from '../../../auth/access.js';
 import { asBuffer } from '../../../bytes.js';
-import { CommandError, type CommandContext, type NodeHandler } from '../../command.js';
+import {
+  connectionScope,
+  CommandError,
+  type CommandContext,
+  type NodeHandler,
+} from '../../command.js';
 import { escapeByte } from '../../connection/command-text.js';
 import { defaultUserName } from '../../connection/login.js';
 import { createWorkMeter } from '../../execution/store.js';
@@ -92,6 +97,7 @@ export const aclCommand = defineContainer(
     whoami: {
       arity: 2,
       help: ['', 'Return the user of this connection.'],
+      scope: connectionScope,
       execute: (_, { client }) => bulk(client.login.userName),
     },
     users: {

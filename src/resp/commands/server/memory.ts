@@ -1,6 +1,6 @@
 /** MEMORY, which reports how many bytes a key takes in storage, and the memory of the process. */
 import { toUpperCase, arityError } from '../../protocol/arguments.js';
-import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { nodeScope, CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { double, fieldsReply, integer, nil } from '../../protocol/reply.js';
 import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';
@@ -42,5 +42,8 @@ const memory: SlotHandler = (args, keyspace, job) =>
 
 export const memoryCommand: SlotCommand = define.read('memory', -2, memory, {
   keys: [2, 2, 1],
-  subcommands: listSubcommands({ usage: -3, stats: 2 }),
+  subcommands: new Map([
+    ...listSubcommands({ usage: -3 }),
+    ['stats', { arity: 2, scope: nodeScope('It reports the memory of one process') }],
+  ]),
 });

@@ -1,5 +1,5 @@
 /** MONITOR, which streams the commands of this node's other clients to the connection. */
-import type { NodeCommand, NodeHandler } from '../../command.js';
+import { nodeScope, type NodeCommand, type NodeHandler } from '../../command.js';
 import { monitorsMax } from '../../connection/monitors.js';
 import { error, ok } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
@@ -18,5 +18,8 @@ const monitor: NodeHandler = (_, { client, clients }) => {
 export const monitorCommand: NodeCommand = define.node('monitor', 1, monitor, {
   flags: [],
   permission: 'monitor',
+  scope: nodeScope(
+    'Sending every command of the cluster to one node could overload that node. Monitor each node instead',
+  ),
   forbiddenInScripts: true,
 });

@@ -7,6 +7,7 @@ import {
   syntaxError,
 } from '../../protocol/arguments.js';
 import {
+  nodeScope,
   CommandError,
   type Command,
   type CommandContext,
@@ -26,7 +27,6 @@ import { notificationsParameter, type ParameterPairs } from './config-parameters
 import { flush } from './flush.js';
 import { memoryCommand } from './memory.js';
 import { latencyCommand, slowLogCommand } from './slow-log.js';
-import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { checkPatternLength } from '../support/scan-options.js';
 import { aclCommand } from './acl.js';
@@ -114,14 +114,19 @@ const timeInScript: SlotHandler = (_, { nowMs }) =>
 const dbsize: NodeHandler = async (_, { countKeys, client }) =>
   integer(await countKeys(client.database));
 
+const parameterScope = nodeScope(
+  `Only \`${notificationsParameter}\` applies to the cluster. The other settable parameters control the node's slow log, or have no effect`,
+);
+
 export const serverCommands: readonly Command[] = [
   aclCommand,
   define.node('bgsave', -1, bgsave, { forbiddenInScripts: true }),
   define.node('config', -2, config, {
     forbiddenInScripts: true,
     subcommands: new Map([
-      ...listSubcommands({ get: -3, resetstat: 2 }),
-      ['set', { arity: -4, runsAlone: true }],
+      ['get', { arity: -3, scope: parameterScope }],
+      ['resetstat', { arity: 2, scope: nodeScope('It resets the figures of INFO') }],
+      ['set', { arity: -4, scope: parameterScope, runsAlone: true }],
     ]),
     isSecretArgument: (argv, index) =>
       index > 2 && /PASS|AUTH|USER/.test(toUpperCase(argv[index - 1])),
@@ -133,8 +138,18 @@ export const serverCommands: readonly Command[] = [
   }),
   define.node('flushall', -1, flushall, { flags: ['write'], permission: 'writeAll' }),
   define.node('flushdb', -1, flushdb, { flags: ['write'], permission: 'writeDatabase' }),
-  define.node('info', -1, info, { permission: 'user', executeInScript: infoInScript }),
-  define.node('time', 1, time, { permission: 'user', executeInScript: timeInScript }),
+  define.node('info', -1, info, {
+    permission: 'user',
+    scope: nodeScope(
+      'Exporters read every node and add up its figures, such as clients and commands. Only the section Keyspace covers the cluster',
+    ),
+    executeInScript: infoInScript,
+  }),
+  define.node('time', 1, time, {
+    permission: 'user',
+    scope: nodeScope("It reads the node's clock, so synchronise the clocks of all nodes"),
+    executeInScript: timeInScript,
+  }),
   define.node('lastsave', 1, lastsave, { permission: 'user' }),
   latencyCommand,
   memoryCommand,

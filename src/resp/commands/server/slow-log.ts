@@ -1,6 +1,11 @@
 /** SLOWLOG and LATENCY, with which tools look for slow commands. */
-import type { Argv, CommandContext, NodeHandler } from '../../command.js';
-import { CommandError } from '../../command.js';
+import {
+  CommandError,
+  nodeScope,
+  type Argv,
+  type CommandContext,
+  type NodeHandler,
+} from '../../command.js';
 import type { SlowLogEntry } from '../../connection/slow-log.js';
 import { parseCountArg } from '../../protocol/arguments.js';
 import { array, bulk, integer, ok, type Reply } from '../../protocol/reply.js';
@@ -8,6 +13,10 @@ import { createCommandBuilder } from '../support/command-builder.js';
 import { defineContainer } from '../support/subcommands.js';
 
 const define = createCommandBuilder('server');
+
+const scope = nodeScope(
+  'Each node records the slow commands of its own clients. Exporters read every node, and would report an entry several times',
+);
 
 function describeEntry(entry: SlowLogEntry): Reply {
   const words = entry.words.map((word) => bulk(Buffer.from(word, 'latin1')));
@@ -43,14 +52,16 @@ export const slowLogCommand = defineContainer(
       arity: -2,
       help: ['[<count>]', 'Return the newest entries: 10 by default, and all for -1.'],
       hasLargeReply: true,
+      scope,
       execute: get,
     },
     len: {
       arity: 2,
       help: ['', 'Return the number of entries.'],
+      scope,
       execute: (_, { slowLog, client }) => integer(slowLog.list(client).length),
     },
-    reset: { arity: 2, help: ['', 'Delete all entries.'], execute: reset },
+    reset: { arity: 2, help: ['', 'Delete all entries.'], scope, execute: reset },
   },
   { permission: 'user', subcommandPermissions: new Map([['reset', 'operate']]) },
 );

@@ -1,5 +1,6 @@
 /** Builds command definitions. A definition states only the properties that differ from the defaults in this file. */
 import {
+  clusterScope,
   firstKey,
   noKeys,
   type Command,
@@ -32,7 +33,8 @@ export interface CommandBuilder {
   readonly write: DefineCommand<SlotCommand>;
   /**
    * Defines a command that executes on the node that the client is connected to. By default, the
-   * command has the flag `fast`, has no keys, and needs the permission `operate`.
+   * command has the flag `fast`, has no keys, and needs the permission `operate`. If its reply
+   * depends on the connection or on the node, its `scope` must say so.
    */
   readonly node: DefineCommand<NodeCommand>;
 }
@@ -55,6 +57,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     keys: firstKey,
     findKeys: undefined,
     permission: 'read',
+    scope: clusterScope,
     subcommands: undefined,
     isSecretArgument: undefined,
     subcommandPermissions: undefined,
@@ -87,7 +90,11 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
       needsDiskSpace: true,
       ...options,
     });
-  const node: CommandBuilder['node'] = (name, arity, execute, options) => ({
+  return { read, write, node: createNodeCommandDefiner(group) };
+}
+
+function createNodeCommandDefiner(group: CommandGroup): CommandBuilder['node'] {
+  return (name, arity, execute, options) => ({
     kind: 'node',
     name,
     group,
@@ -97,6 +104,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     keys: noKeys,
     findKeys: undefined,
     permission: 'operate',
+    scope: clusterScope,
     subcommands: undefined,
     isSecretArgument: undefined,
     subcommandPermissions: undefined,
@@ -111,5 +119,4 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     blocks: false,
     ...options,
   });
-  return { read, write, node };
 }
