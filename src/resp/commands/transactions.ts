@@ -1,7 +1,13 @@
 /** MULTI, EXEC, DISCARD, WATCH and UNWATCH. The connection's `Transaction` holds their state and executes the queued commands. */
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
-import { allKeys, type Command, type NodeHandler, type SlotHandler } from '../command.js';
 import { bulk, error, integer, ok, type Reply } from '../protocol/reply.js';
+import {
+  connectionScope,
+  allKeys,
+  type Command,
+  type NodeHandler,
+  type SlotHandler,
+} from '../command.js';
 import { arrayReply } from './support/array-replies.js';
 import { createCommandBuilder } from './support/command-builder.js';
 
@@ -44,9 +50,9 @@ const transactionControlOptions = {
 } as const;
 
 export const transactionCommands: readonly Command[] = [
-  define.node('multi', 1, multi, transactionControlOptions),
+  define.node('multi', 1, multi, { ...transactionControlOptions, scope: connectionScope }),
   define.node('exec', 1, exec, transactionControlOptions),
-  define.node('discard', 1, discard, transactionControlOptions),
+  define.node('discard', 1, discard, { ...transactionControlOptions, scope: connectionScope }),
   define.read('watch', -2, watch, {
     keys: allKeys,
     ignoresValues: true,
@@ -54,5 +60,9 @@ export const transactionCommands: readonly Command[] = [
     forbiddenInScripts: true,
     isBulk: true,
   }),
-  define.node('unwatch', 1, unwatch, { permission: 'user', forbiddenInScripts: true }),
+  define.node('unwatch', 1, unwatch, {
+    scope: connectionScope,
+    permission: 'user',
+    forbiddenInScripts: true,
+  }),
 ];

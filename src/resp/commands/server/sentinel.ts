@@ -1,5 +1,5 @@
 /** The commands by which clients that are configured for Redis Sentinel find a node: SENTINEL and ROLE. */
-import { CommandError, type NodeCommand, type NodeHandler } from '../../command.js';
+import { CommandError, nodeScope, type NodeCommand, type NodeHandler } from '../../command.js';
 import { arityError, toUpperCase, unknownSubcommandError } from '../../protocol/arguments.js';
 import { array, bulk, integer, nilArray, type Reply } from '../../protocol/reply.js';
 import { downAfterMs, type SentinelView, type SentinelInstance } from '../../sentinel/sentinel.js';
@@ -115,6 +115,12 @@ const sentinelCommand: NodeHandler = ([first, ...names], { sentinel }) => {
 const role: NodeHandler = () => array([bulk('master'), integer(0), array([])]);
 
 export const sentinelCommands: readonly NodeCommand[] = [
-  define.node('sentinel', -2, sentinelCommand, { permission: 'user', forbiddenInScripts: true }),
+  define.node('sentinel', -2, sentinelCommand, {
+    permission: 'user',
+    forbiddenInScripts: true,
+    scope: nodeScope(
+      'Each node names itself as the master, so that clients spread over the nodes. On the Sentinel port, all name the same',
+    ),
+  }),
   define.node('role', 1, role, { permission: 'user', forbiddenInScripts: true }),
 ];
