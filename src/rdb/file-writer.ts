@@ -1,29 +1,22 @@
 /**
- * Writes an RDB file in the plain encodings, which Redis converts to its compact ones when it loads them.
- * The file gets the lowest version that can hold its data, so that as many servers as possible load it.
- * That version and the element counts are filled in afterwards, so the output must be a regular file.
+ * Writes an RDB file. It gets the lowest version that can hold its data, so that as many servers as possible
+ * load it. That version and the element counts are filled in afterwards, so the output must be a
+ * regular file.
  */
 import { ftruncateSync, readSync, writeSync } from 'node:fs';
 import { MiB } from '../bytes.js';
 import { Crc64 } from './crc64.js';
+import { emitElement, emitPreamble, type Emit, type PlainEncoding } from './element-writer.js';
 import {
   Encoding,
   firstValkeyVersion,
   headerBytes,
   Opcode,
-  parseScore,
   type Element,
   type ValueType,
 } from './format.js';
-import { hasAmbiguousBackLength } from './packed-lists.js';
-import {
-  encodeFixedCount,
-  encodeInteger,
-  encodeScore,
-  encodeString,
-  encodeTime,
-} from './scalar-writer.js';
-import { StreamWriter } from './stream-writer.js';
+import { encodeFixedCount, encodeInteger, encodeString, encodeTime } from './scalar-writer.js';
+import { shortBackLengthVersion, StreamWriter } from './stream-writer.js';
 
 export interface KeyToWrite {
   readonly database: number;
@@ -45,7 +38,7 @@ const versions = {
   plain: { number: 9, servers: 'Redis 5 or Valkey' },
   streams: { number: 10, servers: 'Redis 7.0 or Valkey' },
   fieldExpiry: { number: 12, servers: 'Redis 7.4' },
-  shortBackLength: { number: 14, servers: 'Redis 8.8' },
+  shortBackLength: { number: shortBackLengthVersion, servers: 'Redis 8.8' },
   valkey: { number: firstValkeyVersion, servers: 'Valkey 9' },
 } satisfies Record<string, FileVersion>;
 
@@ -56,8 +49,8 @@ export class RdbFileWriter {
   private readonly isForValkey: boolean;
   private version: FileVersion = versions.plain;
   private database = -1;
-  /** The bytes from `flushedBytes` to `position`, which are not in the file yet. */
-  private buffered: Buffer[] = [];
+  /** This buffer starts with the bytes from `flushedBytes` to `position`, which are not in the file yet. */
+  private readonly buffer = Buffer.allocUnsafe(bufferBytes);
   private flushedBytes = headerBytes;
   private position = headerBytes;
 
@@ -88,8 +81,8 @@ export class RdbFileWriter {
       return isWritten;
     } finally {
       if (!isWritten) {
-        this.flush();
-        this.position = this.flushedBytes = start;
+        this.position = start;
+        this.flushedBytes = Math.min(this.flushedBytes, start);
       }
     }
   }
@@ -113,21 +106,15 @@ export class RdbFileWriter {
   }
 
   private async writeElements(
-    form: Exclude<KeyToWrite['type'], 'stream'> | 'valkeyExpiringHash',
+    form: PlainEncoding,
     elements: KeyToWrite['elements'],
   ): Promise<boolean> {
-    // The hash starts with a base time, and each field stores `expiry - base + 1`. With a base of 1, a
-    // field simply stores its expiry.
-    if (form === 'expiringHash') this.emit(encodeTime(1));
+    emitPreamble(this.emit, form);
     const setCount = form === 'string' ? undefined : this.reserveCount();
     let count = 0;
-    for await (const [first, second, expiry] of elements) {
+    for await (const element of elements) {
       count++;
-      if (form === 'expiringHash') this.emit(encodeInteger(Number(expiry ?? 0)));
-      this.emit(encodeString(first));
-      if (second !== undefined)
-        this.emit(form === 'zset' ? encodeScore(parseScore(second)) : encodeString(second));
-      if (form === 'valkeyExpiringHash') this.emit(encodeTime(Number(expiry ?? -1)));
+      emitElement(this.emit, form, element);
     }
     setCount?.(count);
     return count > 0;
@@ -136,11 +123,9 @@ export class RdbFileWriter {
   private async writeStream(rows: KeyToWrite['elements']): Promise<boolean> {
     this.raiseVersion(versions.streams);
     const setCount = this.reserveCount();
-    const stream = new StreamWriter((...parts) => this.emit(...parts));
-    for await (const row of rows) {
-      if (row.some(hasAmbiguousBackLength)) this.raiseVersion(versions.shortBackLength);
-      stream.addRow(row);
-    }
+    const stream = new StreamWriter(this.emit, 'file');
+    for await (const row of rows) stream.addRow(row);
+    if (stream.needsShortBackLength) this.raiseVersion(versions.shortBackLength);
     setCount(stream.listpackCount);
     return stream.isComplete;
   }
@@ -152,25 +137,31 @@ export class RdbFileWriter {
 
   /** Leaves room for a count, and returns the function that fills it in. */
   private reserveCount(): (count: number) => void {
-    const [at, bytes] = [this.position, encodeFixedCount(0)];
-    this.emit(bytes);
+    const at = this.position;
+    this.emit(encodeFixedCount(0));
     return (count) => {
-      encodeFixedCount(count).copy(bytes);
+      const bytes = encodeFixedCount(count);
       if (at < this.flushedBytes) this.writeAt(at, bytes);
+      else this.buffer.set(bytes, at - this.flushedBytes);
     };
   }
 
-  private emit(...parts: readonly Buffer[]): void {
+  /** Appends to the file. A part is never divided between the buffer and the file. */
+  private readonly emit: Emit = (...parts) => {
     for (const part of parts) {
-      this.buffered.push(part);
+      if (this.position - this.flushedBytes + part.length > bufferBytes) this.flush();
+      if (part.length <= bufferBytes) this.buffer.set(part, this.position - this.flushedBytes);
+      else {
+        this.writeAt(this.position, part);
+        this.flushedBytes += part.length;
+      }
       this.position += part.length;
     }
-    if (this.position - this.flushedBytes >= bufferBytes) this.flush();
-  }
+  };
 
   private flush(): void {
-    this.writeAt(this.flushedBytes, Buffer.concat(this.buffered));
-    [this.buffered, this.flushedBytes] = [[], this.position];
+    this.writeAt(this.flushedBytes, this.buffer.subarray(0, this.position - this.flushedBytes));
+    this.flushedBytes = this.position;
   }
 
   private writeAt(position: number, bytes: Buffer): void {

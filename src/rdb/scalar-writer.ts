@@ -5,6 +5,8 @@ import { noBytes } from '../bytes.js';
 export function encodeInteger(value: number | bigint): Buffer {
   if (value >= 0 && value < 0x40) return Buffer.of(Number(value));
   if (value >= 0 && value < 0x4000) return Buffer.of(0x40 | (Number(value) >> 8), Number(value));
+  // The form with 64 bits needs RDB version 8.
+  if (value >= 0 && value < 2 ** 32) return encodeFixedCount(Number(value));
   const bytes = Buffer.alloc(9, 0x81);
   bytes.writeBigUInt64BE(BigInt.asUintN(64, BigInt(value)), 1);
   return bytes;

@@ -1,10 +1,14 @@
 /**
- * Encodes a stream as Redis 7.0 does (RDB_TYPE_STREAM_LISTPACKS_2), which `stream-reader.ts` describes. That
- * encoding lacks the active times of consumers. The next one has them, but Redis 7.0 could not load the file.
+ * Encodes a stream, in the format that `stream-reader.ts` describes.
+ *
+ * A file gets the encoding of Redis 7.0, which lacks the active times of consumers. The next one has them, but
+ * Redis 7.0 could then load none of the file's keys. A payload gets the oldest encoding that loses nothing,
+ * because DUMP and RESTORE also copy streams within Quorate.
  */
-import { KiB, noBytes } from '../bytes.js';
+import { ByteWriter, KiB, noBytes } from '../bytes.js';
+import type { Emit } from './element-writer.js';
 import { EntryFlag, type Element } from './format.js';
-import { encodeListpack, type PackedItem } from './packed-lists.js';
+import { encodeListpack, hasAmbiguousBackLength, type PackedItem } from './packed-lists.js';
 import { encodeInteger, encodeString, encodeTime } from './scalar-writer.js';
 
 type Id = readonly [ms: bigint, sequence: bigint];
@@ -14,13 +18,38 @@ interface Entry {
   readonly fields: readonly Buffer[];
 }
 
-interface Group {
-  /** The encoded name, last delivered id and number of read entries. */
-  readonly head: readonly Buffer[];
-  /** The encoded pending entries, each of which starts with its binary id. */
-  readonly pending: Buffer[];
-  readonly consumers: Map<string, { readonly head: readonly Buffer[]; readonly pending: Buffer[] }>;
+/** Encoded items and their number. One buffer holds them all, because a group can have millions. */
+class CountedList {
+  private readonly bytes = new ByteWriter();
+  private count = 0;
+
+  add(...parts: readonly Buffer[]): void {
+    this.count++;
+    for (const part of parts) this.bytes.raw(part);
+  }
+
+  finish(): readonly Buffer[] {
+    return [encodeInteger(this.count), this.bytes.finish()];
+  }
 }
+
+interface Consumer {
+  readonly seenMs: number;
+  readonly activeMs: number;
+  readonly pendingIds: CountedList;
+}
+
+interface Group {
+  /** The encoded name and last delivered id. */
+  readonly head: readonly Buffer[];
+  readonly entriesRead: bigint;
+  readonly pending: CountedList;
+  /** The consumers, by their names in Latin-1. */
+  readonly consumers: Map<string, Consumer>;
+}
+
+/** The first RDB version whose servers read every back length that `encodeListpack` writes. */
+export const shortBackLengthVersion = 14;
 
 /** These are Redis' default limits for one listpack of a stream. */
 const [listpackEntriesMax, listpackBytesMax] = [100, 4 * KiB];
@@ -33,36 +62,44 @@ export class StreamWriter {
   listpackCount = 0;
   /** True once the HEAD row has arrived, which holds the stream's metadata and is its last row. */
   isComplete = false;
-  private readonly emit: (...parts: readonly Buffer[]) => void;
+  /** The encoding that the stream needs. It is final once the stream is complete. */
+  encoding: 'stream1' | 'stream2' | 'stream3';
+  /** True if the stream needs `shortBackLengthVersion`. */
+  needsShortBackLength = false;
+  private readonly emit: Emit;
+  private readonly target: 'file' | 'payload';
   private readonly groups: Group[] = [];
   private entries: Entry[] = [];
   private entryBytes = 0;
   private length = 0;
   private firstId: Id = [0n, 0n];
 
-  constructor(emit: StreamWriter['emit']) {
+  constructor(emit: Emit, target: 'file' | 'payload') {
     this.emit = emit;
+    this.target = target;
+    this.encoding = target === 'file' ? 'stream2' : 'stream1';
   }
 
   addRow(row: Element): void {
     const [kind, first, second, third] = row;
     if (String(kind) === 'ENTRY') this.addEntry({ id: parseId(first), fields: row.slice(2) });
-    else if (String(kind) === 'HEAD') this.finish(parseId(first), second, parseId(third));
-    else if (String(kind) === 'CONSUMER') this.getOrCreatePendingList(second, third);
+    else if (String(kind) === 'HEAD')
+      this.finish(parseId(first), parseCounter(second), parseId(third));
+    else if (String(kind) === 'CONSUMER') this.findOrAddConsumer(second, third, row[4]);
     else if (String(kind) === 'PENDING') this.addPending(row.slice(2));
-    else {
-      const head = [
-        encodeString(first),
-        ...parseId(second).map(encodeInteger),
-        encodeCounter(third),
-      ];
-      this.groups.push({ head, pending: [], consumers: new Map() });
-    }
+    else
+      this.groups.push({
+        head: [encodeString(first), ...parseId(second).map(encodeInteger)],
+        entriesRead: parseCounter(third),
+        pending: new CountedList(),
+        consumers: new Map(),
+      });
   }
 
   private addEntry(entry: Entry): void {
     if (this.length++ === 0) this.firstId = entry.id;
     this.entries.push(entry);
+    this.needsShortBackLength ||= entry.fields.some(hasAmbiguousBackLength);
     for (const { length } of entry.fields) this.entryBytes += length;
     if (this.entries.length === listpackEntriesMax || this.entryBytes >= listpackBytesMax)
       this.emitListpack();
@@ -92,39 +129,59 @@ export class StreamWriter {
     [this.entries, this.entryBytes] = [[], 0];
   }
 
-  /** Returns the pending entries of a consumer of the current group, and adds the consumer if it is new. */
-  private getOrCreatePendingList(name = noBytes, seenMs = noBytes): Buffer[] {
-    const consumers = this.groups.at(-1)?.consumers;
-    const consumer = consumers?.get(name.toString('latin1')) ?? {
-      head: [encodeString(name), encodeTime(Number(seenMs))],
-      pending: [],
-    };
-    consumers?.set(name.toString('latin1'), consumer);
-    return consumer.pending;
+  private get currentGroup(): Group {
+    const group = this.groups.at(-1);
+    if (group === undefined) throw new RangeError('a row of a stream precedes its group');
+    return group;
   }
 
-  private addPending([id, consumer, count, timeMs]: Element): void {
-    const parts = [encodeBinaryId(parseId(id)), encodeTime(Number(timeMs)), encodeCounter(count)];
-    const encoded = Buffer.concat(parts);
-    this.groups.at(-1)?.pending.push(encoded);
-    this.getOrCreatePendingList(consumer, timeMs).push(encoded);
+  private findOrAddConsumer(name = noBytes, seen = noBytes, active = seen): Consumer {
+    const { consumers } = this.currentGroup;
+    const known = consumers.get(name.toString('latin1'));
+    if (known !== undefined) return known;
+    const [seenMs, activeMs] = [Number(seen), Number(active)];
+    if (this.target === 'payload' && activeMs !== seenMs) this.encoding = 'stream3';
+    const consumer = { seenMs, activeMs, pendingIds: new CountedList() };
+    consumers.set(name.toString('latin1'), consumer);
+    return consumer;
   }
 
-  private finish(lastId: Id, entriesAdded: Buffer | undefined, deletedIdMax: Id): void {
-    const { emit, groups } = this;
+  private addPending([idText, consumer, count, timeMs]: Element): void {
+    const id = encodeBinaryId(parseId(idText));
+    this.currentGroup.pending.add(
+      id,
+      encodeTime(Number(timeMs)),
+      encodeInteger(parseCounter(count)),
+    );
+    this.findOrAddConsumer(consumer, timeMs).pendingIds.add(id);
+  }
+
+  private finish(lastId: Id, entriesAdded: bigint, deletedIdMax: Id): void {
+    const { emit, groups, length } = this;
+    // The first encoding has no counters, and a server derives them correctly only in the simplest case.
+    const needsCounters =
+      groups.length > 0 || entriesAdded !== BigInt(length) || deletedIdMax.some(Boolean);
+    if (needsCounters && this.encoding === 'stream1') this.encoding = 'stream2';
     this.emitListpack();
-    emit(...[this.length, ...lastId, ...this.firstId, ...deletedIdMax].map(encodeInteger));
-    emit(encodeCounter(entriesAdded), encodeInteger(groups.length));
-    for (const { head, pending, consumers } of groups) {
-      emit(...head, encodeInteger(pending.length));
-      for (const entry of pending) emit(entry);
-      emit(encodeInteger(consumers.size));
-      for (const consumer of consumers.values()) {
-        emit(...consumer.head, encodeInteger(consumer.pending.length));
-        for (const entry of consumer.pending) emit(entry.subarray(0, 16));
-      }
-    }
+    emit(...[length, ...lastId].map(encodeInteger));
+    if (this.encoding !== 'stream1')
+      emit(...[...this.firstId, ...deletedIdMax, entriesAdded].map(encodeInteger));
+    emit(encodeInteger(groups.length));
+    for (const group of groups) this.emitGroup(group, entriesAdded);
     this.isComplete = true;
+  }
+
+  private emitGroup({ head, entriesRead, pending, consumers }: Group, entriesAdded: bigint): void {
+    const { emit } = this;
+    // XSETID can leave a group that has read more entries than were added, which newer servers refuse.
+    const isClamped = this.target === 'file' && entriesRead > entriesAdded;
+    emit(...head, encodeInteger(isClamped ? entriesAdded : entriesRead));
+    emit(...pending.finish(), encodeInteger(consumers.size));
+    for (const [name, { seenMs, activeMs, pendingIds }] of consumers) {
+      emit(encodeString(Buffer.from(name, 'latin1')), encodeTime(seenMs));
+      if (this.encoding === 'stream3') emit(encodeTime(activeMs));
+      emit(...pendingIds.finish());
+    }
   }
 }
 
@@ -140,4 +197,4 @@ function encodeBinaryId([ms, sequence]: Id): Buffer {
   return bytes;
 }
 
-const encodeCounter = (text: Buffer | undefined): Buffer => encodeInteger(BigInt(String(text)));
+const parseCounter = (text: Buffer | undefined): bigint => BigInt(String(text));

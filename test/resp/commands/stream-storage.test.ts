@@ -249,8 +249,9 @@ describe('a stream', function () {
   });
 });
 
-describe('DUMP and RESTORE of a stream', () => {
+describe("DUMP and RESTORE of a stream in Quorate's own format", () => {
   const redis = new MemoryRedis(true);
+  redis.clusterLevel = 5;
   const restore = async (payload: Buffer): Promise<string> =>
     String(
       await redis.send([

@@ -2,6 +2,7 @@
  * Executes Redis commands on in-memory values. Between commands, each value is encoded and decoded
  * as it would be on disk: a collection either as one record or as one record per element.
  */
+import { supportedClusterLevel } from '../../../src/config/level.js';
 import { CommandError, extractKeys, type SlotCommand } from '../../../src/resp/command.js';
 import { commands } from '../../../src/resp/command-table.js';
 import {
@@ -39,6 +40,7 @@ const classes = {
 export class MemoryRedis {
   nowMs = 1_700_000_000_000;
   version: RespVersion = 2;
+  clusterLevel = supportedClusterLevel;
   private readonly held = new Map<string, KeyEntry>();
   private draws = 0;
   private readonly hasRecords: boolean;
@@ -75,6 +77,7 @@ export class MemoryRedis {
         // The golden-ratio sequence is evenly distributed and deterministic.
         random: () => (this.draws++ * 0.618_033_988_749) % 1,
       });
+      keyspace.clusterLevel = this.clusterLevel;
       const reply = await command.execute(words.slice(1), keyspace);
       await this.keep(keyspace);
       return reply;
@@ -120,7 +123,8 @@ export class MemoryRedis {
 }
 
 function restored(value: Value): Value {
-  if (isString(value)) return value;
+  // A hash with expiring fields has no packed encoding.
+  if (isString(value) || (value.type === 'hash' && value.expiringCount > 0)) return value;
   const bytes = value.encode();
   if (value.type !== 'stream' && bytes.byteLength !== value.byteLength)
     throw new Error(`a ${value.type} of ${bytes.byteLength} bytes says ${value.byteLength}`);

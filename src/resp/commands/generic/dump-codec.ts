@@ -1,6 +1,6 @@
 /**
- * Converts collections of any size to and from their packed encoding, for DUMP and RESTORE. Unlike
- * the collections' own `encode` and `decode`, which serve small records, these functions yield.
+ * Converts collections of any size to and from their packed encoding, for Quorate's own payloads.
+ * Unlike the collections' own `encode` and `decode`, which serve small records, these functions yield.
  */
 import { requireWithinBudget } from '../../../config/job-budget.js';
 import { newCollection } from '../../../shard/values/collections.js';

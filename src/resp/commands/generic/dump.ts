@@ -1,11 +1,13 @@
 /**
- * DUMP and RESTORE. DUMP writes a format that only Quorate reads, and RESTORE also accepts that of Redis.
+ * DUMP and RESTORE. DUMP writes Redis' format. Below cluster level 6 it writes Quorate's own, because a node
+ * may then run a release that reads no other. RESTORE accepts both.
  *
  * Quorate's payload consists of the type name, a space, the value in its record encoding, and a CRC-32 of
  * all preceding bytes.
  */
 import { crc32 } from 'node:zlib';
 import { noBytes } from '../../../bytes.js';
+import { hasFeature } from '../../../config/level.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Value, isString } from '../../../shard/values/value.js';
 import { bytesPerUnit, type WorkMeter } from '../../../shard/values/work-meter.js';
@@ -13,7 +15,7 @@ import { CommandError, type SlotCommand, type SlotHandler } from '../../command.
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { bulk, nil, ok, type Reply } from '../../protocol/reply.js';
 import { isValidStream } from '../stream/support.js';
-import { decodeRedisPayload } from './redis-payload.js';
+import { decodeRedisPayload, encodeRedisPayload } from './redis-payload.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 import { expiringHashType, packCollection, unpackCollection } from './dump-codec.js';
 import { HashValue } from '../../../shard/values/hash-value.js';
@@ -26,7 +28,7 @@ const typeNameBytesMax = 32;
 const spaceByte = 0x20;
 const corruptPayloadError = 'ERR DUMP payload version or checksum are wrong';
 
-async function encodePayload(value: Value, work: WorkMeter): Promise<Buffer> {
+async function encodeOwnPayload(value: Value, work: WorkMeter): Promise<Buffer> {
   const content = isString(value) ? await loadString(value) : await packCollection(value);
   await work.yieldIfDue(content.length / bytesPerUnit);
   const hasExpiries = value instanceof HashValue && value.expiringCount > 0;
@@ -94,7 +96,11 @@ async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): 
 
 const dump: SlotHandler = async ([key = noBytes], keyspace) => {
   const value = keyspace.get(key);
-  return value === undefined ? nil : bulk(await encodePayload(value, keyspace.work));
+  if (value === undefined) return nil;
+  const encode = hasFeature(keyspace.clusterLevel, 'redis74')
+    ? encodeRedisPayload
+    : encodeOwnPayload;
+  return bulk(await encode(value, keyspace.work));
 };
 
 export const dumpCommands: readonly SlotCommand[] = [

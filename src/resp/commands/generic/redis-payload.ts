@@ -1,14 +1,25 @@
-/** Builds a value from a payload that Redis or Valkey has dumped, for RESTORE and so for their MIGRATE. */
+/** Converts values to and from the payloads of Redis and Valkey, for DUMP, RESTORE and their MIGRATE. */
 import { noBytes } from '../../../bytes.js';
 import { requireWithinBudget } from '../../../config/job-budget.js';
-import { KeyRejected, parseScore, RdbError, type Element } from '../../../rdb/format.js';
+import {
+  formatScore,
+  KeyRejected,
+  parseScore,
+  RdbError,
+  toBytes,
+  type Element,
+} from '../../../rdb/format.js';
 import { openPayload } from '../../../rdb/payload.js';
+import { encodePayloadPieces } from '../../../rdb/payload-writer.js';
 import { fieldExpiryMsMax } from '../../../shard/values/hash-value.js';
 import { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import type { Collection, Value } from '../../../shard/values/value.js';
-import { bytesPerUnit, cheapStepUnits } from '../../../shard/values/work-meter.js';
+import { formatId } from '../../../shard/values/stream/stream-id.js';
+import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
+import { isString, type Collection, type Value } from '../../../shard/values/value.js';
+import { bytesPerUnit, cheapStepUnits, type WorkMeter } from '../../../shard/values/work-meter.js';
 import { CommandError } from '../../command.js';
 import { xrestore } from '../stream/xrestore.js';
+import { loadString } from '../support/strings.js';
 
 /** Checksums and decompression handle one byte at a time, which is this much slower than copying. */
 const bytewiseCostFactor = 2;
@@ -74,4 +85,50 @@ async function addElement(
     case 'stream':
       return xrestore([scratchKey, ...element], scratch);
   }
+}
+
+/** Rejects with KvError if the value is too large to read, or damaged. */
+export async function encodeRedisPayload(value: Value, work: WorkMeter): Promise<Buffer> {
+  const charge = (strings: number, bytes: number): Promise<void> | undefined =>
+    work.yieldIfDue(strings / 2 + (bytewiseCostFactor * bytes) / bytesPerUnit);
+  if (isString(value))
+    return work.concat(await encodePayloadPieces('string', [[await loadString(value)]], charge));
+  const type = value.type === 'hash' && value.expiringCount > 0 ? 'expiringHash' : value.type;
+  return work.concat(await encodePayloadPieces(type, listElements(value), charge));
+}
+
+async function* listElements(value: Collection): AsyncGenerator<Element> {
+  switch (value.type) {
+    case 'list':
+      for (const item of await value.slice(0, value.size)) yield [item];
+      return;
+    case 'set':
+      for (const member of await value.members()) yield [member];
+      return;
+    case 'zset':
+      for (const { member, score } of await value.select({})) yield [member, formatScore(score)];
+      return;
+    case 'hash':
+      for (const [name, content, expiresAtMs] of await value.entries())
+        yield expiresAtMs > 0 ? [name, content, toBytes(expiresAtMs)] : [name, content];
+      return;
+    case 'stream':
+      // Copying compares the stream's counts with its records.
+      yield* listRows(await value.copy());
+  }
+}
+
+async function* listRows(stream: StreamValue): AsyncGenerator<Element> {
+  for (const { id, fields } of await stream.select({}))
+    yield ['ENTRY', formatId(id)].map(toBytes).concat(fields);
+  for (const group of await stream.listGroups()) {
+    const { name, state } = group;
+    yield ['GROUP', name, formatId(state.lastDeliveredId), state.entriesRead].map(toBytes);
+    for (const consumer of await group.listConsumers())
+      yield ['CONSUMER', name, consumer.name, consumer.seenMs, consumer.activeMs].map(toBytes);
+    for await (const { id, consumerName, deliveryCount, deliveredMs } of group.scanPending({}))
+      yield ['PENDING', name, formatId(id), consumerName, deliveryCount, deliveredMs].map(toBytes);
+  }
+  const { lastId, entriesAdded, deletedIdMax } = stream.head;
+  yield ['HEAD', formatId(lastId), entriesAdded, formatId(deletedIdMax)].map(toBytes);
 }
