@@ -106,6 +106,7 @@ const importRules: readonly ImportRule[] = [
       'storage',
       'src/observe/clock.ts',
       'src/overview/backup-report.ts',
+      'src/shard/base/time-scale.ts',
       'src/shard/export/backup-records.ts',
       'src/shard/migration',
       'src/shard/values',
@@ -116,6 +117,21 @@ const importRules: readonly ImportRule[] = [
   {
     from: 'src/cli/backup',
     may: ['src/backup', 'src/cli', 'src/client', 'src/config', 'src/slots', 'src/wire'],
+  },
+  {
+    from: 'src/cli/redis/export',
+    may: [
+      'src/backup',
+      'src/bytes.ts',
+      'src/cli',
+      'src/client',
+      'src/errors.ts',
+      'src/config',
+      'src/rdb',
+      'src/shard/values/named-elements.ts',
+      'src/slots',
+      'proto',
+    ],
   },
   {
     from: 'src/cli',

@@ -90,14 +90,22 @@ interface OpenSnapshot extends ShardSnapshot {
 }
 
 /** A cut has failed for a reason that may pass, such as an election or an overloaded machine. */
-export class TransientCutFailure extends Unhealthy {}
+export class TransientCutFailure extends Unhealthy {
+  /** The message without the remedy, which names options of `quorate backup create`. */
+  readonly problem: string;
+
+  constructor(problem: string, remedy?: string) {
+    super(remedy === undefined ? problem : `${problem}: ${remedy}`);
+    this.problem = problem;
+  }
+}
 
 export interface RetryOptions {
   readonly perShard: boolean;
   /** No further round of attempts starts after this time. */
   readonly retryForMs: number;
   /** Announces a failed round, and waits before the next. It may reject to end the retries. */
-  readonly pause: (ms: number, failure: Error) => Promise<void>;
+  readonly pause: (ms: number, failure: TransientCutFailure) => Promise<void>;
 }
 
 /** Repeats `takeClusterSnapshot` with exponential backoff while its failures are transient. */
@@ -356,7 +364,7 @@ function createSnapshotError(reason: string, perShard: boolean): Unhealthy {
     ? ''
     : ', run this command closer to the nodes, or use --per-shard, which takes an independent snapshot of each shard';
   return new TransientCutFailure(
-    `no snapshot of the cluster could be taken in ${attemptsMax} attempts, the last time because ${reason}: ` +
-      `try again when its leaders are stable (quorate cluster check)${alternatives}`,
+    `no snapshot of the cluster could be taken in ${attemptsMax} attempts, the last time because ${reason}`,
+    `try again when its leaders are stable (quorate cluster check)${alternatives}`,
   );
 }

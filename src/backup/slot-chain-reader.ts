@@ -70,7 +70,7 @@ export class RecordStream {
 }
 
 /** Merges two sorted runs. A record or tombstone of `newerRun` replaces one with the same key. */
-async function* mergeRuns(
+export async function* mergeRuns(
   olderRun: AsyncIterable<Uint8Array>,
   newerRun: AsyncIterable<Uint8Array>,
   { keepsTombstones }: { readonly keepsTombstones: boolean },

@@ -38,7 +38,7 @@ describe('exporting the keys of a backup as a dump', () => {
     rmSync(repository.store.name, { recursive: true });
   });
 
-  it('exports a whole list, but fails if the backup caught its elements halfway through a move to another slot', async () => {
+  it('exports a whole list, but fails if one of its elements is missing', async () => {
     const ends = async (...records: readonly MigrationRecord[]): Promise<readonly unknown[]> => {
       const { manifest } = await writeBackup(
         repository,
@@ -52,10 +52,9 @@ describe('exporting the keys of a backup as a dump', () => {
     expect(await ends(createListMetadata(), createElement(1), createElement(2))).to.deep.equal([
       true,
     ]);
-    // The other element has already moved to a pin.
     const reason: unknown = await ends(createListMetadata(), createElement(2)).catch(
       (error: unknown) => error,
     );
-    expect(String(reason)).to.match(/^Unhealthy: 'a' was being moved to or from a pin/);
+    expect(String(reason)).to.match(/^Unhealthy: the key "a" is damaged: .* is 2, but .* hold 1/);
   });
 });

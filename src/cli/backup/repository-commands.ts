@@ -16,6 +16,7 @@ import {
 import { formatDumpLine } from '../kv/load-dump.js';
 import { startProgressBar } from '../terminal.js';
 import { chooseBackup } from './choose-backup.js';
+import { AttachedKeys } from '../../backup/attached-keys.js';
 import { BackupRepository, type StoredBackup } from '../../backup/repository.js';
 import type { Manifest, ManifestSlot } from '../../backup/manifest.js';
 import { pruneBackups, type PruneResult } from '../../backup/prune.js';
@@ -244,12 +245,12 @@ export async function runCat(
 ): Promise<void> {
   const repository = await openRepository(path);
   const { manifest } = await chooseBackup(repository, name, at);
-  let leasedCount = 0;
-  const items = readDumpItems(repository, manifest, Buffer.from(prefix), () => leasedCount++);
+  const attachedKeys = new AttachedKeys();
+  const items = readDumpItems(repository, manifest, Buffer.from(prefix), attachedKeys);
   for await (const item of items)
     if (!process.stdout.write(`${formatDumpLine(item)}\n`)) await once(process.stdout, 'drain');
-  if (leasedCount > 0)
-    console.error(`keys omitted because they are attached to leases: ${leasedCount}`);
+  if (attachedKeys.count > 0)
+    console.error(`keys omitted because they are attached to leases: ${attachedKeys.count}`);
 }
 
 export interface RetentionFlags {

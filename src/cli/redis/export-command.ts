@@ -1,46 +1,56 @@
-/** Implements `quorate redis export`, which scans the cluster over gRPC and writes an RDB file. */
+/** Implements `quorate redis export`, which writes a cluster's keys, or a backup's, to an RDB file. */
 import type { QuorateClient } from '../../client/index.js';
-import { noBytes } from '../../bytes.js';
-import { RdbFileWriter } from '../../rdb/file-writer.js';
-import { createElementServer } from '../kv/collection-parts.js';
 import { DumpFile } from '../kv/dump-file.js';
-import { createLeasedKeyTest } from '../kv/leased-keys.js';
 import { printJson, UsageError } from '../output.js';
-import { KeyExporter } from './key-exporter.js';
+import type { ExportCounts, ExportOutput } from './export/output.js';
+import { exportScan } from './export/scan-export.js';
+import { exportBackup, tryExportCut, type BackupChoice } from './export/snapshot-export.js';
 import { formatKeyCount } from './report.js';
 
 export interface ExportRequest {
   readonly path: string;
   readonly isForValkey: boolean;
   readonly isJson: boolean;
+  /** If true, the keys are scanned even if the user may take a snapshot. */
+  readonly scans?: boolean;
 }
 
+const scanWarning =
+  'so a key or element that an application moves meanwhile may be lost or doubled';
+
 export async function runExport(client: QuorateClient, request: ExportRequest): Promise<void> {
-  const { path, isForValkey, isJson } = request;
+  const output = prepareOutput(request);
+  const counts = request.scans === true ? undefined : await tryExportCut(client, output);
+  if (counts !== undefined) return printResult(counts, request);
+  const remedy =
+    request.scans === true ? 'leave out --scan' : 'export as a user with the permission backup';
+  console.error(
+    `warning: this export is no snapshot, ${scanWarning}: stop the writers, or ${remedy}`,
+  );
+  printResult(await exportScan(client, output), request);
+}
+
+export async function runBackupExport(choice: BackupChoice, request: ExportRequest): Promise<void> {
+  printResult(await exportBackup(choice, prepareOutput(request)), request);
+}
+
+function prepareOutput({ path, isForValkey }: ExportRequest): ExportOutput {
   const file = new DumpFile(path);
   if (!file.isResumable || path === '-') throw new UsageError(`${path} is not a regular file`);
-  const isLeased = await createLeasedKeyTest(client, noBytes);
-  const server = await createElementServer(client);
-  const describeIncomplete = (partialPath: string): string =>
-    `the export is incomplete, and ${partialPath} is unusable`;
-  let leasedCount = 0;
-  const { keys, version } = await file.write(
-    { isReadable: true, describeIncomplete },
-    async (output, showProgress) => {
-      const writer = new RdbFileWriter(output.fd, isForValkey);
-      const exporter = new KeyExporter(client, writer, server);
-      for await (const { kvs = [] } of client.scan({ prefix: noBytes, collections: true })) {
-        const permanent = kvs.filter((kv) => !isLeased(kv));
-        leasedCount += kvs.length - permanent.length;
-        await exporter.writeKeys(permanent.filter(({ type }) => type !== 'lease'));
-        showProgress(`exporting: ${formatKeyCount(exporter.keyCount)}`);
-      }
-      return { keys: exporter.keyCount, version: writer.finish() };
-    },
-  );
-  if (isJson) return printJson({ keys, leased_keys: leasedCount, rdb_version: version.number });
+  return { file, isForValkey };
+}
+
+function printResult(counts: ExportCounts, { path, isJson }: ExportRequest): void {
+  const { keys, leasedKeys, version, isSnapshot } = counts;
+  if (isJson)
+    return printJson({
+      keys,
+      leased_keys: leasedKeys,
+      rdb_version: version.number,
+      snapshot: isSnapshot,
+    });
   console.log(
     `${formatKeyCount(keys)} exported to ${path}, which needs at least ${version.servers}`,
   );
-  if (leasedCount > 0) console.log(`${formatKeyCount(leasedCount)} omitted: Redis has no leases`);
+  if (leasedKeys > 0) console.log(`${formatKeyCount(leasedKeys)} omitted: Redis has no leases`);
 }

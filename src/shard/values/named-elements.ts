@@ -452,7 +452,8 @@ function* iterateIds(words: readonly Buffer[], first: number, step: number): Gen
     if (index % step === first) yield nameToElementId(word);
 }
 
-const hashName = (name: Uint8Array): number => mixHash(crc32(name));
+/** Returns the position of an element in the order of HSCAN, SSCAN and ZSCAN. */
+export const hashName = (name: Uint8Array): number => mixHash(crc32(name));
 
 function encodeHashPrefix(hash: number): ElementId {
   const id = Buffer.allocUnsafe(hashBytes);

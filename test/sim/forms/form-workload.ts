@@ -9,10 +9,8 @@ import { readDumpItems } from '../../../src/backup/read-items.js';
 import { BackupRepository } from '../../../src/backup/repository.js';
 import type { Cut } from '../../../src/backup/slot-source.js';
 import { writeBackup } from '../../../src/backup/write-backup.js';
-import { Unhealthy } from '../../../src/cli/output.js';
 import { hasFeature } from '../../../src/config/level.js';
 import { KvError } from '../../../src/errors.js';
-import { slotCount } from '../../../src/slots/slot.js';
 import { MemoryStore } from '../../backup/support/memory-store.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { createClusterAccess, fetchSlots, isBackupRefusal } from '../node/backup-access.js';
@@ -93,7 +91,6 @@ export class FormWorkload {
   async check(): Promise<void> {
     for (const { cut, positions } of this.backups) {
       const items = await this.listItems(cut);
-      if (items === undefined) continue;
       for (const [n, family] of this.families.entries())
         family.observeBackup(items, positions[n] ?? 0);
       this.world.coverage.count('forms: backup compared');
@@ -140,20 +137,14 @@ export class FormWorkload {
     }
   }
 
-  /** Lists a backup as `quorate backup cat` does, which refuses one that was taken while a pin was moving. */
-  private async listItems(cut: Cut): Promise<readonly DumpItem[] | undefined> {
+  /** Lists a backup as `quorate backup cat` does. */
+  private async listItems(cut: Cut): Promise<readonly DumpItem[]> {
     const repository = new BackupRepository(new MemoryStore());
     const { manifest } = await writeBackup(repository, cut, {});
     const items: DumpItem[] = [];
-    try {
-      for await (const item of readDumpItems(repository, manifest, new Uint8Array()))
-        items.push(item);
-      return items;
-    } catch (error) {
-      if (error instanceof Unhealthy && this.operator.topology.next.pin > slotCount)
-        return undefined;
-      throw error;
-    }
+    for await (const item of readDumpItems(repository, manifest, new Uint8Array()))
+      items.push(item);
+    return items;
   }
 }
 

@@ -3,17 +3,22 @@
  * with Redis commands. A collection that takes several commands and changes meanwhile is read again, because
  * its pages could miss or repeat elements, and Redis refuses a file that repeats one.
  */
-import type { KeyValueMessage } from '../../../proto/messages.js';
-import { asBuffer } from '../../bytes.js';
-import type { QuorateClient } from '../../client/index.js';
-import { KvError, messageOf } from '../../errors.js';
-import type { RdbFileWriter } from '../../rdb/file-writer.js';
-import type { Element } from '../../rdb/format.js';
-import { findDatabase, getDatabasePrefix } from '../../slots/databases.js';
-import { isCollectionType } from '../kv/collection-parts.js';
-import { formatTextOrBase64 } from '../output.js';
-import { getFieldExpiry, readElements, type ElementServer } from '../kv/element-reader.js';
-import { beginValue, listBatches, type RedisValue } from './value.js';
+import type { KeyValueMessage } from '../../../../proto/messages.js';
+import { asBuffer, noBytes } from '../../../bytes.js';
+import type { QuorateClient } from '../../../client/index.js';
+import { KvError, messageOf } from '../../../errors.js';
+import type { Element } from '../../../rdb/format.js';
+import { hashName } from '../../../shard/values/named-elements.js';
+import { isCollectionType } from '../../kv/collection-parts.js';
+import { formatTextOrBase64 } from '../../output.js';
+import {
+  getFieldExpiry,
+  readElements,
+  readPages,
+  type ElementServer,
+} from '../../kv/element-reader.js';
+import { beginValue, listBatches, type RedisValue } from '../value.js';
+import type { KeyWriter } from './output.js';
 
 /** This many keys are read concurrently, and then written in turn. */
 const concurrentKeysMax = 32;
@@ -27,12 +32,11 @@ class ReadAgain extends Error {
 }
 
 export class KeyExporter {
-  keyCount = 0;
   private readonly client: QuorateClient;
-  private readonly writer: RdbFileWriter;
+  private readonly writer: KeyWriter;
   private readonly server: ElementServer;
 
-  constructor(client: QuorateClient, writer: RdbFileWriter, server: ElementServer) {
+  constructor(client: QuorateClient, writer: KeyWriter, server: ElementServer) {
     this.client = client;
     this.writer = writer;
     this.server = server;
@@ -55,8 +59,6 @@ export class KeyExporter {
     stored: Buffer,
     firstRead: Promise<RedisValue | undefined>,
   ): Promise<void> {
-    const database = findDatabase(stored);
-    const key = stored.subarray(getDatabasePrefix(database).length);
     let hasFieldExpiry = false;
     async function* listElements(value: RedisValue): AsyncGenerator<Element> {
       for await (const batch of listBatches(value)) {
@@ -74,10 +76,12 @@ export class KeyExporter {
         hasFieldExpiry =
           value.type === 'hash' && (hasFieldExpiry || value.firstBatch.some(getFieldExpiry));
         const type = hasFieldExpiry ? 'expiringHash' : value.type;
-        const head = { database, key, expiresAtMs: value.expiresAtMs };
-        if (await this.writer.writeKey({ ...head, type, elements: listElements(value) }))
-          this.keyCount++;
-        return;
+        const { expiresAtMs } = value;
+        return await this.writer.write(stored, {
+          type,
+          expiresAtMs,
+          elements: listElements(value),
+        });
       } catch (cause) {
         if (attempt === attemptsMax || !isRetryable(cause))
           throw new Error(`${formatTextOrBase64(stored)}: ${messageOf(cause)}`, { cause });
@@ -117,11 +121,36 @@ export class KeyExporter {
     { key, revision }: KeyValueMessage,
     type: RedisValue['type'],
   ): AsyncGenerator<Element> {
-    const pageCount = yield* readElements(this.server, asBuffer(key), type, atomicLengthMax);
-    if (pageCount > 1 && (await this.lookUpKey(key))?.revision !== revision)
+    const needsCheck =
+      type === 'hash'
+        ? yield* this.readFields(asBuffer(key))
+        : (yield* readElements(this.server, asBuffer(key), type, atomicLengthMax)) > 1;
+    if (needsCheck && (await this.lookUpKey(key))?.revision !== revision)
       throw new ReadAgain(
         'this large collection keeps changing: stop its writers, and export again',
       );
+  }
+
+  /**
+   * Yields each field of a hash at most once, and returns whether its revision must be checked. That of a
+   * hash with expiring fields is not, because every expiry changes it, even if all writers have stopped.
+   */
+  private async *readFields(key: Buffer): AsyncGenerator<Element, boolean> {
+    let pageCount = 0;
+    let hasExpiry = false;
+    let readUpTo = -1;
+    for await (const { elements } of readPages(this.server, key, 'hash', atomicLengthMax)) {
+      // HSCAN returns ascending ranges of positions, but all fields of a hash that has become small.
+      const from = readUpTo + 1;
+      for (const field of elements) {
+        const position = hashName(field[0] ?? noBytes);
+        readUpTo = Math.max(readUpTo, position);
+        hasExpiry ||= getFieldExpiry(field) > 0;
+        if (position >= from) yield field;
+      }
+      pageCount++;
+    }
+    return pageCount > 1 && !hasExpiry;
   }
 }
 
