@@ -64,10 +64,15 @@ describe('quorate redis export', function () {
       return Object.fromEntries(entries.filter(([name]) => !name.includes('bull:')));
     };
     await redis.askAll([
-      ...['SELECT 3', `SET text 1 PXAT ${laterMs}`, 'SELECT 0', 'SETBIT bitmap 9000000 1'],
+      'SELECT 3',
+      `SET text 1 PXAT ${laterMs}`,
+      'SELECT 0',
+      'SETBIT bitmap 9000000 1',
       repeatCall(2500, `'rpush','{t}pinned',i`),
-      ...['HSET {t}hash a 1 b 2', `HPEXPIREAT {t}hash ${laterMs} FIELDS 1 b`],
-      ...['ZADD scores -0 a 0.1 b', 'XGROUP CREATE empty g 0 MKSTREAM'],
+      'HSET {t}hash a 1 b 2',
+      `HPEXPIREAT {t}hash ${laterMs} FIELDS 1 b`,
+      'ZADD scores -0 a 0.1 b',
+      'XGROUP CREATE empty g 0 MKSTREAM',
     ]);
     await quorate.expect('slot pin {t}pinned --shard 1 --wait', 0, /pin/);
     const running = await takeClusterSnapshot(createClusterAccess(client));

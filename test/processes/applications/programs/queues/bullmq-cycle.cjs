@@ -15,7 +15,7 @@ const jobs = Array.from({ length: Number(process.argv[2]) }, (_, n) => ({
 async function main() {
   await new Queue('cycle', { connection }).addBulk(jobs);
   const fail = () => Promise.reject(new Error('again'));
-  new Worker('cycle', fail, { connection, concurrency: 8 }).once('failed', () =>
+  new Worker('cycle', fail, { connection, concurrency: 2 }).once('failed', () =>
     console.log('running'),
   );
 }
