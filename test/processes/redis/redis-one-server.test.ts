@@ -6,6 +6,7 @@ import { expect } from 'chai';
 import { Redis } from 'ioredis';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { parsePort } from '../../../src/testing/ports.js';
+import { RedisClient } from '../../support/redis-client.js';
 
 describe('the plain ports of three nodes, as one Redis server', function () {
   this.timeout(120_000);
@@ -13,9 +14,10 @@ describe('the plain ports of three nodes, as one Redis server', function () {
   let cluster: LocalCluster;
   const clients: Redis[] = [];
 
+  const findPort = (node: number): number => parsePort(cluster.node(node).redisPlainAddress ?? '');
+
   async function connect(node: number, connectionName = 'other'): Promise<Redis> {
-    const port = parsePort(cluster.node(node).redisPlainAddress ?? '');
-    const client = new Redis(port, '127.0.0.1', {
+    const client = new Redis(findPort(node), '127.0.0.1', {
       connectionName,
       protocol: 2,
       retryStrategy: () => null,
@@ -108,7 +110,11 @@ describe('the plain ports of three nodes, as one Redis server', function () {
     const oldId = await (await connect(3)).client('ID');
     await cluster.kill(3);
     await waitForWorkers(2, '12');
-    await cluster.startNode(3);
+    cluster.startNode(3);
+    await cluster.waitFor('node 3 to open its plain port', 60_000, async () => {
+      const client = new RedisClient(findPort(3));
+      return (await client.ask('PING').finally(() => client.close())) === 'PONG';
+    });
     await waitForWorkers(3, '12');
     const restarted = await connect(3);
     expect(await restarted.pubsub('NUMSUB', 'meanwhile')).to.deep.equal(['meanwhile', 1]);
