@@ -8,6 +8,7 @@ import { coordinatorMutants } from './coordinator-mutants.js';
 import { damageMutants } from './damage-mutants.js';
 import { dashboardMutants } from './dashboard-mutants.js';
 import { eventMutants } from './event-mutants.js';
+import { followMutants } from './follow-mutants.js';
 import { historyMutants } from './history-mutants.js';
 import { importMutants } from './import-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
@@ -82,6 +83,7 @@ export const allMutants: readonly Mutant[] = [
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...historyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...followMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...sessionBufferMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...importMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,

@@ -8,7 +8,14 @@ import { openTemporaryFile } from '../../src/cli/redis/follow/spool.js';
 import { KeySelection } from '../../src/cli/redis/key-selection.js';
 import { parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
 import { RedisStore } from '../../src/cli/redis/store.js';
-import { repeatCall, useServers, type Source } from '../processes/redis/import/support.js';
+import { messageOf } from '../../src/errors.js';
+import { sampleServers } from '../rdb/samples.js';
+import {
+  describeServer,
+  repeatCall,
+  useServers,
+  type Source,
+} from '../processes/redis/import/support.js';
 
 describe('the rounds of a following import, from one redis-server to another', function () {
   this.timeout(60_000);
@@ -87,8 +94,52 @@ describe('the rounds of a following import, from one redis-server to another', f
     expect(await to.run('EXISTS L')).to.equal(0);
   });
 
+  it('reads many changed keys in one request', async () => {
+    await applyAndCompare(repeatCall(400, `'set',i,i,'pxat',9e12+i`), repeatCall(50, `'del',i`));
+    const stats = String(await from.run('INFO commandstats'));
+    expect(await countCopies()).to.equal(400);
+    // The follower of these tests copies four keys at a time.
+    expect(Number(/cmdstat_exec:calls=(\d+)/.exec(stats)?.[1])).to.be.within(100, 105);
+  });
+
   it('drops the expiry of a large hash that was emptied and filled again within a round', async () => {
     await applyAndCompare(repeatCall(200, `'hset','H',i,i`), 'EXPIRE H 9000');
     await applyAndCompare(repeatCall(200, `'hdel','H',i`), 'HSET H 1 again');
   });
+});
+
+describe('a replica link to a redis-server that has renamed PSYNC', function () {
+  this.timeout(60_000);
+  const startServer = useServers();
+
+  for (const server of sampleServers)
+    it(`takes its position from the snapshot of ${describeServer(server)}, and never resumes`, async function () {
+      const { run, url } = await startServer(this, server, ['--rename-command', 'PSYNC', 'other']);
+      const links = [0, 1].map(
+        () => new ReplicaLink(parseRedisUrl(url, 30_000), Infinity, 'other'),
+      );
+      const snapshots = links.map(openTemporaryFile);
+      try {
+        // The offset starts to count with the first replica, so only the second has one above 0.
+        for (const [at, link] of links.entries()) {
+          const offset = await link.start(snapshots[at] ?? -1, () => undefined);
+          await run('SET a 1');
+          const [, endOffset] = (await run('ROLE')) as [string, number];
+          let bytes = 0;
+          while (offset + bytes < endOffset)
+            bytes += ((await link.stream.next()).value as Buffer).length;
+          expect(link.receivedOffset).to.equal(offset + bytes);
+          expect(await run('INFO replication')).to.include(`master_replid:${link.replicationId}`);
+          await run('CLIENT KILL TYPE replica');
+          const readToEnd = async (): Promise<never> => {
+            for (;;) await link.stream.next();
+          };
+          expect(await readToEnd().catch(messageOf)).to.match(/a renamed PSYNC cannot continue/);
+          expect(link.receivedOffset).to.be.at.most(((await run('ROLE')) as [string, number])[1]);
+        }
+      } finally {
+        for (const link of links) link.close();
+        for (const snapshot of snapshots) closeSync(snapshot);
+      }
+    });
 });

@@ -125,6 +125,19 @@ export function detectDialect({ info }: RedisConnection): Dialect {
   return Number(version) < 7 ? preRedis7Dialect : redisDialect;
 }
 
+/** A command that reports a key's expiry, and the conversion of its reply to that of PEXPIRETIME. */
+export interface ExpiryQuery {
+  readonly command: string;
+  readonly toExpiry: (reply: number) => number;
+}
+
+/** Returns the query of a Redis or Valkey server, for a caller that sends it within a transaction. */
+export function findExpiryQuery(connection: RedisConnection): ExpiryQuery {
+  return detectDialect(connection) === redisDialect
+    ? { command: 'PEXPIRETIME', toExpiry: (timeMs) => timeMs }
+    : { command: 'PTTL', toExpiry: (ttlMs) => ttlToExpiry(ttlMs, 1) };
+}
+
 /** Hash fields can expire from Redis 7.4 and Valkey 9 on. Valkey reports Redis 7.2 whatever its version is. */
 export function hasFieldExpiry({ info }: RedisConnection): boolean {
   const findVersion = (field: RegExp): number => Number(field.exec(info)?.[1]);

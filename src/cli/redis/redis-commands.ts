@@ -8,7 +8,6 @@ import { readTlsFiles } from '../../client/tls.js';
 import { defaultPorts, formatAddress, parseAddress, type Address } from '../../config/address.js';
 import {
   readCredentials,
-  parseBytes,
   parseEndpoints,
   parseInteger,
   parseTimeoutMs,
@@ -19,8 +18,9 @@ import {
 import { databaseCount } from '../../slots/databases.js';
 import { UsageError } from '../output.js';
 import type { ServerOptions } from './connection.js';
+import { addFollowFlags, parseFollowMethod, type FollowFlags } from './follow/follow-flags.js';
 
-interface ImportFlags extends ClientFlags {
+interface ImportFlags extends ClientFlags, FollowFlags {
   /** The Redis address of the Quorate node to import into. */
   readonly to?: string;
   /** A glob pattern that selects the keys to import. */
@@ -37,15 +37,11 @@ interface ImportFlags extends ClientFlags {
   readonly fromDatabase?: string;
   /** A directory with the CA of the source, and optionally a client certificate. */
   readonly sourceTls?: string;
-  readonly follow?: boolean;
-  /** With `--follow`, the most bytes of the replication stream that are buffered on disk. */
-  readonly queueSize?: string;
   readonly concurrency?: string;
 }
 
 /** By default, a node's Redis port is this much lower than its gRPC client port. */
 const redisPortOffset = 21;
-const defaultQueueSize = '16GiB';
 
 export function redisCommand(): Command {
   const redis = new Command('redis').addHelpText(
@@ -63,16 +59,13 @@ Examples:
 Each database keeps its number. If the URL names a database, only that one is copied: to database 0, or to
 --to-database.`,
   );
-  withClientFlags(
-    redis
-      .command('import <source>')
-      .description('copy all keys from an RDB file, or from a running server at a redis:// URL'),
+  addFollowFlags(
+    withClientFlags(
+      redis
+        .command('import <source>')
+        .description('copy all keys from an RDB file, or from a running server at a redis:// URL'),
+    ),
   )
-    .option('--follow', 'keep applying the writes of the server, until you press Enter')
-    .option(
-      '--queue-size <bytes>',
-      `with --follow, the limit on writes that wait in TMPDIR (default: ${defaultQueueSize})`,
-    )
     .option(
       '--source-tls <directory>',
       'ca.crt for a rediss:// URL, and tls.crt and tls.key if the server requires a client certificate',
@@ -121,7 +114,7 @@ async function runImportCommand(location: string, flags: ImportFlags): Promise<v
   const isUrl = location.includes('://');
   if (follow && (verifyOnly || !isUrl))
     throw new UsageError('--follow needs the URL of a server, and excludes --verify-only');
-  if (!follow && flags.queueSize !== undefined) throw new UsageError('--queue-size needs --follow');
+  const followMethod = parseFollowMethod(flags);
   if (isUrl && fromDatabase !== undefined)
     throw new UsageError('--from-database is for files: end the URL with the database instead');
   const timeoutMs = parseTimeoutMs(flags);
@@ -153,10 +146,9 @@ async function runImportCommand(location: string, flags: ImportFlags): Promise<v
     const { runFileImport } = await import('./file-command.js');
     return runFileImport({ ...request, source: { path: requireFile(location), database } });
   }
-  if (follow) {
-    const queueBytesMax = parseBytes('--queue-size', flags.queueSize ?? defaultQueueSize);
+  if (followMethod !== undefined) {
     const { runFollowingImport } = await import('./follow/follow-command.js');
-    return runFollowingImport({ ...request, source: server }, queueBytesMax);
+    return runFollowingImport({ ...request, source: server }, followMethod);
   }
   const { runImport } = await import('./import-command.js');
   await runImport({ ...request, source: server });

@@ -50,7 +50,10 @@ export async function applyUpdate(update: KeyUpdate, pair: KeyPair): Promise<boo
     if (error instanceof KeyRejected) return false;
     throw error;
   } finally {
-    await target.delete(counter);
+    await target.delete(counter).catch((error: unknown) => {
+      // Quorate refuses to delete a counter only if it has also refused to create it.
+      if (!(error instanceof KeyRejected)) throw error;
+    });
   }
 }
 

@@ -2,7 +2,8 @@
 import { KiB, noBytes } from '../../../bytes.js';
 import { ByteInput } from '../../../rdb/byte-input.js';
 import { KeyRejected, type RedisConnection } from '../connection.js';
-import { HistoryLost, type ReplicaLink } from './replica-link.js';
+import { describeFlush, HistoryLost } from './followed-server.js';
+import type { ReplicaLink } from './replica-link.js';
 
 /** One command of the stream. */
 export interface Change {
@@ -104,10 +105,7 @@ export class ChangeReader {
     if (name === 'flushdb' && !isSelected(database)) return [];
     if (name === 'swapdb' && !isSelected(Number(key)) && !isSelected(Number(second))) return [];
     if (/^(flush(all|db)|swapdb)$/.test(name))
-      throw new HistoryLost(
-        link.name,
-        `has executed ${name.toUpperCase()} (flush those databases in Quorate too)`,
-      );
+      throw new HistoryLost(link.name, describeFlush(name));
     if (name.startsWith('eval'))
       throw new HistoryLost(
         link.name,

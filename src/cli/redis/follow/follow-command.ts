@@ -1,5 +1,5 @@
 /**
- * Implements `quorate redis import URL --follow`: copies a snapshot of each primary of the source, applies
+ * Implements `quorate redis import URL --follow`: copies each primary of the source, applies
  * their later writes, and ends when the user asks for it and the source is no longer written.
  */
 import { setTimeout } from 'node:timers/promises';
@@ -8,27 +8,45 @@ import { formatBytes, formatTextOrBase64, UsageError } from '../../output.js';
 import { isCluster, type RedisConnection, type ServerOptions } from '../connection.js';
 import { withImportSession, type ImportRequest } from '../import-session.js';
 import { KeySelection } from '../key-selection.js';
-import { formatReport, reportImport } from '../report.js';
+import { formatKeyCount, formatReport, reportImport } from '../report.js';
 import { findSkippedData, formatCountWithNoun } from '../skipped-keys.js';
 import { SnapshotImport } from '../snapshot-import.js';
 import { RedisStore } from '../store.js';
-import { FollowedServer, reshardingCause } from './followed-server.js';
-import { HistoryLost } from './replica-link.js';
+import type { FollowContext } from './follow-context.js';
+import {
+  HistoryLost,
+  reshardingCause,
+  type FollowedServer,
+  type FollowProgress,
+} from './followed-server.js';
+import { NotifiedServer } from './notifications/notified-server.js';
+import { copyByScanning } from './notifications/scan-copy.js';
+import { ReplicatedServer, type ReplicationSettings } from './replicated-server.js';
 import { UserConsole } from './user-console.js';
 
 /** The import ends only if no client writes to the source for this long. */
 const quietMs = 1000;
 const statusIntervalMs = 250;
 
-/**
- * Runs `redis import --follow`. `queueBytesMax` limits the part of each source server's replication
- * stream that is buffered on disk until Quorate applies it.
- */
+/** How the import learns of the source's writes. */
+export type FollowMethod =
+  | ({ readonly kind: 'replication' } & ReplicationSettings)
+  | { readonly kind: 'notifications'; readonly mayProbe: boolean };
+
+/** The primaries of the source, and the steps in which the methods differ. */
+interface FollowedSource {
+  readonly servers: readonly FollowedServer[];
+  /** The name of the first copy in the output. */
+  readonly copyName: string;
+  readonly makeFirstCopy: () => Promise<void>;
+  readonly formatBacklog: (backlog: number) => string;
+}
+
 export function runFollowingImport(
   request: ImportRequest<ServerOptions>,
-  queueBytesMax: number,
+  method: FollowMethod,
 ): Promise<void> {
-  const { source, concurrency } = request;
+  const { source } = request;
   return withImportSession('start it again with --replace --delete', async (session) => {
     const from = await session.open(source);
     const to = await session.openTarget(request.targets);
@@ -36,35 +54,67 @@ export function runFollowingImport(
     const run = new SnapshotImport(target, selection, { ...request, replaces: true });
     if (!request.replaces) await requireEmptyTarget(run, selection);
     const slotOwners = await readSlotOwners(from);
-    const options = { target, selection, concurrency, queueBytesMax, onOmission: run.noteOmission };
-    const servers = (from.listPrimaryAddresses() ?? [source]).map(
-      (address) => new FollowedServer({ ...source, ...address }, session, options),
-    );
     const user = new UserConsole();
+    const followed = createFollowedSource(method, {
+      request,
+      session,
+      from,
+      target,
+      selection,
+      run,
+      user,
+    });
+    const { servers } = followed;
     const result = { lastPass: run.stats, isFromSnapshot: true };
     try {
-      await copySnapshots(servers, run, user);
+      await followed.makeFirstCopy();
       for (const line of formatReport({ ...result, skipped: run.skipped }, request))
-        user.print(`snapshot: ${line}`);
-      await followUntilFinished(servers, user);
+        user.print(`${followed.copyName}: ${line}`);
+      await followUntilFinished(followed, user);
     } finally {
       user.close();
-      for (const { link } of servers) link.close();
+      for (const server of servers) server.close();
     }
     if ((await readSlotOwners(from)) !== slotOwners)
       throw new HistoryLost(formatAddress(source), reshardingCause);
-    // A key that was rejected in the snapshot may have been deleted or replaced since, so the report
+    // A key that was rejected in the first copy may have been deleted or replaced since, so the report
     // lists only the keys that are still rejected.
     run.stats.rejected.clear();
-    for (const { follower } of servers)
-      for (const [name, reason] of follower.rejected)
+    for (const { progress } of servers)
+      for (const [name, reason] of progress.rejected)
         run.stats.addRejected(Buffer.from(name, 'latin1'), reason);
     const infos = await from.readInfoOfPrimaries();
     const skipped = { ...run.skipped, ...findSkippedData(infos, [...selection.databases.keys()]) };
     for (const warning of run.warnings) console.error(warning);
-    const updates = sum(servers, ({ follower }) => follower.updateCount);
+    const updates = sum(servers, ({ updateCount }) => updateCount);
     reportImport(formatAddress(source), { ...result, updates, skipped }, request);
   });
+}
+
+function createFollowedSource(method: FollowMethod, context: FollowContext): FollowedSource {
+  const { request, session, from, target, selection, run, user } = context;
+  const { source, concurrency, pattern } = request;
+  const primaries = (from.listPrimaryAddresses() ?? [source]).map((address) => ({
+    ...source,
+    ...address,
+  }));
+  const options = { target, selection, concurrency, pattern, onOmission: run.noteOmission };
+  switch (method.kind) {
+    case 'replication': {
+      const servers = primaries.map(
+        (each) => new ReplicatedServer(each, session, { ...options, ...method }),
+      );
+      const makeFirstCopy = (): Promise<void> => copySnapshots(servers, run, user);
+      return { servers, copyName: 'snapshot', makeFirstCopy, formatBacklog: formatBytes };
+    }
+    case 'notifications': {
+      const servers = primaries.map(
+        (each) => new NotifiedServer(each, session, { ...options, ...method }),
+      );
+      const makeFirstCopy = (): Promise<void> => copyByScanning(servers, context);
+      return { servers, copyName: 'scan', makeFirstCopy, formatBacklog: formatKeyCount };
+    }
+  }
 }
 
 /**
@@ -92,7 +142,7 @@ async function readSlotOwners(from: RedisConnection): Promise<string> {
 }
 
 async function copySnapshots(
-  servers: readonly FollowedServer[],
+  servers: readonly ReplicatedServer[],
   run: SnapshotImport,
   user: UserConsole,
 ): Promise<void> {
@@ -106,17 +156,15 @@ async function copySnapshots(
   for (const server of servers) await server.copySnapshot(run);
 }
 
-async function followUntilFinished(
-  servers: readonly FollowedServer[],
-  user: UserConsole,
-): Promise<void> {
-  const timer = setInterval(() => user.showStatus(describeLag(servers)), statusIntervalMs);
+async function followUntilFinished(source: FollowedSource, user: UserConsole): Promise<void> {
+  const { servers } = source;
+  const timer = setInterval(() => user.showStatus(describeLag(source)), statusIntervalMs);
   const following = servers.map((server) => server.follow());
   try {
     await Promise.race([...following, waitForFinish(servers, user)]);
   } finally {
     clearInterval(timer);
-    for (const { link } of servers) link.close();
+    for (const server of servers) server.close();
     // The rounds in flight must end before an application may write to Quorate.
     await Promise.allSettled(following);
   }
@@ -127,28 +175,28 @@ async function waitForFinish(servers: readonly FollowedServer[], user: UserConso
   const catchUp = (): Promise<number[]> => Promise.all(servers.map((server) => server.catchUp()));
   for (let state = 'following'; ;) {
     await user.waitForRequest(`${state}: to finish, stop the writers and then`);
-    const [offsets] = await Promise.all([catchUp(), setTimeout(quietMs)]);
+    const [positions] = await Promise.all([catchUp(), setTimeout(quietMs)]);
     await catchUp();
     const write = servers
-      .map(({ follower }) => follower.lastWrite)
-      .find((each, at) => each !== undefined && each.offset > (offsets[at] ?? 0));
+      .map(({ progress }) => progress.lastWrite)
+      .find((each, at) => each !== undefined && each.position > (positions[at] ?? 0));
     if (write === undefined) return;
     state = `a client still writes to the source (${formatTextOrBase64(write.key)})`;
   }
 }
 
-function describeLag(servers: readonly FollowedServer[]): string {
-  const seconds = Math.max(...servers.map(({ link }) => link.lagMs)) / 1000;
-  const bytes = sum(servers, ({ link }) => link.receivedOffset - link.appliedOffset);
-  const updates = sum(servers, ({ follower }) => follower.updateCount);
-  const rejected = sum(servers, ({ follower }) => follower.rejected.size);
-  const problem = rejected === 0 ? '' : `, ${formatCountWithNoun(rejected, 'key')} not copied`;
-  return `lag ${seconds.toFixed(1)} s (${formatBytes(bytes)}), ${formatCountWithNoun(updates, 'update')}${problem}`;
+function describeLag({ servers, formatBacklog }: FollowedSource): string {
+  const seconds = Math.max(...servers.map(({ progress }) => progress.lagMs)) / 1000;
+  const waiting = formatBacklog(sum(servers, ({ backlog }) => backlog));
+  const updates = sum(servers, ({ updateCount }) => updateCount);
+  const rejectedCount = sum(servers, ({ rejected }) => rejected.size);
+  const problem = rejectedCount === 0 ? '' : `, ${formatKeyCount(rejectedCount)} not copied`;
+  return `lag ${seconds.toFixed(1)} s (${waiting}), ${formatCountWithNoun(updates, 'update')}${problem}`;
 }
 
 function sum(
   servers: readonly FollowedServer[],
-  count: (server: FollowedServer) => number,
+  count: (progress: FollowProgress) => number,
 ): number {
-  return servers.reduce((total, server) => total + count(server), 0);
+  return servers.reduce((total, { progress }) => total + count(progress), 0);
 }

@@ -2,6 +2,9 @@
  * Connects to Redis as a replica does, with PSYNC. The server sends a snapshot, and then its *replication
  * stream*: every later write, as a command. An *offset* counts the bytes of that stream, and the
  * *replication id* names the history to which offsets refer. A failover or a restart changes the id.
+ *
+ * Redis treats a renamed PSYNC as the older SYNC. It then sends the same data, but states the id and the
+ * offset only within the snapshot, and cannot continue a stream that has broken off.
  */
 import { connect, isIP, type Socket } from 'node:net';
 import { setTimeout } from 'node:timers/promises';
@@ -12,20 +15,9 @@ import { formatAddress } from '../../../config/address.js';
 import { messageOf } from '../../../errors.js';
 import { ByteInput } from '../../../rdb/byte-input.js';
 import type { ServerOptions } from '../connection.js';
+import { readSnapshotKeys } from '../snapshot-file.js';
+import { failoverCause, HistoryLost } from './followed-server.js';
 import { appendToTemporaryFile, Spool, SpoolError } from './spool.js';
-
-/** Reports that the import has missed changes of the source, and must therefore start over. */
-export class HistoryLost extends Error {
-  override readonly name = 'HistoryLost';
-
-  constructor(source: string, cause: string) {
-    super(
-      `${source} ${cause}: the import is incomplete, so start it again with --replace --delete`,
-    );
-  }
-}
-
-export const failoverCause = 'has failed over or restarted';
 
 /** A connection that is silent for this long is broken, because Redis pings its replicas every 10 s. */
 const silenceMsMax = 60_000;
@@ -41,16 +33,20 @@ export class ReplicaLink {
   /** The offset up to which Quorate has all writes. The source shows it in INFO, and WAIT relies on it. */
   appliedOffset = 0;
   private readonly server: ServerOptions;
+  private readonly psyncCommand: string;
   private socket: Socket | undefined;
   private isStreaming = false;
   private isClosed = false;
+  private canResume = true;
   /**
    * The arrival time and end offset of each unapplied part of the stream, oldest first. The
    * replication lag is computed from them.
    */
   private arrivals: { readonly timeMs: number; endOffset: number }[] = [];
 
-  constructor(server: ServerOptions, queueBytesMax: number) {
+  /** `psyncCommand` is the name under which the server knows PSYNC. */
+  constructor(server: ServerOptions, queueBytesMax: number, psyncCommand = 'PSYNC') {
+    this.psyncCommand = psyncCommand;
     this.stream = new Spool(queueBytesMax);
     this.server = server;
     this.name = formatAddress(server);
@@ -60,13 +56,18 @@ export class ReplicaLink {
   async start(descriptor: number, onProgress: (bytes: number) => void): Promise<number> {
     try {
       const { input, reply } = await this.requestStream('-1');
-      const [status, id = '', offset] = reply.split(' ');
-      if (status !== '+FULLRESYNC') throw new Error(explainRefusal(reply.slice(1)));
-      [this.replicationId, this.receivedOffset] = [id, Number(offset)];
-      for await (const chunk of readSnapshot(input)) {
+      this.canResume = reply.startsWith('+FULLRESYNC ');
+      if (!this.canResume && !reply.startsWith('$'))
+        throw new Error(explainRefusal(reply.slice(1)));
+      const header = this.canResume ? await readNonEmptyLine(input) : reply;
+      for await (const chunk of readSnapshot(header, input)) {
         appendToTemporaryFile(descriptor, chunk);
         onProgress(input.position);
       }
+      const [id = '', offset] = this.canResume
+        ? reply.split(' ').slice(1)
+        : await readPosition(descriptor);
+      [this.replicationId, this.receivedOffset] = [id, Number(offset)];
       this.receiveStream(input).catch((error: unknown) => this.close(error as Error));
       return Number(offset);
     } catch (cause) {
@@ -104,6 +105,11 @@ export class ReplicaLink {
 
   /** Reconnects, and continues the stream where it broke off. */
   private async resume(): Promise<ByteInput> {
+    if (!this.canResume)
+      throw new HistoryLost(
+        this.name,
+        'has lost the connection, which a renamed PSYNC cannot continue',
+      );
     let problem = '';
     for (let attempt = 0; attempt < reconnectionsMax && !this.isClosed; attempt++) {
       const { input, reply } = await this.requestStream(String(this.receivedOffset + 1)).catch(
@@ -143,7 +149,7 @@ export class ReplicaLink {
     if (reply.startsWith('-')) return { input, reply };
     // Valkey sends expiring fields only to a replica that announces this version. Redis rejects the option.
     await ask('REPLCONF', 'version', '9.0.0');
-    return { input, reply: await ask('PSYNC', this.replicationId, offset) };
+    return { input, reply: await ask(this.psyncCommand, this.replicationId, offset) };
   }
 
   private openSocket(): Socket {
@@ -174,7 +180,25 @@ export class ReplicaLink {
 /** Adds the remedy to the error with which a server has answered REPLCONF or PSYNC. */
 function explainRefusal(error: string): string {
   if (/^(NOMASTERLINK|LOADING|BUSY)/.test(error)) return `${error}: try again when it is ready`;
-  return `${error}: --follow needs PSYNC and REPLCONF, so allow them, or leave out --follow to import by scanning`;
+  // Redis repeats the arguments of an unknown command, which say nothing here.
+  return (
+    `${error.replace(/, with args beginning with.*/, '')}: --follow needs PSYNC and REPLCONF. ` +
+    'If PSYNC has another name, give it with --psync-command. If it is forbidden, add --notifications'
+  );
+}
+
+/** Returns the replication id and the offset of a snapshot, which precede its first key. */
+async function readPosition(descriptor: number): Promise<readonly string[]> {
+  const properties = new Map<string, string>();
+  const onProperty = (name: string, value: string): void => {
+    if (name === 'repl-id' || name === 'repl-offset') properties.set(name, value);
+  };
+  const keys = readSnapshotKeys({ name: 'its header', descriptor }, 'opening', { onProperty });
+  await keys.next();
+  await keys.return(undefined);
+  const [id, offset] = [properties.get('repl-id'), properties.get('repl-offset')];
+  if (id !== undefined && offset !== undefined) return [id, offset];
+  throw new Error('it does not state its replication offset: follow it with --notifications');
 }
 
 async function* readChunks(socket: Socket): AsyncGenerator<Buffer> {
@@ -190,11 +214,10 @@ async function readNonEmptyLine(input: ByteInput): Promise<string> {
 }
 
 /**
- * Yields the bytes of a snapshot. The server first announces either their number, or a random marker
- * that it repeats after the last byte.
+ * Yields the bytes of a snapshot. Its header announces either their number, or a random marker
+ * that the server repeats after the last byte.
  */
-async function* readSnapshot(input: ByteInput): AsyncGenerator<Buffer> {
-  const header = await readNonEmptyLine(input);
+async function* readSnapshot(header: string, input: ByteInput): AsyncGenerator<Buffer> {
   const [, length, marker] = /^\$(?:(\d+)|EOF:(.{40}))$/.exec(header) ?? [];
   if (length !== undefined)
     for (const end = input.position + Number(length); input.position < end;)

@@ -6,11 +6,12 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../../../../scripts/project-root.js';
 import { freePorts } from '../../../../src/testing/ports.js';
-import { hasFieldExpiry, laterMs, sampleServers } from '../../../rdb/samples.js';
+import { hasFieldExpiry, laterMs, sampleServers, type SampleServer } from '../../../rdb/samples.js';
 import { drawCommands } from '../../../resp/support/random-commands.js';
 import { argv, quorate as program } from '../../support/quorate-command.js';
 import {
   describeServer,
+  type Source,
   enableTls,
   listLargeValues,
   repeatCall,
@@ -36,6 +37,14 @@ const fieldCommands = [
 ];
 const numbers = Array.from({ length: 20 }, (_, n) => String(n + 1));
 const words = { $k: [...'abcde'], $K: [...'LHSZXa'], $n: numbers, $m: numbers.map((n) => `m${n}`) };
+
+const notifying = ['--notify-keyspace-events', 'EA'];
+
+/** Returns the guide's commands that create a user, first for PSYNC and then for notifications. */
+const readAclUsers = (): readonly string[] =>
+  readFileSync(join(projectRoot, 'docs/develop/redis-follow.md'), 'utf8').match(
+    /^ACL SETUSER .*/gm,
+  ) ?? [];
 
 interface RunningImport {
   /** Waits until the output so far matches. */
@@ -78,33 +87,106 @@ describe('quorate redis import --follow', function () {
   async function finishAndVerify(running: RunningImport, url: string): Promise<void> {
     const { quorate, to } = getTarget();
     running.pressEnter();
-    await running.expectEnd(0, /lag \d+\.\d s.* updates? since the snapshot\n$/s);
-    await quorate.expect(argv`redis import ${url} ${to} --verify-only`, 0, /^\d+ keys? equal\n$/);
+    await running.expectEnd(0, /lag \d+\.\d s.* updates? since the snapshot\n/s);
+    await quorate.expect(
+      argv`redis import ${url} ${to} --verify-only`,
+      0,
+      /^[\d,]+ keys? equal\n$/,
+    );
+  }
+
+  /** Runs `action` while a client sends random writes of every type. */
+  async function whileWriting<T>(
+    { run, client }: Source,
+    server: SampleServer,
+    action: () => Promise<T>,
+  ): Promise<T> {
+    await run(...listLargeValues(500), 'XGROUP CREATE X g 0', 'SETBIT B 1000000 1');
+    const all = [...commands, ...(hasFieldExpiry(server) ? fieldCommands : [])];
+    let seed = testSeed;
+    const writer = setInterval(() => {
+      const drawn = drawCommands({ seed: seed++, count: 4, commands: all, words });
+      void client.askAll(['INCR writes', ...drawn.map((command) => command.join(' '))]);
+    }, 10);
+    try {
+      return await action();
+    } finally {
+      clearInterval(writer);
+      await run('PING');
+    }
   }
 
   for (const server of sampleServers)
     it(`ends equal to ${describeServer(server)}, but not while a client writes (D464)`, async function () {
-      const { run, url, client } = await startServer(this, server);
-      await run(...listLargeValues(500), 'XGROUP CREATE X g 0', 'SETBIT B 1000000 1');
-      const all = [...commands, ...(hasFieldExpiry(server) ? fieldCommands : [])];
-      let seed = testSeed;
-      const writer = setInterval(() => {
-        const drawn = drawCommands({ seed: seed++, count: 4, commands: all, words });
-        void client.askAll(['INCR writes', ...drawn.map((command) => command.join(' '))]);
-      }, 10);
-      let running: RunningImport;
-      try {
-        running = await startImport(url);
-        await running.waitFor(/, [1-9]\d* updates/);
-        await run('CLIENT KILL TYPE replica');
-        running.pressEnter();
-        await running.waitFor(/a client still writes/);
-      } finally {
-        clearInterval(writer);
-      }
-      await run('PING');
-      await finishAndVerify(running, url);
+      const source = await startServer(this, server);
+      const running = await whileWriting(source, server, async () => {
+        const started = await startImport(source.url);
+        await started.waitFor(/, [1-9]\d* updates/);
+        await source.run('CLIENT KILL TYPE replica');
+        started.pressEnter();
+        await started.waitFor(/a client still writes/);
+        return started;
+      });
+      await finishAndVerify(running, source.url);
     });
+
+  it('follows a server that has renamed PSYNC', async function () {
+    const source = await startServer(this, 'redis-7', argv`--rename-command PSYNC secret-sync`);
+    const running = await whileWriting(source, 'redis-7', async () => {
+      const started = await startImport(source.url, '--psync-command', 'secret-sync');
+      await started.waitFor(/, [1-9]\d* updates/);
+      return started;
+    });
+    await finishAndVerify(running, source.url);
+  });
+
+  for (const server of ['redis-7', 'redis-8'] as const)
+    it(`follows the notifications of ${describeServer(server)}, without PSYNC and CONFIG`, async function () {
+      const source = await startServer(this, server, [
+        ...notifying,
+        ...['PSYNC', 'CONFIG'].flatMap((command) => ['--rename-command', command, '']),
+      ]);
+      await source.run(repeatCall(1500, `'set','key'..i,i`));
+      await getTarget().redis.ask('MSET left-over 1 key1 outdated');
+      const running = await whileWriting(source, server, async () => {
+        const started = await startImport(
+          source.url,
+          ...argv`--notifications --probe --replace --delete`,
+        );
+        await started.waitFor(/scan: 1 key only in Quorate, deleted: left-over/);
+        started.pressEnter();
+        await started.waitFor(/a client still writes/);
+        return started;
+      });
+      await source.run('XGROUP CREATE X late 0', 'SELECT 9', 'SET new-database 1');
+      await getTarget().cluster.waitFor(
+        'the write',
+        60_000,
+        async () => (await getTarget().redis.ask('GET {redis.db9}new-database')) === '1',
+      );
+      await source.run('SELECT 0', 'XREADGROUP GROUP late c COUNT 5 STREAMS X >');
+      await finishAndVerify(running, source.url);
+    });
+
+  it("follows the notifications of selected keys, as the guide's ACL user", async function () {
+    const { run, url } = await startServer(this, 'redis-7', notifying);
+    await run(
+      readAclUsers()[1] ?? 'missing',
+      'SET user:0 1',
+      'SELECT 3',
+      'MSET user:1 1 user:2 1 other 1',
+    );
+    const { redis } = getTarget();
+    await redis.ask('MSET user:old 1 spared 1');
+    const running = await startImport(
+      `${url.replace('//', '//import:password@')}/3`,
+      ...argv`--notifications --match user:* --replace --delete --partial`,
+    );
+    await run('RENAME user:1 user:3', 'RENAME user:2 unselected', 'SELECT 0', 'SET user:4 1');
+    running.pressEnter();
+    await running.expectEnd(0, /2 keys in database 0 not copied/);
+    expect(await redis.ask('KEYS *')).to.have.members(['user:3', 'spared']);
+  });
 
   it('names a failover of the source, and starts over with --replace --delete (D463)', async function () {
     const { quorate, to, cluster } = getTarget();
@@ -134,14 +216,19 @@ describe('quorate redis import --follow', function () {
     await again.expectEnd(1, /has executed FLUSHDB/);
   });
 
-  it('follows all primaries of a Redis Cluster, while a node of Quorate is killed', async function () {
+  /** Starts a Redis Cluster of two primaries. `push` appends to lists on both. */
+  async function startRedisCluster(test: Mocha.Context): Promise<{
+    low: Source;
+    high: Source;
+    push: (count: number) => Promise<unknown>;
+  }> {
     const { cluster } = getTarget();
     const [bus, otherBus] = await freePorts(2);
     const start = (port = 0): ReturnType<typeof startServer> =>
       startServer(
-        this,
+        test,
         'redis-7',
-        argv`--cluster-enabled yes --cluster-port ${port} --cluster-announce-ip 127.0.0.1`,
+        argv`--cluster-enabled yes --cluster-port ${port} --cluster-announce-ip 127.0.0.1 ${notifying}`,
       );
     const [low, high] = [await start(bus), await start(otherBus)];
     await low.run(
@@ -161,6 +248,25 @@ describe('quorate redis import --follow', function () {
         ),
       );
     await push(300);
+    return { low, high, push };
+  }
+
+  it('follows the notifications of a Redis Cluster, and fails once a slot moves', async function () {
+    const { low, high, push } = await startRedisCluster(this);
+    const running = await startImport(low.url, '--notifications', '--probe');
+    await push(5);
+    await low.run('MSET {b}1 1 {b}2 2');
+    await finishAndVerify(running, low.url);
+    const again = await startImport(low.url, '--notifications', '--replace');
+    const id = String(await high.run('CLUSTER MYID'));
+    for (const { run } of [high, low]) await run(`CLUSTER SETSLOT 1 NODE ${id}`);
+    again.pressEnter();
+    await again.expectEnd(1, /has moved slots or failed over/);
+  });
+
+  it('follows all primaries of a Redis Cluster, while a node of Quorate is killed', async function () {
+    const { cluster } = getTarget();
+    const { low, push } = await startRedisCluster(this);
     const running = await startImport(low.url);
     const writer = setInterval(() => void push(1), 10);
     try {
@@ -193,8 +299,7 @@ describe('quorate redis import --follow', function () {
 
   it("follows over mutual TLS, as the guide's ACL user", async function () {
     const { run, url, tlsAddress, certificates } = await enableTls(await startServer(this));
-    const guide = readFileSync(join(projectRoot, 'docs/develop/redis-import.md'), 'utf8');
-    await run(/^ACL SETUSER .*/m.exec(guide)?.[0] ?? 'missing', ...listLargeValues(200));
+    await run(readAclUsers()[0] ?? 'missing', ...listLargeValues(200));
     const secureUrl = `rediss://import:password@${tlsAddress}`;
     const { quorate, to, directory } = getTarget();
     await quorate.expect(
@@ -214,9 +319,13 @@ describe('quorate redis import --follow', function () {
     await running.expectEnd(1, /more than 1(\.0)? KiB of writes behind the source: .*--queue-size/);
   });
 
-  it('says so if the source does not allow PSYNC', async function () {
+  it('names both remedies if the source does not allow PSYNC', async function () {
     const { quorate, to } = getTarget();
     const { url } = await startServer(this, 'redis-7', ['--rename-command', 'PSYNC', '']);
-    await quorate.expect(argv`redis import ${url} ${to} --follow`, 1, /--follow needs PSYNC/);
+    await quorate.expect(
+      argv`redis import ${url} ${to} --follow`,
+      1,
+      /--follow needs PSYNC.*--psync-command.*--notifications/,
+    );
   });
 });

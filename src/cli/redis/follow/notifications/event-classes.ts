@@ -1,0 +1,91 @@
+/**
+ * Finds out whether a server sends notifications for all writes (rule D618). Its setting
+ * `notify-keyspace-events` has a letter for each class of events. Where CONFIG is forbidden, a *probe*
+ * causes an event of each class instead, and checks that they arrive.
+ */
+import { randomUUID } from 'node:crypto';
+import { messageOf } from '../../../../errors.js';
+import { slotOf } from '../../../../slots/slot.js';
+import { UsageError } from '../../../output.js';
+import { isCluster, KeyRejected, type RedisArgv, type RedisConnection } from '../../connection.js';
+import type { Subscriber } from './subscriber.js';
+
+/** A command that causes an event of each class. The event has the command's name. */
+const probeCommands = [
+  { letter: '$', event: 'set', args: ['1'] },
+  { letter: 'l', event: 'rpush', args: ['1'] },
+  { letter: 's', event: 'sadd', args: ['1'] },
+  { letter: 'h', event: 'hset', args: ['1', '1'] },
+  { letter: 'z', event: 'zadd', args: ['1', '1'] },
+  { letter: 't', event: 'xadd', args: ['*', '1', '1'] },
+  { letter: 'g', event: 'del', args: [] },
+] as const;
+
+/**
+ * The classes that an import needs: those above, and `e` for evictions. It does not need `x`, because
+ * a key expires in Quorate by itself.
+ */
+const neededClasses = [...probeCommands.map(({ letter }) => letter), 'e'];
+
+/** Returns the letters that the server's setting lacks. Throws UsageError if CONFIG GET is forbidden. */
+export async function readMissingClasses(connection: RedisConnection): Promise<string> {
+  const refuse = (reason: string): UsageError =>
+    new UsageError(
+      `${connection.displayAddress} does not show its notify-keyspace-events (${reason.trim()}): ` +
+        'add --probe, which tests the setting by writing a temporary key to the source',
+    );
+  const reply = await connection
+    .execute('CONFIG', 'GET', 'notify-keyspace-events')
+    .catch((error: unknown) => {
+      const isForbidden = error instanceof KeyRejected || messageOf(error).includes('NOPERM');
+      throw isForbidden ? refuse('CONFIG GET is forbidden') : error;
+    });
+  const [, setting] = reply as readonly Buffer[];
+  if (setting === undefined) throw refuse('CONFIG GET omits it');
+  const letters = String(setting).replace('A', neededClasses.join(''));
+  return ['E', ...neededClasses].filter((letter) => !letters.includes(letter)).join('');
+}
+
+export class Probe {
+  /** The prefix of the probe's key. It is random, so that no application has such a key. */
+  private readonly prefix = `quorate-import-probe-${randomUUID()}`;
+  private key: Buffer | undefined;
+  private readonly events = new Set<string>();
+
+  /** Records an event of the probe's key. Returns false for any other key. */
+  noteEvent(event: string, key: Buffer): boolean {
+    if (this.key?.equals(key) !== true) return false;
+    this.events.add(event);
+    return true;
+  }
+
+  /**
+   * Returns the letters of the classes whose events do not arrive. The key is created and deleted
+   * within one transaction, so no client ever sees it.
+   */
+  async findMissingClasses(connection: RedisConnection, subscriber: Subscriber): Promise<string> {
+    const key = (this.key ??= await this.chooseKey(connection));
+    this.events.clear();
+    await connection.executeTransaction(
+      probeCommands.flatMap(({ event, args }): RedisArgv[] => [
+        [event, key, ...args],
+        ['del', key],
+      ]),
+    );
+    await subscriber.drain();
+    const missing = probeCommands.filter(({ event }) => !this.events.has(event));
+    return (this.events.size === 0 ? 'E' : '') + missing.map(({ letter }) => letter).join('');
+  }
+
+  /** In a cluster, the key must be in a slot of this node. */
+  private async chooseKey(connection: RedisConnection): Promise<Buffer> {
+    if (!isCluster(connection.info)) return Buffer.from(this.prefix);
+    const nodes = String(await connection.execute('CLUSTER', 'NODES'));
+    const slot = /myself.* connected (\d+)/.exec(nodes)?.[1];
+    if (slot === undefined) throw new Error(`${connection.displayAddress}: it has no slots`);
+    // Every slot has a number below 110,000 that hashes to it.
+    let tag = 0;
+    while (slotOf(Buffer.from(String(tag))) !== Number(slot)) tag++;
+    return Buffer.from(`${this.prefix}{${tag}}`);
+  }
+}

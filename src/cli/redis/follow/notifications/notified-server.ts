@@ -1,0 +1,240 @@
+/**
+ * Keeps Quorate equal to a server that accepts no replica. It subscribes to the server's keyspace
+ * notifications, and then scans it. A key that never changes is returned by the scan, and any other key
+ * is named by a notification, after which it is copied again.
+ *
+ * Consumer groups are the exception, because XREADGROUP, XACK and XCLAIM send no notification. If one of
+ * them has run, `catchUp` reads all streams with groups again, and copies those that differ (rule D619).
+ */
+import { setTimeout } from 'node:timers/promises';
+import { formatAddress } from '../../../../config/address.js';
+import { Mutex } from '../../../../parallel.js';
+import type { ServerOptions } from '../../connection.js';
+import type { ImportSession } from '../../import-session.js';
+import type { KeySelection } from '../../key-selection.js';
+import type { RedisValue } from '../../value.js';
+import {
+  createSourceOpener,
+  explainSourceError,
+  roundPauseMs,
+  type ClientWrite,
+  type FollowedServer,
+  type FollowProgress,
+} from '../followed-server.js';
+import {
+  digestPayload,
+  KeyCopier,
+  type CopierOptions,
+  type CopyListener,
+  type SourceKey,
+} from '../key-copier.js';
+import { ChangedKeys, type ChangedKey } from './changed-keys.js';
+import { Probe } from './event-classes.js';
+import type { ServerState } from './server-state.js';
+import { SourceMonitor } from './source-monitor.js';
+import { Subscriber } from './subscriber.js';
+
+export interface NotifiedOptions extends Omit<CopierOptions, 'openSource'> {
+  readonly selection: KeySelection;
+  readonly pattern: string | undefined;
+  /** True if the user allows a probe, which writes to the source. */
+  readonly mayProbe: boolean;
+}
+
+const checkIntervalMs = 1000;
+/** A round copies at most this many changed keys, so that the scan and the checks get their turns. */
+const roundKeysMax = 4000;
+/** After a large value has been copied, it rests for this many times the duration of that copy. */
+const restFactor = 10;
+const groupStreamsMax = 1_000_000;
+/** These events report a read, or accompany another event of the same write. */
+const redundantEvents = /^(keymiss|new|overwritten|type_changed)$/;
+/** These events do not prove that a client writes. */
+const expiryEvents = /^(expired|evicted|hexpired)$/;
+
+export class NotifiedServer implements FollowedServer {
+  /** The number of keys that the scan has copied. */
+  copiedCount = 0;
+  private readonly name: string;
+  private readonly options: NotifiedOptions & CopierOptions;
+  private readonly subscriber: Subscriber;
+  private readonly probe: Probe | undefined;
+  private readonly copier: KeyCopier;
+  private readonly changed = new ChangedKeys();
+  /** The streams that may have consumer groups, with the digests of their last copies. */
+  private readonly groupStreams = new Map<string, SourceKey>();
+  /** The times until which large values are not copied again. */
+  private readonly restingUntilMs = new Map<string, number>();
+  /** Copies and checks take turns, so that a check knows every stream that was read before it. */
+  private readonly turns = new Mutex();
+  private monitor: Promise<SourceMonitor> | undefined;
+  private checkedAtMs = 0;
+  /** The server's state when all streams with groups were last queued. */
+  private stateOfGroups: ServerState | undefined;
+  /** `catchUp` waits for the changes up to this position, so their keys do not rest. */
+  private awaitedPosition = 0;
+  private hasAnnouncedEviction = false;
+  /** The key of the previous event, if that event was the expiry of a hash field. */
+  private expiringHash: string | undefined;
+  private updateCount = 0;
+  private lastWrite: ClientWrite | undefined;
+
+  constructor(
+    server: ServerOptions,
+    session: Pick<ImportSession, 'open'>,
+    options: NotifiedOptions,
+  ) {
+    this.name = formatAddress(server);
+    this.options = { ...options, openSource: createSourceOpener(server, session) };
+    this.probe = options.mayProbe ? new Probe() : undefined;
+    this.copier = new KeyCopier(this.options, false);
+    this.subscriber = new Subscriber(server, (...event) => this.noteEvent(...event));
+  }
+
+  get progress(): FollowProgress {
+    const { changed, updateCount, lastWrite } = this;
+    const lagMs = Math.max(0, Date.now() - (changed.oldest?.changedAtMs ?? Infinity));
+    return { lagMs, backlog: changed.size, updateCount, rejected: this.copier.rejected, lastWrite };
+  }
+
+  /** Subscribes at the first call. Resolves to the selected databases that had keys at that time. */
+  async subscribe(): Promise<readonly number[]> {
+    const { firstState } = await this.getMonitor();
+    return [...this.options.selection.databases.keys()].filter((each) => firstState.hasKeys(each));
+  }
+
+  /** Yields the selected keys page by page. A key may appear on two pages. */
+  async *scan(): AsyncGenerator<readonly SourceKey[], undefined> {
+    const { openSource, pattern } = this.options;
+    for (const database of await this.subscribe())
+      for await (const page of (await openSource(database)).keys(pattern)) {
+        const keys = page.flatMap((key) => this.selectKey(database, key) ?? []);
+        yield [...new Map(keys.map((key) => [key.name, key])).values()];
+      }
+  }
+
+  /** Copies a page of the scan and then some changed keys, and checks the server if that is due. */
+  runRound(scanned: readonly SourceKey[] = []): Promise<void> {
+    return this.takeTurn(async () => {
+      await this.copy(scanned, (_, copy) => (this.copiedCount += copy === undefined ? 0 : 1));
+      const nowMs = Date.now();
+      for (const [name, untilMs] of this.restingUntilMs)
+        if (untilMs <= nowMs) this.restingUntilMs.delete(name);
+      const isDue = ({ name, position }: ChangedKey): boolean =>
+        position <= this.awaitedPosition || !this.restingUntilMs.has(name);
+      await this.changed.take(roundKeysMax, isDue, (keys) =>
+        this.copy(keys, ({ digest, position, key }) => {
+          this.updateCount++;
+          if (digest !== undefined) this.noteClientWrite({ position, key });
+        }),
+      );
+      if (Date.now() - this.checkedAtMs < checkIntervalMs) return;
+      await (await this.getMonitor()).check();
+      this.checkedAtMs = Date.now();
+    });
+  }
+
+  async follow(): Promise<never> {
+    for (;;) {
+      if (this.changed.size - this.restingUntilMs.size < roundKeysMax)
+        await setTimeout(roundPauseMs);
+      await this.runRound();
+    }
+  }
+
+  async catchUp(): Promise<number> {
+    const position = await this.takeTurn(async () => {
+      const monitor = await this.getMonitor();
+      const state = await monitor.check();
+      if (state.mayHaveChangedGroups(this.stateOfGroups ?? monitor.firstState))
+        for (const stream of this.groupStreams.values()) this.changed.add(stream, Date.now());
+      this.stateOfGroups = state;
+      const command = state.findModuleCall(monitor.firstState);
+      if (command !== undefined)
+        this.options.onOmission(`the data of module commands such as ${command}`);
+      return (this.awaitedPosition = this.changed.position);
+    });
+    while ((this.changed.oldest?.position ?? Infinity) <= position) {
+      this.subscriber.requireOpen();
+      await setTimeout(roundPauseMs);
+    }
+    return position;
+  }
+
+  close(): void {
+    this.subscriber.close();
+  }
+
+  private getMonitor(): Promise<SourceMonitor> {
+    const { subscriber, probe } = this;
+    const hasAnnouncedEviction = (): boolean => this.hasAnnouncedEviction;
+    return (this.monitor ??= this.options
+      .openSource(0)
+      .then(({ connection }) =>
+        SourceMonitor.start({ connection, subscriber, probe, hasAnnouncedEviction }),
+      ));
+  }
+
+  private takeTurn<T>(task: () => Promise<T>): Promise<T> {
+    return this.turns.run(async () => {
+      this.subscriber.requireOpen();
+      try {
+        return await task();
+      } catch (error) {
+        throw explainSourceError(this.name, error);
+      }
+    });
+  }
+
+  private selectKey(database: number, key: Buffer): SourceKey | undefined {
+    const name = this.options.selection.findStoredKey(database, key)?.toString('latin1');
+    return name === undefined ? undefined : { database, key, name };
+  }
+
+  private noteEvent(database: number, event: string, key: Buffer): void {
+    if (event === 'evicted') this.hasAnnouncedEviction = true;
+    if (redundantEvents.test(event) || this.probe?.noteEvent(event, key) === true) return;
+    const selected = this.selectKey(database, key);
+    if (selected === undefined) return;
+    this.changed.add(selected, Date.now());
+    // Redis announces `del` after the expiry of a hash's last field.
+    const isExpiry =
+      expiryEvents.test(event) || (event === 'del' && this.expiringHash === selected.name);
+    this.expiringHash = event === 'hexpired' ? selected.name : undefined;
+    if (!isExpiry) this.noteClientWrite({ position: this.changed.position, key });
+  }
+
+  private noteClientWrite(write: ClientWrite): void {
+    if (write.position > (this.lastWrite?.position ?? 0)) this.lastWrite = write;
+  }
+
+  /** Copies keys, and remembers the large values and the streams with groups among them. */
+  private copy<Key extends SourceKey>(
+    keys: readonly Key[],
+    listener: CopyListener<Key>,
+  ): Promise<void> {
+    return this.copier.copy(keys, (copied, copy) => {
+      const { database, key, name } = copied;
+      if (copy !== undefined && this.copier.largeValues.has(name))
+        this.restingUntilMs.set(name, Date.now() + restFactor * (Date.now() - copy.startedAtMs));
+      if (copy === undefined || !mayHaveGroups(copy.value)) this.groupStreams.delete(name);
+      else {
+        const digest = digestPayload(copy.payload);
+        this.groupStreams.set(name, { database, key: Buffer.from(key), name, digest });
+        if (this.groupStreams.size > groupStreamsMax)
+          throw new Error(
+            `${this.name} has more than ${groupStreamsMax} streams with consumer groups: import it in parts, with --match`,
+          );
+      }
+      listener(copied, copy);
+    });
+  }
+}
+
+/** The rows of groups follow a stream's entries, so the first batch of a long stream does not show them. */
+function mayHaveGroups({ type, firstBatch, laterBatches }: RedisValue): boolean {
+  return (
+    type === 'stream' &&
+    (laterBatches !== undefined || firstBatch.some(([kind]) => String(kind) === 'GROUP'))
+  );
+}
