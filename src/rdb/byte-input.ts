@@ -46,6 +46,27 @@ export class ByteInput {
     this.offset = 0;
   }
 
+  /** Returns the next `length` bytes without reading them, or fewer if the input ends before. */
+  async peek(length: number): Promise<Buffer> {
+    if (this.offset + length > this.chunk.length) {
+      this.updateChecksum();
+      const parts = [this.chunk];
+      for (let available = this.chunk.length; available < length;) {
+        const next = await this.chunks.next();
+        if (next.done === true) break;
+        parts.push(next.value);
+        available += next.value.length;
+      }
+      if (parts.length > 1) this.chunk = Buffer.concat(parts);
+    }
+    return this.chunk.subarray(this.offset, this.offset + length);
+  }
+
+  /** Skips bytes that `peek` has just returned. */
+  skipPeeked(length: number): void {
+    this.offset += length;
+  }
+
   async readByte(): Promise<number> {
     if (this.offset === this.chunk.length) await this.requireUnreadByte(1);
     return this.chunk[this.offset++] ?? 0;

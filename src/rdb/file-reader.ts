@@ -3,6 +3,7 @@ import { ByteInput } from './byte-input.js';
 import { Crc64 } from './crc64.js';
 import {
   checksumBytes,
+  firstValkeyVersion,
   headerBytes,
   isKnownVersion,
   knownVersions,
@@ -13,7 +14,13 @@ import {
   type ValueType,
 } from './format.js';
 import { ScalarReader, type ReadHooks } from './scalar-reader.js';
-import { createUnknownCodeError, openValue, skipModuleData } from './value-reader.js';
+import { readSmallKey, smallKeyBytesMax, type SmallKey } from './small-keys.js';
+import {
+  createUnknownCodeError,
+  openValue,
+  skipKeyAttribute,
+  skipModuleData,
+} from './value-reader.js';
 
 export interface RdbKey {
   readonly database: number;
@@ -31,10 +38,17 @@ export interface RdbKey {
 export interface FileHooks extends ReadHooks {
   /** Called for each auxiliary (AUX) field of the file, such as `redis-ver`. */
   readonly onProperty?: (name: string, value: string) => void;
+  /** Called with the file's RDB version, before any other hook. */
+  readonly onVersion?: (version: number) => void;
+  /**
+   * If this is set, it is called with each small key, which is then not yielded. Which keys are small
+   * depends only on the file, so two passes agree on it.
+   */
+  readonly onSmallKey?: (key: SmallKey, database: number, expiresAtMs: number) => void;
 }
 
 /** A record's first byte is an opcode if it is at least this number, and otherwise a value's encoding. */
-const opcodeMin = 128;
+const opcodeMin = 100;
 
 /**
  * Yields the keys of a file. If the file is damaged, it throws an RdbError that names the cause and
@@ -47,6 +61,8 @@ export async function* readRdbFile(
   const checksum = new Crc64();
   const input = new ByteInput(chunks, checksum);
   const reader = new ScalarReader(input, await readVersion(input), hooks);
+  hooks.onVersion?.(reader.version);
+  const { onSmallKey } = hooks;
   let [database, expiresAtMs] = [0, 0];
   let key: Buffer | undefined;
   try {
@@ -58,8 +74,15 @@ export async function* readRdbFile(
         expiresAtMs = Math.max(1, (await input.readBytes(4)).readInt32LE() * 1000);
       else if (code >= opcodeMin) await readOtherRecord(reader, code, hooks);
       else {
-        key = await reader.readString();
-        yield* yieldKeyAndSkipRest({ database, key, expiresAtMs }, await openValue(reader, code));
+        const small =
+          onSmallKey && readSmallKey(await input.peek(smallKeyBytesMax), code, reader.version);
+        if (small === undefined) {
+          key = await reader.readString();
+          yield* yieldKeyAndSkipRest({ database, key, expiresAtMs }, await openValue(reader, code));
+        } else {
+          input.skipPeeked(small.fileBytes);
+          onSmallKey?.(small, database, expiresAtMs);
+        }
         [key, expiresAtMs] = [undefined, 0];
       }
     }
@@ -121,11 +144,25 @@ async function readOtherRecord(
   } else if (code === Opcode.functionLibrary) {
     await reader.readString();
     reader.hooks.onOmission('Redis functions');
-  } else if (code === Opcode.moduleData)
+  } else if (code === Opcode.earlyFunctionLibrary) {
+    // The library has a name, an engine, an optional description and its source.
+    await reader.readString();
+    await reader.readString();
+    if ((await reader.readCount()) !== 0) await reader.readString();
+    await reader.readString();
+    reader.hooks.onOmission('Redis functions');
+  } else if (code === Opcode.valkeySlotImport && reader.version >= firstValkeyVersion)
+    throw new RdbError(
+      'the server was receiving slots, of which the file has only some keys: ' +
+        'save it again after the migration',
+    );
+  else if (code === Opcode.moduleData)
     reader.hooks.onOmission(`the module data ${await skipModuleData(reader)}`);
   else if (code === Opcode.accessFrequency) await reader.input.skip(1);
-  else if (code === Opcode.idleTime) await reader.skipIntegers(1);
+  else if (code === Opcode.idleTime || code === Opcode.enterpriseIdleTime)
+    await reader.skipIntegers(1);
+  else if (code === Opcode.enterpriseSlot) await reader.skipIntegers(1);
   else if (code === Opcode.databaseSize) await reader.skipIntegers(2);
   else if (code === Opcode.slotSizes) await reader.skipIntegers(3);
-  else throw createUnknownCodeError(reader, code);
+  else if (!(await skipKeyAttribute(reader, code))) throw createUnknownCodeError(reader, code);
 }

@@ -26,9 +26,13 @@ export const Encoding = {
   string: 0,
   list: 1,
   set: 2,
+  zsetTextScores: 3,
   hash: 4,
   zset: 5,
+  untaggedModule: 6,
   module: 7,
+  hashZipmap: 9,
+  listZiplist: 10,
   intset: 11,
   zsetZiplist: 12,
   hashZiplist: 13,
@@ -41,6 +45,9 @@ export const Encoding = {
   setListpack: 20,
   stream3: 21,
   valkeyExpiringHash: 22,
+  /** The release candidates of Redis 7.4 wrote this encoding and the next. */
+  earlyExpiringHash: 22,
+  earlyExpiringHashListpack: 23,
   expiringHash: 24,
   expiringHashListpack: 25,
   stream4: 26,
@@ -50,8 +57,16 @@ export const Encoding = {
 
 /** The first byte of a record that is not a key. */
 export const Opcode = {
+  /** Redis Enterprise writes this opcode and the next, each with one integer. */
+  enterpriseIdleTime: 107,
+  enterpriseSlot: 121,
+  noEviction: 241,
+  keyMetadata: 243,
+  valkeySlotImport: 243,
   slotSizes: 244,
   functionLibrary: 245,
+  /** The release candidates of Redis 7.0 wrote this opcode. */
+  earlyFunctionLibrary: 246,
   moduleData: 247,
   idleTime: 248,
   accessFrequency: 249,

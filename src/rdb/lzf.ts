@@ -30,6 +30,15 @@ export async function decompressLzf(
   return output;
 }
 
+/** Works like `decompressLzf` without yielding, for a short string. */
+export function decompressLzfAtOnce(input: Buffer, length: number): Buffer {
+  const output = Buffer.allocUnsafe(length);
+  let [read, written] = [0, 0];
+  while (read < input.length) [read, written] = decompressStep(input, read, output, written);
+  if (written < length) throw createDamageError();
+  return output;
+}
+
 /** Decodes runs until about `bytesPerStep` bytes are written, and returns both new offsets. */
 function decompressStep(
   input: Buffer,

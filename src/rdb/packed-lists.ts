@@ -1,6 +1,6 @@
 /**
  * The containers in which Redis packs the elements of small collections: the listpack, its predecessor
- * the ziplist, and the intset. An RDB file stores each container as one string.
+ * the ziplist, the still older zipmap, and the intset. An RDB file stores each container as one string.
  */
 import { RdbError, toBytes } from './format.js';
 
@@ -117,6 +117,24 @@ export function readZiplist(bytes: Buffer): PackedItems {
     if (tag < 0xc0) return cursor.readString(cursor.readString(4).readUInt32BE());
     return tag > 0xf0 && tag < 0xfe ? tag - 0xf1 : cursor.readSigned(ziplistIntegerWidths[tag]);
   });
+}
+
+/** Yields the fields and values of a zipmap in turn. */
+export function* readZipmap(bytes: Buffer): PackedItems {
+  const cursor = new Cursor(bytes, 'a zipmap');
+  const readLength = (first: number): number => {
+    cursor.require(first !== endMarker);
+    return first === 0xfe ? cursor.readUnsigned(4) : first;
+  };
+  // The count of fields is skipped, because it is valid only below 254.
+  cursor.advance(1);
+  for (let first = cursor.readUnsigned(); first !== endMarker; first = cursor.readUnsigned()) {
+    yield cursor.readString(readLength(first));
+    const [length, unusedBytes] = [readLength(cursor.readUnsigned()), cursor.readUnsigned()];
+    yield cursor.readString(length);
+    cursor.advance(unusedBytes);
+  }
+  cursor.require(cursor.offset === bytes.length);
 }
 
 export function* readIntset(bytes: Buffer): PackedItems {

@@ -4,7 +4,7 @@ import { ByteInput } from './byte-input.js';
 import { Crc64 } from './crc64.js';
 import { checksumBytes, isKnownVersion, KeyRejected } from './format.js';
 import { ScalarReader, type ReadHooks } from './scalar-reader.js';
-import { openValue, type RdbValue } from './value-reader.js';
+import { openValue, skipKeyAttribute, type RdbValue } from './value-reader.js';
 
 /** A payload ends with its RDB version in two bytes, and its checksum. */
 const footerBytes = 2 + checksumBytes;
@@ -29,7 +29,11 @@ export async function openPayload(
   }
   if (!checksum.digest().equals(payload.subarray(-checksumBytes))) return undefined;
   const input = new ByteInput([payload.subarray(0, -footerBytes)].values());
-  const value = await openValue(new ScalarReader(input, version, hooks), await input.readByte());
+  const reader = new ScalarReader(input, version, hooks);
+  let code = await input.readByte();
+  for (; await skipKeyAttribute(reader, code); code = await input.readByte())
+    await hooks.chargeBytes?.(0);
+  const value = await openValue(reader, code);
   if (value instanceof KeyRejected) throw value;
   return value;
 }

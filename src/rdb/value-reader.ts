@@ -3,6 +3,7 @@ import {
   Encoding,
   firstValkeyVersion,
   formatScore,
+  Opcode,
   parseScore,
   RdbError,
   toBytes,
@@ -14,6 +15,7 @@ import {
   readIntset,
   readListpack,
   readZiplist,
+  readZipmap,
   takeBytes,
   takeInteger,
   type PackedItems,
@@ -77,6 +79,15 @@ async function readScoredMember(reader: ScalarReader): Promise<Element> {
   return [await reader.readString(), checkScore((await reader.input.readBytes(8)).readDoubleLE())];
 }
 
+/** Before Redis 4.0, a score is text after a length byte. The lengths 253 to 255 stand for these scores. */
+const specialScores = [NaN, Infinity, -Infinity];
+
+async function readMemberWithTextScore(reader: ScalarReader): Promise<Element> {
+  const [member, length] = [await reader.readString(), await reader.input.readByte()];
+  const score = specialScores[length - 253] ?? parseScore(await reader.input.readBytes(length));
+  return [member, checkScore(score)];
+}
+
 /**
  * A list is stored as a sequence of nodes. From Redis 7 on, each node starts with a tag, which indexes
  * this array: 1 marks a single element, and 2 a listpack.
@@ -110,38 +121,61 @@ async function* readExpiringHash(reader: ScalarReader): AsyncGenerator<Element> 
   })(reader);
 }
 
+async function readEarlyExpiringField(reader: ScalarReader): Promise<Element> {
+  const expiresAtMs = await reader.readCount();
+  return [...(await readFieldAndValue(reader)), ...encodeOptionalExpiry(expiresAtMs)];
+}
+
+const readPackedExpiringFields = buildPackedDecoder(readListpack, (items) => [
+  takeBytes(items),
+  ...encodeOptionalExpiry(Number(takeInteger(items))),
+]);
+
 async function* readExpiringHashListpack(reader: ScalarReader): AsyncGenerator<Element> {
   await reader.readTime();
-  yield* buildPackedDecoder(readListpack, (items) => [
-    takeBytes(items),
-    ...encodeOptionalExpiry(Number(takeInteger(items))),
-  ])(reader);
+  yield* readPackedExpiringFields(reader);
 }
 
 async function readValkeyField(reader: ScalarReader): Promise<Element> {
   return [...(await readFieldAndValue(reader)), ...encodeOptionalExpiry(await reader.readTime())];
 }
 
-const decoders: Readonly<Record<number, readonly [ValueType, Decoder]>> = {
+type Decoders = Readonly<Record<number, readonly [ValueType, Decoder]>>;
+
+const commonDecoders: Decoders = {
   [Encoding.string]: ['string', readPlainString],
   [Encoding.list]: ['list', buildCountedDecoder(readStringElement)],
+  [Encoding.listZiplist]: ['list', buildPackedDecoder(readZiplist)],
   [Encoding.listZiplists]: ['list', (reader) => readList(reader, buildPackedDecoder(readZiplist))],
   [Encoding.listListpacks]: ['list', readList],
   [Encoding.set]: ['set', buildCountedDecoder(readStringElement)],
   [Encoding.intset]: ['set', buildPackedDecoder(readIntset)],
   [Encoding.setListpack]: ['set', buildPackedDecoder(readListpack)],
   [Encoding.zset]: ['zset', buildCountedDecoder(readScoredMember)],
+  [Encoding.zsetTextScores]: ['zset', buildCountedDecoder(readMemberWithTextScore)],
   [Encoding.zsetZiplist]: ['zset', buildPackedDecoder(readZiplist, takeScore)],
   [Encoding.zsetListpack]: ['zset', buildPackedDecoder(readListpack, takeScore)],
   [Encoding.hash]: ['hash', buildCountedDecoder(readFieldAndValue)],
+  [Encoding.hashZipmap]: ['hash', buildPackedDecoder(readZipmap, takeValue)],
   [Encoding.hashZiplist]: ['hash', buildPackedDecoder(readZiplist, takeValue)],
   [Encoding.hashListpack]: ['hash', buildPackedDecoder(readListpack, takeValue)],
-  [Encoding.expiringHash]: ['hash', readExpiringHash],
-  [Encoding.expiringHashListpack]: ['hash', readExpiringHashListpack],
-  [Encoding.valkeyExpiringHash]: ['hash', buildCountedDecoder(readValkeyField)],
   [Encoding.stream1]: ['stream', (reader) => readStream(reader, 1)],
   [Encoding.stream2]: ['stream', (reader) => readStream(reader, 2)],
   [Encoding.stream3]: ['stream', (reader) => readStream(reader, 3)],
+};
+
+/** Since their fork, Redis and Valkey have given the same numbers to different encodings. */
+const valkeyDecoders: Decoders = {
+  ...commonDecoders,
+  [Encoding.valkeyExpiringHash]: ['hash', buildCountedDecoder(readValkeyField)],
+};
+
+const redisDecoders: Decoders = {
+  ...commonDecoders,
+  [Encoding.earlyExpiringHash]: ['hash', buildCountedDecoder(readEarlyExpiringField)],
+  [Encoding.earlyExpiringHashListpack]: ['hash', readPackedExpiringFields],
+  [Encoding.expiringHash]: ['hash', readExpiringHash],
+  [Encoding.expiringHashListpack]: ['hash', readExpiringHashListpack],
   [Encoding.stream4]: ['stream', (reader) => readStream(reader, 4)],
   [Encoding.stream5]: ['stream', (reader) => readStream(reader, 5)],
 };
@@ -151,14 +185,16 @@ export async function openValue(
   reader: ScalarReader,
   encoding: number,
 ): Promise<RdbValue | KeyRejected> {
-  // Since their fork, Redis and Valkey have given the same numbers to different encodings.
   const isValkey = reader.version >= firstValkeyVersion;
-  if (encoding > Encoding.stream3 && isValkey !== (encoding === Encoding.valkeyExpiringHash))
-    throw createUnknownCodeError(reader, encoding);
+  if (encoding === Encoding.untaggedModule)
+    throw new RdbError(
+      'only its module can read a value that a release candidate of Redis 4.0 has saved: ' +
+        'load the file in Redis, and save it again',
+    );
   if (encoding === Encoding.module)
     return new KeyRejected(`module type ${await skipModuleData(reader)}`);
-  if (encoding === Encoding.array) return skipArray(reader);
-  const [type, decode] = decoders[encoding] ?? [];
+  if (encoding === Encoding.array && !isValkey) return skipArray(reader);
+  const [type, decode] = (isValkey ? valkeyDecoders : redisDecoders)[encoding] ?? [];
   if (type === undefined || decode === undefined) throw createUnknownCodeError(reader, encoding);
   async function* readElements(elements: AsyncIterable<Element>): AsyncGenerator<Element, void> {
     for await (const element of elements)
@@ -180,6 +216,28 @@ export function createUnknownCodeError({ version }: ScalarReader, code: number):
 export async function skipModuleData(reader: ScalarReader): Promise<string> {
   const id = Buffer.alloc(8);
   id.writeBigUInt64BE(BigInt(await reader.readInteger()));
+  await skipModuleFields(reader);
+  // The id starts with the nine characters of the name, in six bits each.
+  return id.toString('base64url').slice(0, 9);
+}
+
+/**
+ * Skips a record with which Redis describes the value that follows, in a file or in a payload. Resolves
+ * to false if `code` starts no such record.
+ */
+export async function skipKeyAttribute(reader: ScalarReader, code: number): Promise<boolean> {
+  if (reader.version >= firstValkeyVersion) return false;
+  if (code !== Opcode.keyMetadata) return code === Opcode.noEviction;
+  await reader.readEach(async () => {
+    // Four bytes name the class of the metadata.
+    await reader.input.skip(4);
+    await skipModuleFields(reader);
+  });
+  reader.hooks.onOmission('the metadata that modules have attached to keys');
+  return true;
+}
+
+async function skipModuleFields(reader: ScalarReader): Promise<void> {
   // The tags 1 and 2 mark an integer, 3 a float, 4 a double, 5 a string, and 0 the end.
   for (let tag = await reader.readCount(); tag !== 0; tag = await reader.readCount()) {
     if (tag <= 2) await reader.readInteger();
@@ -188,8 +246,6 @@ export async function skipModuleData(reader: ScalarReader): Promise<string> {
     else throw new RdbError('the data of a module is damaged');
     await reader.hooks.chargeBytes(0);
   }
-  // The id starts with the nine characters of the name, in six bits each.
-  return id.toString('base64url').slice(0, 9);
 }
 
 async function skipArray(reader: ScalarReader): Promise<KeyRejected> {

@@ -6,6 +6,9 @@ import { promisify } from 'node:util';
 import { MiB } from '../../src/bytes.js';
 import { readRdbFile } from '../../src/rdb/file-reader.js';
 import { KeyRejected } from '../../src/rdb/format.js';
+import { encodeListpack } from '../../src/rdb/packed-lists.js';
+import { openPayload } from '../../src/rdb/payload.js';
+import { encodeInteger, encodeString, encodeTime } from '../../src/rdb/scalar-writer.js';
 import { cases } from '../support/cases.js';
 import {
   appendChecksum,
@@ -71,6 +74,48 @@ describe('the reader of RDB files', () => {
       }
     });
 
+  it('reads the encodings of old servers and of release candidates', async () => {
+    const wrap = (bytes: string): string =>
+      encodeString(Buffer.from(bytes, 'latin1')).toString('latin1');
+    const ziplist = '\x10\0\0\0\x0d\0\0\0\x02\0\x00\x01a\x03\xf8\xff';
+    const zipmap = `\x02\x01a\x01\x02x..\x01b\xfe\x2c\x01\0\0\x00${'y'.repeat(300)}\xff`;
+    const triples = encodeListpack([Buffer.from('a'), 1, laterMs, Buffer.from('b'), 2, 0]);
+    const records = [
+      '\x03\x04zset\x03\x01a\x032.5\x01b\xfe\x01c\xff',
+      `\x09\x06zipmap${wrap(zipmap)}`,
+      `\x0a\x04list${wrap(ziplist)}`,
+      `\x16\x04hash\x02${encodeInteger(laterMs).toString('latin1')}\x01a\x011\x00\x01b\x012`,
+      `\x17\x06packed${wrap(triples.toString('latin1'))}`,
+    ];
+    expect(await decodeFile(buildFile(records.join('')), 3)).to.deep.equal({
+      '0 zset': ['zset', 0, 'a 2.5', 'b inf', 'c -inf'],
+      '0 zipmap': ['hash', 0, 'a x', `b ${'y'.repeat(300)}`],
+      '0 list': ['list', 0, 'a', '7'],
+      '0 hash': ['hash', 0, `a 1 ${laterMs}`, 'b 2'],
+      '0 packed': ['hash', 0, `a 1 ${laterMs}`, 'b 2'],
+    });
+  });
+
+  it('skips the records of Redis Enterprise and the attributes of keys, and reports what is lost', async () => {
+    const attributes = '\xf3\x01meta\x02\x05\x05\x02xy\x00\xf1';
+    const records = [
+      '\xf6\x01n\x03LUA\x01\x01d\x04code',
+      '\x79\x7f\xff\x6b\x40\x43\x00\x01a\x011',
+      `\xfc${encodeTime(laterMs).toString('latin1')}${attributes}\x00\x01b\x012`,
+    ];
+    const omissions: string[] = [];
+    const onOmission = (what: string): void => void omissions.push(what);
+    expect(
+      await decodeFile(buildFile(records.join(''), 'REDIS0017'), 3, { onOmission }),
+    ).to.deep.equal({ '0 a': ['string', 0, '1'], '0 b': ['string', laterMs, '2'] });
+    expect(omissions).to.deep.equal([
+      'Redis functions',
+      'the metadata that modules have attached to keys',
+    ]);
+    const value = await openPayload(appendChecksum(attributes, '\x00\x012\x11\x00'));
+    expect(String((await value?.elements.next())?.value)).to.equal('2');
+  });
+
   it('names a truncation, wherever the file ends', async function () {
     this.timeout(60_000);
     const file = readSample('redis-8');
@@ -94,6 +139,10 @@ describe('the reader of RDB files', () => {
       [buildFile('\x00\x01k\x80\x20\x00\x00\x00'), /truncated.* 5368709\d\d more bytes/],
       [buildFile(`\x01\x01k${gigabytes}`), /length field is damaged/],
       [buildFile('\x63\x01k'), /record type 99 .* in the key 'k'/],
+      [buildFile('\x03\x01k\x01\x01a\xfd'), /a score is not a number/],
+      [buildFile('\x09\x01k\x04\x01\x01a\xff'), /a zipmap is damaged/],
+      [buildFile('\x06\x01k'), /only its module can read/],
+      [buildFile('\xf3', 'VALKEY080'), /was receiving slots/],
       [buildFile('\x18\x01k', 'VALKEY080'), /record type 24 of RDB version 80/],
     ] as const)
       await rejects(decodeFile(file), cause);

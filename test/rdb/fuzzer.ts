@@ -24,7 +24,9 @@ for (let run = 0; run < count; run++) {
   // Zeros switch the checksum off.
   file.fill(0, file.length - 8);
   try {
-    await decodeFile(file);
+    // The files take turns between the general reader alone, and with the reader of small keys.
+    const readsSmallKeys = Math.floor(run / files.length) % 4 === 3;
+    await decodeFile(file, undefined, readsSmallKeys ? { onSmallKey: () => undefined } : {});
   } catch (cause) {
     if (!(cause instanceof RdbError || cause instanceof KeyRejected))
       throw new Error(`seed ${seed}, run ${run}`, { cause });
