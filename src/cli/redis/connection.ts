@@ -3,31 +3,26 @@
  * Redis Cluster.
  */
 import { setTimeout } from 'node:timers/promises';
-import type { ConnectionOptions } from 'node:tls';
-import { Cluster, Redis } from 'ioredis';
+import { Cluster, type Redis } from 'ioredis';
 import { formatAddress, type Address } from '../../config/address.js';
 import { messageOf } from '../../errors.js';
 import { KeyRejected } from '../../rdb/format.js';
 import { UsageError } from '../output.js';
+import { AdaptiveWindow } from './adaptive-window.js';
+import { ClientPool, NoReply } from './client-pool.js';
+import {
+  connectToCluster,
+  connectToServer,
+  listPrimaryAddresses,
+  type Client,
+  type ServerOptions,
+} from './clients.js';
 
-export { KeyRejected };
-
-export interface ServerOptions extends Address {
-  readonly username?: string;
-  readonly password?: string;
-  readonly database: number;
-  /** True if the connection uses TLS. */
-  readonly isEncrypted: boolean;
-  /** The trusted CAs and the client certificate. If absent, the system's CAs are trusted. */
-  readonly tls?: ConnectionOptions;
-  /** The timeout for connecting, and for each command. */
-  readonly timeoutMs: number;
-}
+export { KeyRejected, type ServerOptions };
 
 export type Reply = Buffer | number | null | readonly Reply[];
 export type RedisArgv = readonly [command: string, ...words: (string | Buffer | number)[]];
 
-const reconnectionsMax = 10;
 /**
  * Matches errors that concern only one key. WRONGTYPE means that the key changed its type while it
  * was being read.
@@ -45,6 +40,13 @@ const attemptsMax = 10;
  * useful limit, because ioredis repeats each of them up to 16 times in a cluster.
  */
 const timeoutsPerCommandMax = 3;
+/** A command to Quorate gets this many attempts however long they take, because one may use up its deadline. */
+const quorateAttemptsMin = 3;
+/** The import gives up once this many attempts of a command to Quorate have got no reply. */
+const silentAttemptsMax = 2;
+const pauseMsMax = 2000;
+/** The window counts this many bytes for each word of a command, besides its content. */
+const wordOverheadBytes = 16;
 
 /** Reports that a server, or a node of its cluster, has stopped serving commands. */
 export class ServerUnavailable extends Error {
@@ -58,14 +60,16 @@ export class RedisConnection {
   /** The server's reply to INFO at the time of connecting. */
   readonly info: string;
   readonly displayAddress: string;
-  private readonly client: Redis | Cluster;
+  /** A Redis server has one client. Quorate has a pool, whose requests pass through `window`. */
+  private readonly link: Client | ClientPool;
+  private readonly window = new AdaptiveWindow(() => performance.now());
   private readonly timeoutMs: number;
   /** Once this is set, every command fails at once, so that queued commands do not time out in turn. */
   private outage: ServerUnavailable | undefined;
 
-  private constructor(client: Redis | Cluster, name: string, info: string, timeoutMs: number) {
+  private constructor(link: Client | ClientPool, name: string, info: string, timeoutMs: number) {
     this.timeoutMs = timeoutMs;
-    this.client = client;
+    this.link = link;
     this.displayAddress = name;
     this.info = info;
   }
@@ -73,46 +77,30 @@ export class RedisConnection {
   /** With `isDirect`, a connection to a node of a cluster reaches only that node. */
   static async open(server: ServerOptions, isDirect = false): Promise<RedisConnection> {
     const name = formatAddress(server);
-    const { host, port, username, password, database, isEncrypted, tls = {}, timeoutMs } = server;
-    const options = {
-      username,
-      password,
-      lazyConnect: true,
-      disableClientInfo: true,
-      protocol: 2 as const,
-      connectTimeout: timeoutMs,
-      commandTimeout: timeoutMs,
-      ...(isEncrypted ? { tls } : {}),
-    };
-    let isOpen = false;
-    // The first connection is not retried, so a wrong address or password fails immediately. An
-    // established connection reconnects.
-    const retry = (times: number): number | null =>
-      isOpen && times <= reconnectionsMax ? times * 100 : null;
-    const single = new Redis({ ...options, host, port, db: database, retryStrategy: retry });
-    await connect(single, name);
+    const { commandDeadlineMs, ...withoutDeadline } = server;
+    const { database, timeoutMs } = server;
+    const single = await connectToServer(withoutDeadline);
     const info = await single.info().catch((cause: unknown) => {
       single.disconnect();
       throw new Error(`${name}: ${messageOf(cause)}`, { cause });
     });
-    isOpen = true;
-    if (isDirect || !isCluster(info)) {
-      await checkDatabase(single, name, database);
+    const isSingle = isDirect || !isCluster(info);
+    if (isSingle) await checkDatabase(single, name, database);
+    if (isSingle && commandDeadlineMs === undefined)
       return new RedisConnection(single, name, info, timeoutMs);
-    }
     single.disconnect();
-    if (database !== 0) throw new UsageError(`${name} is a cluster, which has only database 0`);
-    const cluster = new Cluster([{ host, port }], {
-      redisOptions: options,
-      lazyConnect: true,
-      // The ready check is disabled, because with it `connect` never settles while the cluster
-      // reports `cluster_state:fail`.
-      enableReadyCheck: false,
-      slotsRefreshTimeout: timeoutMs,
-      clusterRetryStrategy: retry,
-    });
-    await connect(cluster, name);
-    return new RedisConnection(cluster, name, info, timeoutMs);
+    if (!isSingle && database !== 0)
+      throw new UsageError(`${name} is a cluster, which has only database 0`);
+    const connect = (nodes: readonly Address[]): Promise<Client> =>
+      isSingle ? connectToServer(server) : connectToCluster(server, nodes);
+    const link = await (commandDeadlineMs === undefined
+      ? connect([])
+      : ClientPool.open({ name, connect, replyWaitMs: commandDeadlineMs + timeoutMs }));
+    return new RedisConnection(link, name, info, timeoutMs);
+  }
+
+  private get client(): Client {
+    return this.link instanceof ClientPool ? this.link.firstClient : this.link;
   }
 
   /**
@@ -123,14 +111,15 @@ export class RedisConnection {
   }
 
   /** Works like `execute`, for more arguments than a function call can take. */
-  executeArgv([command, ...args]: RedisArgv): Promise<Reply> {
-    return this.withRetries(() => this.client.callBuffer(command, args) as Promise<Reply>);
+  executeArgv(argv: RedisArgv): Promise<Reply> {
+    const [command, ...args] = argv;
+    return this.withRetries([argv], (client) => client.callBuffer(command, args) as Promise<Reply>);
   }
 
   /** Executes the commands in one MULTI transaction, so that no reader sees a partial value. */
   executeTransaction(commands: readonly RedisArgv[]): Promise<readonly unknown[]> {
-    return this.withRetries(async () => {
-      const transaction = this.client.multi();
+    return this.withRetries(commands, async (client) => {
+      const transaction = client.multi();
       for (const [command, ...args] of commands) transaction.call(command, args);
       const replies = (await transaction.exec()) ?? [];
       for (const [error] of replies) if (error !== null) throw error;
@@ -140,8 +129,8 @@ export class RedisConnection {
 
   /** Works like `executeTransaction` on a single server, but returns strings as bytes instead of UTF-8. */
   readAtomically(commands: readonly RedisArgv[]): Promise<readonly Reply[]> {
-    return this.withRetries(async () => {
-      const pipeline = this.client.pipeline();
+    return this.withRetries(commands, async (client) => {
+      const pipeline = client.pipeline();
       for (const [command, ...args] of [['multi'], ...commands, ['exec']] as const)
         pipeline.callBuffer(command, args);
       const results = (await pipeline.exec()) ?? [];
@@ -155,7 +144,7 @@ export class RedisConnection {
   /** Fetches the current INFO of each primary. */
   readInfoOfPrimaries(): Promise<readonly string[]> {
     return Promise.all(
-      this.listPrimaries().map((each) => each.withRetries(() => each.client.info())),
+      this.listPrimaries().map((each) => each.withRetries([['INFO']], (client) => client.info())),
     );
   }
 
@@ -169,27 +158,33 @@ export class RedisConnection {
 
   /** Returns the addresses of a cluster's primaries, or undefined for a single server. */
   listPrimaryAddresses(): readonly Address[] | undefined {
-    if (!(this.client instanceof Cluster)) return undefined;
-    return this.client
-      .nodes('master')
-      .map(({ options: { host = '', port = 0 } }) => ({ host, port }));
+    return listPrimaryAddresses(this.client);
   }
 
   close(): void {
-    this.client.disconnect();
+    if (this.link instanceof ClientPool) this.link.close();
+    else this.link.disconnect();
   }
 
   /**
-   * Retries `run` after transient errors. A command may execute twice, so the commands of an import
-   * must be idempotent, or detect that they have run twice.
+   * Retries `run`, which sends `commands`, after transient errors. A command may execute twice, so the
+   * commands of an import must be idempotent, or detect that they have run twice.
    */
-  private withRetries<T>(run: () => Promise<T>): Promise<T> {
+  private withRetries<T>(
+    commands: readonly RedisArgv[],
+    run: (client: Client) => Promise<T>,
+  ): Promise<T> {
+    const { link } = this;
+    if (link instanceof ClientPool)
+      return this.window.run(measureCommands(commands), () =>
+        this.retryInPool(link, isBulk(commands), run),
+      );
     const limitMs = timeoutsPerCommandMax * this.timeoutMs;
     return new Promise((resolve, reject) => {
       const giveUp = (): void =>
         reject(this.recordOutage(`retries timed out after ${limitMs / 1000} s`));
       const timer = globalThis.setTimeout(giveUp, limitMs);
-      this.retry(run)
+      this.retry(() => run(link))
         .finally(() => clearTimeout(timer))
         .then(resolve, reject);
     });
@@ -201,21 +196,55 @@ export class RedisConnection {
       try {
         return await run();
       } catch (error) {
-        // EXECABORT only says that a queued command was refused, whose own error has the reason.
-        const failure = error as Error & { previousErrors?: readonly Error[] };
-        const { message } = failure.previousErrors?.[0] ?? failure;
-        if (keyErrorPattern.test(message))
-          throw new KeyRejected('refused', message.replace(keyErrorPattern, ''));
-        // A command that has timed out is not repeated, because a frozen node could still execute it
-        // later, and overwrite a newer value.
-        if (message === 'Command timed out')
-          throw this.recordOutage('a command timed out (--timeout)');
-        if (!transientErrorPattern.test(message))
-          throw new Error(`${this.displayAddress}: ${message}`, { cause: error });
+        const message = this.requireTransient(error);
         if (tries === attemptsMax) throw this.recordOutage(message);
-        await setTimeout(tries ** 2 * 20);
+        await pauseAfter(tries);
       }
     }
+  }
+
+  /** Works like `retry`. Only the time of attempts that end with an error counts toward the limit. */
+  private async retryInPool<T>(
+    pool: ClientPool,
+    isSpread: boolean,
+    run: (client: Client) => Promise<T>,
+  ): Promise<T> {
+    let [failedMs, silentAttempts] = [0, 0];
+    for (let tries = 1; ; tries++) {
+      if (this.outage !== undefined) throw this.outage;
+      await pool.waitUntilOpen().catch((error: unknown) => {
+        throw this.recordOutage(`cannot connect again (${messageOf(error)})`);
+      });
+      const startMs = performance.now();
+      try {
+        return await pool.send(isSpread, run);
+      } catch (error) {
+        if (error instanceof NoReply) {
+          if (++silentAttempts === silentAttemptsMax) throw this.recordOutage(error.message);
+          continue;
+        }
+        const reason = findReason(error);
+        // ioredis does not follow a redirection in a transaction that also has another error, or that has
+        // used up its redirections.
+        const message = /^(MOVED|ASK) /.test(reason) ? reason : this.requireTransient(error);
+        if (tries >= quorateAttemptsMin && failedMs > timeoutsPerCommandMax * this.timeoutMs)
+          throw this.recordOutage(message);
+        await pauseAfter(tries);
+        failedMs += performance.now() - startMs;
+      }
+    }
+  }
+
+  /** Returns the message of an error after which a command may be repeated, and throws any other error. */
+  private requireTransient(error: unknown): string {
+    const message = findReason(error);
+    if (keyErrorPattern.test(message))
+      throw new KeyRejected('refused', message.replace(keyErrorPattern, ''));
+    // Only a server without a deadline has this timeout. The command is not repeated, because that
+    // server could still execute it at any later time.
+    if (message === 'Command timed out') throw this.recordOutage('a command timed out (--timeout)');
+    if (transientErrorPattern.test(message)) return message;
+    throw new Error(`${this.displayAddress}: ${message}`, { cause: error });
   }
 
   private recordOutage(problem: string): ServerUnavailable {
@@ -241,16 +270,25 @@ async function checkDatabase(client: Redis, name: string, database: number): Pro
   }
 }
 
-async function connect(client: Redis | Cluster, name: string): Promise<void> {
-  let reason: Error | undefined;
-  // The error event carries the real cause; the rejection only says that the connection is closed.
-  client.on('error', (error: Error) => (reason = error));
-  try {
-    await client.connect();
-  } catch (error) {
-    client.disconnect();
-    // An error of OpenSSL has a short `reason`, whereas its message includes a position in C source.
-    const failure: Error & { readonly reason?: string } = reason ?? (error as Error);
-    throw new Error(`${name}: ${failure.reason ?? failure.message}`, { cause: error });
-  }
+/** EXECABORT only says that a queued command was refused, so this returns that command's own error. */
+function findReason(error: unknown): string {
+  const failure = error as Error & { previousErrors?: readonly Error[] };
+  return (failure.previousErrors?.[0] ?? failure).message;
+}
+
+/** Returns true if a request may have many keys, and so gains from a connection of its own. */
+function isBulk(commands: readonly RedisArgv[]): boolean {
+  return commands.length > 1 || commands[0]?.[0] === 'MSET';
+}
+
+function pauseAfter(tries: number): Promise<void> {
+  return setTimeout(Math.min(pauseMsMax, tries ** 2 * 20));
+}
+
+function measureCommands(commands: readonly RedisArgv[]): number {
+  let bytes = 0;
+  for (const command of commands)
+    for (const word of command)
+      bytes += wordOverheadBytes + (typeof word === 'number' ? 0 : word.length);
+  return bytes;
 }

@@ -3,6 +3,7 @@ import { existsSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { Command } from 'commander';
 import { defaultNodeName } from '../../auth/identity.js';
+import { timeoutMsMax } from '../../client/client-options.js';
 import { checkAuthToken } from '../../client/connections.js';
 import { readTlsFiles } from '../../client/tls.js';
 import { defaultPorts, formatAddress, parseAddress, type Address } from '../../config/address.js';
@@ -85,12 +86,12 @@ Each database keeps its number. If the URL names a database, only that one is co
     .option('--delete', 'delete keys that only Quorate has')
     .option(
       '--partial',
-      'accept that Redis functions, module indexes or some databases are not imported',
+      'accept that Redis functions, module indexes, some databases or the tail of an AOF are not imported',
     )
     .option('--verify-only', 'only compare')
     .option(
       '--concurrency <n>',
-      'number of keys copied concurrently (default: 256, or 64 in a scan)',
+      'most keys or batches of keys copied concurrently (default: 256, or 64 in a scan)',
     )
     .action(runImportCommand);
   withClientFlags(redis.command('export <file>').description('write all keys to an RDB file'))
@@ -239,6 +240,8 @@ export function buildTargetOptions(
   const options = {
     database: 0,
     timeoutMs,
+    // A node gives a Redis command the longest timeout that a client may ask for.
+    commandDeadlineMs: timeoutMsMax,
     isEncrypted: tls !== undefined,
     ...(typeof tls === 'string' && { tls: { ...readTlsFiles(tls), servername: tlsName } }),
     ...(token !== undefined && { password: token }),

@@ -1,0 +1,100 @@
+/** Opens the ioredis clients of an import, for a single server or for a cluster. */
+import type { ConnectionOptions } from 'node:tls';
+import { Cluster, Redis, type RedisOptions } from 'ioredis';
+import { formatAddress, type Address } from '../../config/address.js';
+
+export type Client = Redis | Cluster;
+
+export interface ServerOptions extends Address {
+  readonly username?: string;
+  readonly password?: string;
+  readonly database: number;
+  /** True if the connection uses TLS. */
+  readonly isEncrypted: boolean;
+  /** The trusted CAs and the client certificate. If absent, the system's CAs are trusted. */
+  readonly tls?: ConnectionOptions;
+  /** The timeout for connecting, and for each command unless `commandDeadlineMs` is set. */
+  readonly timeoutMs: number;
+  /**
+   * The time after which the server itself ends a command. Quorate has such a deadline, which lets an
+   * import repeat a command that got no reply (`client-pool.ts`).
+   */
+  readonly commandDeadlineMs?: number;
+}
+
+const reconnectionsMax = 10;
+/**
+ * ioredis repeats a command after a redirection or a cluster's error. With a server that has a deadline,
+ * it does so only this often, so that its attempts are not mistaken for a node that does not reply.
+ */
+const redirectionsMax = 3;
+
+function buildOptions(server: ServerOptions): RedisOptions & { readonly replyMapping?: 'legacy' } {
+  const { username, password, isEncrypted, tls = {}, timeoutMs, commandDeadlineMs } = server;
+  return {
+    username,
+    password,
+    lazyConnect: true,
+    disableClientInfo: true,
+    protocol: 2,
+    connectTimeout: timeoutMs,
+    ...(commandDeadlineMs === undefined && { commandTimeout: timeoutMs }),
+    ...(isEncrypted && { tls }),
+  };
+}
+
+const findRetryDelayMs = (times: number): number | null =>
+  times <= reconnectionsMax ? times * 100 : null;
+
+export async function connectToServer(server: ServerOptions): Promise<Redis> {
+  const { host, port, database: db } = server;
+  let isOpen = false;
+  // The first connection is not retried, so a wrong address or password fails immediately. An
+  // established connection reconnects.
+  const retryStrategy = (times: number): number | null => (isOpen ? findRetryDelayMs(times) : null);
+  const client = new Redis({ ...buildOptions(server), host, port, db, retryStrategy });
+  await connect(client, server);
+  isOpen = true;
+  return client;
+}
+
+/** Connects to the cluster of `server`. If that node is down, one of `otherNodes` is enough. */
+export async function connectToCluster(
+  server: ServerOptions,
+  otherNodes: readonly Address[] = [],
+): Promise<Cluster> {
+  const nodes = [server, ...otherNodes].map(({ host, port }) => ({ host, port }));
+  const client = new Cluster(nodes, {
+    redisOptions: buildOptions(server),
+    lazyConnect: true,
+    // The ready check is disabled, because with it `connect` never settles while the cluster
+    // reports `cluster_state:fail`.
+    enableReadyCheck: false,
+    slotsRefreshTimeout: server.timeoutMs,
+    clusterRetryStrategy: findRetryDelayMs,
+    ...(server.commandDeadlineMs !== undefined && { maxRedirections: redirectionsMax }),
+  });
+  await connect(client, server);
+  return client;
+}
+
+/** Returns the addresses of a cluster's primaries, or undefined for a single server. */
+export function listPrimaryAddresses(client: Client): readonly Address[] | undefined {
+  if (!(client instanceof Cluster)) return undefined;
+  return client.nodes('master').map(({ options: { host = '', port = 0 } }) => ({ host, port }));
+}
+
+async function connect(client: Client, server: Address): Promise<void> {
+  let reason: Error | undefined;
+  // The error event carries the real cause; the rejection only says that the connection is closed.
+  client.on('error', (error: Error) => (reason = error));
+  try {
+    await client.connect();
+  } catch (error) {
+    client.disconnect();
+    // An error of OpenSSL has a short `reason`, whereas its message includes a position in C source.
+    const failure: Error & { readonly reason?: string } = reason ?? (error as Error);
+    const message = `${formatAddress(server)}: ${failure.reason ?? failure.message}`;
+    throw new Error(message, { cause: error });
+  }
+}
