@@ -2,6 +2,7 @@
 import { tests, type Mutant } from './mutant.js';
 
 const [roundTests, followTests] = ['cli/redis-follower', 'processes/redis/import/follow'];
+const fileTests = 'processes/redis/import/rdb-files';
 
 export const importMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -43,5 +44,37 @@ export const importMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'if (write === undefined) return;',
     replace: 'return;',
     checks: [tests(followTests, 'equal to redis-7')],
+  },
+  {
+    name: 'import-accepts-aof-base',
+    breaks: 'An import succeeds with only the base of an append-only file (D611)',
+    file: 'src/cli/redis/file-command.ts',
+    find: "run.getProperty(file, 'aof-base') === '1'",
+    replace: 'false',
+    checks: [tests(fileTests, 'D611')],
+  },
+  {
+    name: 'import-repeats-write-early',
+    breaks: 'An import repeats a write whose first attempt may still take effect (D612)',
+    file: 'src/cli/redis/client-pool.ts',
+    find: 'await sleep(options.replyWaitMs,',
+    replace: 'await sleep(0,',
+    checks: [tests('cli/redis-client-pool', 'D612')],
+  },
+  {
+    name: 'import-overlooks-extra-field',
+    breaks: 'A comparison overlooks an extra field in a hash whose fields expire (D613)',
+    file: 'src/cli/redis/store.ts',
+    find: 'found.countAt(nowMs) <= countExpected(nowMs)',
+    replace: 'true',
+    checks: [tests('cli/redis-expiry', 'D613')],
+  },
+  {
+    name: 'import-drops-refused-batch',
+    breaks: 'An import counts the keys of a refused batch as copied (D614)',
+    file: 'src/cli/redis/snapshot-import.ts',
+    find: 'if (error instanceof KeyRejected) return false;',
+    replace: 'if (error instanceof KeyRejected) return true;',
+    checks: [tests(fileTests, 'D614')],
   },
 ];

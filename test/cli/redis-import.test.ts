@@ -2,10 +2,9 @@ import { expect } from 'chai';
 import { once } from 'node:events';
 import { createServer, type AddressInfo } from 'node:net';
 import { buildTargetOptions, parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
-import { KeyRejected, RedisConnection, type RedisArgv } from '../../src/cli/redis/connection.js';
+import { RedisConnection } from '../../src/cli/redis/connection.js';
 import { runImport } from '../../src/cli/redis/import-command.js';
 import { RedisStore } from '../../src/cli/redis/store.js';
-import { WriteMerger } from '../../src/cli/redis/write-merger.js';
 import { CommandReader } from '../../src/resp/protocol/command-reader.js';
 import {
   array,
@@ -101,33 +100,6 @@ describe('quorate redis import', () => {
       const problem = await read('both').catch((thrown: unknown) => thrown);
       expect(problem).to.have.property('message', 'type string and list');
     }));
-
-  it('merges the concurrent writes of a slot, and fails only the key that is refused', async () => {
-    const sent: string[] = [];
-    const executeTransaction = (commands: readonly RedisArgv[]): Promise<[]> => {
-      const keys = commands.map(([, key]) => key).join(' ');
-      sent.push(keys);
-      return keys.includes('bad')
-        ? Promise.reject(new KeyRejected('refused'))
-        : Promise.resolve([]);
-    };
-    const merger = new WriteMerger({
-      executeTransaction,
-      executeArgv: (argv) => executeTransaction([argv]),
-    });
-    const results = await Promise.allSettled(
-      ['{a}1', '{b}1', '{a}2', '{b}bad'].map((key) =>
-        merger.write(Buffer.from(key), [['DEL', key]]),
-      ),
-    );
-    expect(results.map(({ status }) => status === 'fulfilled')).to.deep.equal([
-      true,
-      true,
-      true,
-      false,
-    ]);
-    expect(sent).to.deep.equal(['{a}1 {a}2', '{b}1 {b}bad', '{b}1', '{b}bad']);
-  });
 
   it('rejects a target that is not a Quorate node', () =>
     withLedis(async (_, url) => {

@@ -140,10 +140,26 @@ export function buildAddCommands(
   if (type === 'stream') return elements.map((row) => [add, key, ...row]);
   // A member of a sorted set comes before its score, but ZADD takes the score first.
   const args = elements.flatMap((each) => (type === 'zset' ? each.toReversed() : each.slice(0, 2)));
-  const expiries = elements.flatMap(([field = '', , timeMs]): Argv[] =>
-    timeMs === undefined ? [] : [['HPEXPIREAT', key, timeMs, 'FIELDS', '1', field]],
-  );
-  return [[add, key, ...args], ...expiries];
+  return [[add, key, ...args], ...buildFieldExpiryCommands(key, elements)];
+}
+
+/** Builds one HPEXPIREAT for each time at which some of the fields expire. */
+function buildFieldExpiryCommands(key: Buffer, fields: readonly Element[]): readonly Argv[] {
+  const namesByTime = new Map<string, Buffer[]>();
+  for (const [name, , time] of fields) {
+    if (name === undefined || time === undefined) continue;
+    const names = namesByTime.get(String(time)) ?? [];
+    names.push(name);
+    namesByTime.set(String(time), names);
+  }
+  return Array.from(namesByTime, ([time, names]): Argv => [
+    'HPEXPIREAT',
+    key,
+    time,
+    'FIELDS',
+    String(names.length),
+    ...names,
+  ]);
 }
 
 /** Splits the flat reply of a command such as HSCAN, or the flat rows of a stream, into elements. */

@@ -7,7 +7,7 @@ import { Mutex, runWorkers } from '../../parallel.js';
 import { createTooLargeError, stringBytesMax, type ValueType } from '../../rdb/format.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { KeyRejected } from './connection.js';
-import type { RedisValue } from './value.js';
+import { mayHaveVanished, type RedisValue } from './value.js';
 import { emptySourceMessage, toStoredPattern } from './key-selection.js';
 import { PassStats } from './report.js';
 import type { RedisStore } from './store.js';
@@ -121,15 +121,11 @@ export class RedisImport {
       if (expected === undefined) return 'gone';
       if ((await target.compare(stored, expected, terms)) === 'equal') return 'copied';
     }
-    return this.isAboutToExpire(value) ? 'gone' : 'different';
-  }
-
-  /**
-   * Returns true if the value expires about now. It may then have expired on one server but not yet
-   * on the other.
-   */
-  private isAboutToExpire({ expiresAtMs }: RedisValue): boolean {
-    return expiresAtMs !== 0 && expiresAtMs <= Date.now() + this.source.toleranceMs;
+    // Only the source can tell whether the last field of a large hash has expired meanwhile.
+    const isLargeHash = type === 'hash' && value.laterBatches !== undefined;
+    const isGone =
+      mayHaveVanished(value, source.toleranceMs) || (isLargeHash && !(await source.has(key)));
+    return isGone ? 'gone' : 'different';
   }
 
   private async forEachKey(

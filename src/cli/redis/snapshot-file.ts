@@ -20,26 +20,44 @@ const chunkBytes = 64 * KiB;
 const gzipMagic = Buffer.of(0x1f, 0x8b);
 const readAt = promisify(read);
 
+interface Progress {
+  readonly show: (done: number, keyCount: number) => void;
+  readonly stop: () => void;
+}
+
+/** Starts a progress bar. It is shown only on a terminal, because it would clutter a pipe or a log. */
+export function startProgress(step: string, total: number): Progress {
+  const format = `${step} {bar} {percentage}% | {keys} | {duration_formatted}`;
+  const bar = process.stderr.isTTY
+    ? startProgressBar(total, { format, stream: process.stderr }, { keys: '' })
+    : undefined;
+  return {
+    show: (done, keyCount) => bar?.update(done, { keys: formatKeyCount(keyCount) }),
+    stop: () => bar?.stop(),
+  };
+}
+
 /** Reads the file from its start. `step` names the pass in the progress bar. */
 export async function* readSnapshotKeys(
   { name, descriptor }: SnapshotFile,
   step: string,
   hooks: FileHooks = {},
 ): AsyncGenerator<RdbKey> {
-  let keyCount = 0;
-  const format = `${step} {bar} {percentage}% | {keys} | {duration_formatted}`;
-  // The progress bar is shown only on a terminal, because it would clutter a pipe or a log.
-  const bar = process.stderr.isTTY
-    ? startProgressBar(fstatSync(descriptor).size, { format, stream: process.stderr }, { keys: '' })
-    : undefined;
-  const chunks = readChunks(descriptor, (at) =>
-    bar?.update(at, { keys: formatKeyCount(keyCount) }),
-  );
+  let [keyCount, position] = [0, 0];
+  const progress = startProgress(step, fstatSync(descriptor).size);
+  const chunks = readChunks(descriptor, (at) => progress.show((position = at), keyCount));
+  const onSmallKey: FileHooks['onSmallKey'] = (key, database, expiresAtMs) => {
+    keyCount++;
+    hooks.onSmallKey?.(key, database, expiresAtMs);
+  };
   const start = Buffer.alloc(gzipMagic.length);
   readSync(descriptor, start, 0, start.length, 0);
   const content = start.equals(gzipMagic) ? decompress(chunks) : chunks;
   try {
-    for await (const key of readRdbFile(content, hooks)) {
+    for await (const key of readRdbFile(content, {
+      ...hooks,
+      ...(hooks.onSmallKey && { onSmallKey }),
+    })) {
       keyCount++;
       yield key;
     }
@@ -47,8 +65,8 @@ export async function* readSnapshotKeys(
     throw new Error(`${name}: ${messageOf(cause)}`, { cause });
   } finally {
     await content.return();
-    bar?.update({ keys: formatKeyCount(keyCount) });
-    bar?.stop();
+    progress.show(position, keyCount);
+    progress.stop();
   }
 }
 

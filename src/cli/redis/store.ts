@@ -5,6 +5,7 @@
 import { noBytes } from '../../bytes.js';
 import { parseScore, toBytes, type Element, type ValueType } from '../../rdb/format.js';
 import {
+  appendBytesMax,
   buildAddCommands,
   buildAppendCommands,
   buildRenameCommands,
@@ -23,8 +24,9 @@ import {
   toElements,
   type ElementServer,
 } from '../kv/element-reader.js';
-import { beginValue, hasExpired, listBatches, type RedisValue } from './value.js';
-import { WriteMerger } from './write-merger.js';
+import { clampFieldExpiry, clampKeyExpiry, mayHaveExpired, SurvivorCount } from './expiry.js';
+import { buildRestoreCommand, encodePayload } from './restore-payload.js';
+import { beginValue, hasExpired, listBatches, measureBatch, type RedisValue } from './value.js';
 
 const lengthCommands: Readonly<Record<ValueType, string>> = {
   string: 'STRLEN',
@@ -40,12 +42,13 @@ export class RedisStore {
   /** The possible error of the expiry times that this server reports. */
   readonly toleranceMs: number;
   readonly server: ElementServer;
+  /** True if RESTORE accepts the payloads of Redis 7.4. Quorate does from the level at which fields can expire. */
+  readonly canRestore: boolean;
   private readonly dialect: Dialect;
-  private readonly writes: WriteMerger;
 
   constructor(connection: RedisConnection) {
     this.connection = connection;
-    this.writes = new WriteMerger(connection);
+    this.canRestore = hasFieldExpiry(connection);
     this.dialect = detectDialect(connection);
     this.toleranceMs = this.dialect.toleranceMs;
     this.server = {
@@ -80,7 +83,7 @@ export class RedisStore {
   /** Returns a key's expiry in Unix milliseconds, 0 if it has none, or a time in the past if the key is absent. */
   async readExpiry(key: Buffer, type: ValueType): Promise<number> {
     const expiry = await this.dialect.readExpiry(this.connection, key, type);
-    return expiry === -2 ? 1 : Math.max(0, expiry);
+    return expiry === -2 ? 1 : clampKeyExpiry(Math.max(0, expiry));
   }
 
   async read(key: Buffer, type: ValueType): Promise<RedisValue | undefined> {
@@ -93,10 +96,14 @@ export class RedisStore {
     const pairs = names.flatMap((name, at) =>
       Buffer.isBuffer(values[at]) ? [name, values[at]] : [],
     );
-    return toElements(this.server, key, 'hash', pairs);
+    return (await toElements(this.server, key, 'hash', pairs)).map(clampFieldExpiry);
   }
 
-  /** Writes a value atomically. Unless `replaces` is set, a string that was created meanwhile is kept. */
+  /**
+   * Writes a value atomically. Unless `replaces` is set, a string that was created meanwhile is kept.
+   * Most values take a single command, because a node commits concurrent commands on one slot together,
+   * whereas each transaction waits for a commit of its own.
+   */
   async write(key: Buffer, value: RedisValue, replaces: boolean): Promise<void> {
     const { type, expiresAtMs, firstBatch } = value;
     if (type === 'string') {
@@ -104,16 +111,20 @@ export class RedisStore {
         ...(expiresAtMs === 0 ? [] : ['PXAT', expiresAtMs]),
         ...(replaces ? [] : ['NX']),
       ];
-      await this.writes.write(key, [['SET', key, ...listNames(firstBatch), ...options]]);
-    } else if (value.laterBatches === undefined) {
+      await this.connection.execute('SET', key, ...listNames(firstBatch), ...options);
+    } else if (value.laterBatches !== undefined) await this.writeLargeCollection(key, type, value);
+    else if (this.canRestore && type !== 'stream' && measureBatch(firstBatch) <= appendBytesMax) {
+      const payload = encodePayload(type, firstBatch);
+      await this.connection.executeArgv(buildRestoreCommand(key, expiresAtMs, payload));
+    } else {
       const expiry: RedisArgv[] = expiresAtMs === 0 ? [] : [['PEXPIREAT', key, expiresAtMs]];
       const commands = buildAddCommands(key, type, this.adaptBatch(type, firstBatch));
-      await this.writes.write(key, [['DEL', key], ...commands, ...expiry]);
-    } else await this.writeLargeCollection(key, type, value);
+      await this.connection.executeTransaction([['DEL', key], ...commands, ...expiry]);
+    }
   }
 
   async delete(key: Buffer): Promise<void> {
-    await this.writes.write(key, [['DEL', key]]);
+    await this.connection.execute('DEL', key);
   }
 
   /**
@@ -157,13 +168,23 @@ export class RedisStore {
    * every element of `value` and has the same length.
    */
   private async hasSameMembers(key: Buffer, value: RedisValue, length?: number): Promise<boolean> {
-    let count = 0;
+    const expected = new SurvivorCount();
     for await (const batch of listBatches(value)) {
       if (!(await this.containsMembers(key, value.type, batch))) return false;
-      count += batch.length;
+      for (const element of batch) expected.add(element);
     }
-    // Redis' HLEN counts expired fields until they are deleted, so `length` may exceed `count`.
-    return (await this.readLength(key, value.type)) === Math.min(count, length ?? count);
+    const countExpected = (nowMs: number): number =>
+      Math.min(expected.countAt(nowMs), length ?? Infinity);
+    if (!expected.hasExpiringFields) {
+      if ((await this.readLength(key, value.type)) === countExpected(Date.now())) return true;
+      if (value.type !== 'hash' || !this.server.hasFieldExpiry) return false;
+    }
+    // While fields expire, two lengths that were read at different times prove nothing. So both sides
+    // count only the fields that are still alive at the end (rule D613).
+    const found = new SurvivorCount();
+    for await (const field of readElements(this.server, key, 'hash')) found.add(field);
+    const nowMs = Date.now();
+    return found.countAt(nowMs) <= countExpected(nowMs);
   }
 
   private async containsMembers(key: Buffer, type: ValueType, batch: Batch): Promise<boolean> {
@@ -174,9 +195,15 @@ export class RedisStore {
       return (await this.readList('ZMSCORE', key, ...names)).every(
         (score, at) => parseScore(toBytes(String(score))) === parseScore(batch[at]?.[1]),
       );
-    const fields = await this.readFields(key, names);
-    const live = batch.filter((field) => !hasExpired(getFieldExpiry(field)));
-    return live.every((field, at) => areElementsEqual(field, fields[at] ?? []));
+    const getName = ([name]: Element): string | undefined => name?.toString('latin1');
+    const fields = new Map(
+      (await this.readFields(key, names)).map((each) => [getName(each), each]),
+    );
+    return batch.every(
+      (field) =>
+        areElementsEqual(field, fields.get(getName(field)) ?? []) ||
+        mayHaveExpired(getFieldExpiry(field)),
+    );
   }
 
   /**

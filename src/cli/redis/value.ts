@@ -5,6 +5,7 @@
 import type { Element, ValueType } from '../../rdb/format.js';
 import { groupIntoBatches, sumByteLengths, type Batch } from '../kv/collection-steps.js';
 import { getFieldExpiry } from '../kv/element-reader.js';
+import { clampFieldExpiry, clampKeyExpiry, mayHaveExpired } from './expiry.js';
 
 /** A value whose first batch of elements is in memory. Most values fit into that one batch. */
 export interface RedisValue {
@@ -27,7 +28,18 @@ export async function beginValue(
   const { value: firstBatch } = await batches.next();
   if (firstBatch === undefined) return undefined;
   const { value: second } = await batches.next();
-  return { type, expiresAtMs, firstBatch, laterBatches: second && prepend(second, batches) };
+  const laterBatches = second && prepend(second, batches);
+  return { type, expiresAtMs: clampKeyExpiry(expiresAtMs), firstBatch, laterBatches };
+}
+
+/**
+ * Returns true if a value may have expired on one of the servers, by itself or with its last field. A
+ * difference then means nothing.
+ */
+export function mayHaveVanished(value: RedisValue, toleranceMs = 0): boolean {
+  if (mayHaveExpired(value.expiresAtMs, toleranceMs)) return true;
+  if (value.type !== 'hash' || value.laterBatches !== undefined) return false;
+  return value.firstBatch.every((field) => mayHaveExpired(getFieldExpiry(field)));
 }
 
 export function listBatches({ firstBatch, laterBatches }: RedisValue): AsyncGenerator<Batch> {
@@ -44,5 +56,6 @@ export const measureBatch = (batch: Batch): number =>
   batch.reduce((sum, element) => sum + sumByteLengths(element), 0);
 
 async function* omitExpiredFields(fields: AsyncIterable<Element>): AsyncGenerator<Element> {
-  for await (const field of fields) if (!hasExpired(getFieldExpiry(field))) yield field;
+  for await (const field of fields)
+    if (!hasExpired(getFieldExpiry(field))) yield clampFieldExpiry(field);
 }

@@ -4,6 +4,7 @@ import { join } from 'node:path';
 import { gzipSync } from 'node:zlib';
 import { freePorts, parsePort } from '../../../../src/testing/ports.js';
 import {
+  appendChecksum,
   hasFieldExpiry,
   laterMs,
   listSampleCommands,
@@ -33,7 +34,11 @@ describe('RDB files', function () {
       // The streams of an export need Redis 7.
       if (server === 'redis-6') await run('DEL stream X');
       const digest = await run('SAVE', 'DEBUG DIGEST');
-      await quorate.expect(argv`redis import ${file} ${to}`, 0, /^\d+ keys copied\n$/);
+      await quorate.expect(
+        argv`redis import ${file} ${to}`,
+        0,
+        /^\d+ keys copied\n.* was saved \d+ s ago, at [\d-]+T[\d:]+Z\n$/,
+      );
       await quorate.expect(argv`redis import ${url} ${to} --verify-only`, 0, /^\d+ keys equal\n$/);
 
       const flavour = server === 'valkey-9' ? ['--valkey'] : [];
@@ -79,6 +84,60 @@ describe('RDB files', function () {
     expect(shown).to.match(/checking .* 100%.*copying .* 100% \| 40 keys.*40 keys copied/s);
   });
 
+  it('are refused if they are the base of an append-only file, unless the user accepts that (D611)', async () => {
+    const { quorate, to, redis, directory } = getTarget();
+    const path = join(directory, 'base.rdb');
+    const properties = '\xfa\x05ctime\x0a1000000000\xfa\x08aof-base\xc0\x01';
+    writeFileSync(path, appendChecksum('REDIS0012', properties, '\x00\x01k\x01v\xff'));
+    const line = argv`redis import ${path} ${to}`;
+    await quorate.expect(line, 2, /saved \d+ d ago, at 2001-09-09T01:46:40Z\n.*run BGSAVE/);
+    expect(await redis.ask('DBSIZE')).to.equal(0);
+    await quorate.expect([...line, '--partial'], 0, /^1 key copied\nthe writes after this base/);
+  });
+
+  it('lose only the key that Quorate refuses in a batch, and name it (D614)', async () => {
+    const { quorate, to, redis, directory } = getTarget();
+    const path = join(directory, 'refused.rdb');
+    const records = [
+      '\x00\x04{a}1\x01v\x02\x04{a}2\x01\x01m',
+      // The listpack is damaged, so its command fails while the transaction runs.
+      '\x10\x04{a}3\x03bad',
+      // The key is too long, so its command aborts the transaction.
+      `\x00\x53\x88{b}${'k'.repeat(4997)}\x01v\x00\x04{b}1\x01v\x01\x04{b}2\x01\x01e`,
+      `\xfc\x01${'\0'.repeat(7)}\x00\x04{b}3\x01v`,
+    ];
+    writeFileSync(path, appendChecksum('REDIS0012', ...records, '\xff'));
+    const report = /^4 keys copied\n1 key already expired\n.*was last modified/s;
+    const { out } = await quorate.expect(argv`redis import ${path} ${to}`, 3, report);
+    expect(out).to.match(/^1 key not copied, unreadable: \{a\}3 \(a listpack is damaged\)$/m);
+    expect(out).to.match(/^1 key not copied, refused: \{b\}k/m);
+    expect(await redis.ask('KEYS *')).to.have.members(['{a}1', '{a}2', '{b}1', '{b}2']);
+  });
+
+  it(`keep the farthest expiry times of ${describeServer('valkey-9')}, as a scan does`, async function () {
+    const { quorate, to, redis } = getTarget();
+    const { run, url, file } = await startServer(this, 'valkey-9');
+    const never = '9223372036854775807';
+    await run(
+      `SET long 1 PXAT ${never}`,
+      `SET safe 1 PX ${Number.MAX_SAFE_INTEGER}`,
+      'HSET hash a 1 b 2',
+      `HPEXPIREAT hash ${never} FIELDS 1 a`,
+      `PEXPIREAT hash ${never}`,
+      repeatCall(2100, `'rpush','list',string.rep('x',10)`),
+      `PEXPIREAT list ${never}`,
+      'SAVE',
+    );
+    for (const [source, other] of [
+      [file, url],
+      [url, file],
+    ]) {
+      await redis.ask('FLUSHALL');
+      await quorate.expect(argv`redis import ${source} ${to}`, 0, /^4 keys copied/);
+      await quorate.expect(argv`redis import ${other} ${to} --verify-only`, 0, /^4 keys equal/);
+    }
+  });
+
   it('are imported through the next endpoint if the first is down', async () => {
     const { quorate, cluster } = getTarget();
     const ports = [...(await freePorts(1)), parsePort(cluster.node(2).redisAddress ?? '')];
@@ -100,7 +159,7 @@ describe('RDB files', function () {
       /^1 key copied\n1 key different, --replace copies them: hash:small\n/,
     );
     await quorate.expect([...some, '--verify-only'], 3, /^1 key equal\n1 key missing/);
-    await quorate.expect([...some, '--replace', '--delete'], 0, /deleted: hash:extra\n$/);
+    await quorate.expect([...some, '--replace', '--delete'], 0, /deleted: hash:extra\n/);
     expect(await redis.ask('KEYS *')).to.have.members(['hash:small', 'hash:plain', 'other']);
     await quorate.expect(argv`${line} --match none --delete`, 1, /the source has none/);
     await quorate.expect(
@@ -147,5 +206,23 @@ describe('RDB files', function () {
       ['1-1'],
       [],
     ]);
+  });
+
+  it('are imported completely although a node is killed', async function () {
+    const { quorate, to, redis, cluster } = getTarget();
+    const { run, file } = await startServer(this);
+    const count = 20_000;
+    await run(
+      repeatCall(count / 2, `'set','{'..(i%2000)..'}s'..i,i`),
+      repeatCall(count / 2, `'sadd','{'..(i%2000)..'}m'..i,i`),
+      'SAVE',
+    );
+    const running = quorate.expect(argv`redis import ${file} ${to} --concurrency 16`, 0, /^20,000/);
+    const hasKeys = async (): Promise<boolean> => Number(await redis.ask('DBSIZE')) > 0;
+    await Promise.all([
+      running,
+      cluster.waitFor('the first keys', 60_000, hasKeys).then(() => cluster.kill(2)),
+    ]);
+    expect(await redis.ask('DBSIZE')).to.equal(count);
   });
 });
