@@ -3,6 +3,7 @@ import { closeSync } from 'node:fs';
 import { RedisConnection } from '../../src/cli/redis/connection.js';
 import { ChangeReader } from '../../src/cli/redis/follow/change-reader.js';
 import { Follower } from '../../src/cli/redis/follow/follower.js';
+import { KeyCopier } from '../../src/cli/redis/follow/key-copier.js';
 import { ReplicaLink } from '../../src/cli/redis/follow/replica-link.js';
 import { openTemporaryFile } from '../../src/cli/redis/follow/spool.js';
 import { KeySelection } from '../../src/cli/redis/key-selection.js';
@@ -106,6 +107,54 @@ describe('the rounds of a following import, from one redis-server to another', f
     await applyAndCompare(repeatCall(200, `'hset','H',i,i`), 'EXPIRE H 9000');
     await applyAndCompare(repeatCall(200, `'hdel','H',i`), 'HSET H 1 again');
   });
+});
+
+describe(`the copies of tiny values to ${describeServer('redis-8')}`, function () {
+  this.timeout(60_000);
+  const startServer = useServers();
+
+  for (const server of ['redis-6', 'redis-7', 'redis-8'] as const)
+    it(`keep their content, also after a refused MSET, from ${describeServer(server)}`, async function () {
+      const [from, to] = [await startServer(this, server), await startServer(this, 'redis-8')];
+      const [source, target] = (await Promise.all(
+        [from, to].map(
+          async ({ url }) => new RedisStore(await RedisConnection.open(parseRedisUrl(url, 30_000))),
+        ),
+      )) as [RedisStore, RedisStore];
+      await from.run(
+        `MSET {t}number -70000 {t}text abc {t}packed ${'x'.repeat(500)} {t}long ${'x'.repeat(5000)}`,
+        'SETEX {t}expiring 9000 1',
+        'RPUSH {t}list a 1',
+        'HSET {t}hash f v',
+        'SADD {t}set 1 2',
+        'ZADD {t}zset 0.5 m',
+      );
+      const names = [...((await from.run('KEYS *')) as string[]), '{t}gone'];
+      const keys = names.map((name) => ({ database: 0, key: Buffer.from(name), name }));
+      const openSource = (): Promise<RedisStore> => Promise.resolve(source);
+      const copier = new KeyCopier(
+        { openSource, target, concurrency: 64, onOmission: expect.fail },
+        false,
+      );
+      const copyAndCompare = async (): Promise<void> => {
+        await to.run('FLUSHALL', 'MSET {t}gone 1 {t}list 1');
+        await copier.copy(keys);
+        expect(await to.run('DEBUG DIGEST')).to.equal(await from.run('DEBUG DIGEST'));
+        expect([...copier.rejected]).to.deep.equal([]);
+      };
+      try {
+        await copyAndCompare();
+        await to.run('CONFIG RESETSTAT');
+        await copyAndCompare();
+        // The test itself has sent one MSET, and the three tiny strings share the other.
+        expect(await to.run('INFO commandstats')).to.include('cmdstat_mset:calls=2,');
+        const execute = target.connection.executeArgv.bind(target.connection);
+        target.connection.executeArgv = (argv) => execute(argv[0] === 'MSET' ? ['MSET'] : argv);
+        await copyAndCompare();
+      } finally {
+        for (const { connection } of [source, target]) connection.close();
+      }
+    });
 });
 
 describe('a replica link to a redis-server that has renamed PSYNC', function () {

@@ -19,7 +19,7 @@ export interface Dump {
   readonly offset: number;
 }
 
-type KeyDump<Key> = readonly [Key, Dump | KeyRejected];
+export type KeyDump<Key> = readonly [Key, Dump | KeyRejected];
 
 /** Returns each key with its dump, or with the reason why the server refuses to dump it. */
 export async function readDumps<Key extends { readonly key: Buffer }>(
@@ -53,17 +53,22 @@ export async function readDumps<Key extends { readonly key: Buffer }>(
         : group.map((key) => [key, error]);
     }
   };
-  return isCluster(connection.info) ? readGroups(groupBySlot(keys)) : readGroup(keys);
+  // A node of a Redis Cluster refuses a transaction with keys of several slots, even if it has them all.
+  return isCluster(connection.info)
+    ? readGroups(groupBy(keys, ({ key }) => slotOf(key)))
+    : readGroup(keys);
 }
 
-/** A node of a Redis Cluster refuses a transaction with keys of several slots, even if it has them all. */
-function groupBySlot<Key extends { readonly key: Buffer }>(keys: readonly Key[]): Iterable<Key[]> {
-  const groups = new Map<number, Key[]>();
-  for (const each of keys) {
-    const slot = slotOf(each.key);
-    groups.set(slot, [...(groups.get(slot) ?? []), each]);
+/** Returns the groups of items that have the same number. Node 20 lacks `Map.groupBy`. */
+export function groupBy<T>(items: readonly T[], findNumber: (item: T) => number): T[][] {
+  const groups = new Map<number, T[]>();
+  for (const item of items) {
+    const number = findNumber(item);
+    const group = groups.get(number);
+    if (group === undefined) groups.set(number, [item]);
+    else group.push(item);
   }
-  return groups.values();
+  return [...groups.values()];
 }
 
 /** Returns the replication offset from a reply to ROLE. A replica reports -1 while its link to its primary is down. */

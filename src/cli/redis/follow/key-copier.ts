@@ -9,10 +9,12 @@ import { KiB, MiB } from '../../../bytes.js';
 import { runWorkers } from '../../../parallel.js';
 import { RdbError, type ValueType } from '../../../rdb/format.js';
 import { openPayload } from '../../../rdb/payload.js';
+import { slotOf } from '../../../slots/slot.js';
 import { KeyRejected } from '../connection.js';
 import type { RedisStore } from '../store.js';
 import { beginValue, measureBatch, type RedisValue } from '../value.js';
-import { readDumps, type Dump } from './dump-reader.js';
+import { groupBy, readDumps, type Dump, type KeyDump } from './dump-reader.js';
+import { findTinyValue, writeTinyValues, type TinyValue } from './tiny-values.js';
 
 export interface CopierOptions {
   readonly openSource: (database: number) => Promise<RedisStore>;
@@ -31,8 +33,8 @@ export interface SourceKey {
 }
 
 export interface Copy {
-  readonly value: RedisValue;
-  readonly payload: Buffer;
+  /** The digest of the value's payload, if it is a stream that may have consumer groups. */
+  readonly streamDigest: string | undefined;
   /** The time at which the request that read the key was sent. */
   readonly startedAtMs: number;
 }
@@ -60,7 +62,7 @@ const batchKeysMax = 64;
 /** A request has fewer keys if the sizes of the latest values suggest that its reply would exceed this. */
 const batchBytesTarget = MiB;
 
-export const digestPayload = (payload: Buffer): string => hash('sha256', payload, 'base64');
+const digestPayload = (payload: Buffer): string => hash('sha256', payload, 'base64');
 
 export class KeyCopier {
   /** The keys that could not be copied, with the reasons. */
@@ -80,7 +82,7 @@ export class KeyCopier {
     this.readsOffset = readsOffset;
   }
 
-  /** Records the result of copying a key as it was at `offset`. The result is undefined if it was absent. */
+  /** Records the result of copying a key as it was at `offset`. The result is undefined if it was absent or tiny. */
   recordCopy(name: string, result: RedisValue | KeyRejected | undefined, offset: number): void {
     this.largeValues.delete(name);
     this.rejected.delete(name);
@@ -101,12 +103,17 @@ export class KeyCopier {
     listener: CopyListener<Key> = () => undefined,
   ): Promise<void> {
     const hugeKeys: Key[] = [];
-    const keysByDatabase: Key[][] = [];
-    for (const key of keys)
-      if (this.largeValues.get(key.name)?.isHuge ?? this.rejected.has(key.name)) hugeKeys.push(key);
-      else (keysByDatabase[key.database] ??= []).push(key);
+    const otherKeys: Key[] = [];
+    for (const key of keys) {
+      const isHuge = this.largeValues.get(key.name)?.isHuge ?? this.rejected.has(key.name);
+      (isHuge ? hugeKeys : otherKeys).push(key);
+    }
+    // The keys of a slot are put next to each other, because they can share commands.
+    const groups = groupBy(otherKeys, ({ database }) => database).map((group) =>
+      groupBy(group, ({ key }) => slotOf(key)).flat(),
+    );
     const workers = Math.ceil(this.options.concurrency / batchKeysMax);
-    await runWorkers(workers, this.cutBatches(Object.values(keysByDatabase)), async (batches) => {
+    await runWorkers(workers, this.cutBatches(groups), async (batches) => {
       for (const batch of batches) await this.copyBatch(batch, listener);
     });
     for (const key of hugeKeys) await this.copyBatch([key], listener);
@@ -136,7 +143,10 @@ export class KeyCopier {
     );
     const fitting = Math.ceil((batchBytesTarget * batch.length) / bytes);
     this.batchLength = Math.min(2 * this.batchLength, fitting, batchKeysMax, concurrency);
-    await runWorkers(dumps.length, dumps, async (items) => {
+    const remaining = await this.writeTiny(dumps, (key) =>
+      listener(key, { streamDigest: undefined, startedAtMs }),
+    );
+    await runWorkers(remaining.length, remaining, async (items) => {
       for (const [key, dump] of items)
         try {
           if (dump instanceof KeyRejected) throw dump;
@@ -151,6 +161,32 @@ export class KeyCopier {
     });
   }
 
+  /** Writes the tiny values among the dumps, and resolves to the dumps that remain to be written. */
+  private async writeTiny<Key extends SourceKey>(
+    dumps: readonly KeyDump<Key>[],
+    onWritten: (key: Key) => void,
+  ): Promise<readonly KeyDump<Key>[]> {
+    const { target } = this.options;
+    if (!target.canRestore) return dumps;
+    const remaining: KeyDump<Key>[] = [];
+    const tiny = new Map<TinyValue, KeyDump<Key>>();
+    for (const each of dumps) {
+      const [{ name }, dump] = each;
+      const value =
+        dump instanceof KeyRejected ? undefined : findTinyValue(Buffer.from(name, 'latin1'), dump);
+      if (value === undefined) remaining.push(each);
+      else tiny.set(value, each);
+    }
+    const refused = await writeTinyValues(target.connection, [...tiny.keys()]);
+    for (const [value, each] of tiny)
+      if (refused.has(value)) remaining.push(each);
+      else {
+        this.recordCopy(each[0].name, undefined, -1);
+        onWritten(each[0]);
+      }
+    return remaining;
+  }
+
   private async writeDump<Key extends SourceKey>(
     key: Key,
     { payload, expiresAtMs, offset }: Dump,
@@ -163,7 +199,11 @@ export class KeyCopier {
     const value = payload && (await this.decode(payload, expiresAtMs));
     await (value === undefined ? target.delete(stored) : target.write(stored, value, true));
     this.recordCopy(key.name, value, offset);
-    listener(key, payload && value && { value, payload, startedAtMs });
+    if (payload === undefined || value === undefined) return listener(key, undefined);
+    listener(key, {
+      streamDigest: mayHaveGroups(value) ? digestPayload(payload) : undefined,
+      startedAtMs,
+    });
   }
 
   private async decode(payload: Buffer, expiresAtMs: number): Promise<RedisValue | undefined> {
@@ -171,4 +211,12 @@ export class KeyCopier {
     if (value === undefined) throw new RdbError('its DUMP payload has a wrong version or checksum');
     return beginValue(value.type, expiresAtMs, value.elements);
   }
+}
+
+/** The rows of groups follow a stream's entries, so the first batch of a long stream does not show them. */
+function mayHaveGroups({ type, firstBatch, laterBatches }: RedisValue): boolean {
+  return (
+    type === 'stream' &&
+    (laterBatches !== undefined || firstBatch.some(([kind]) => String(kind) === 'GROUP'))
+  );
 }

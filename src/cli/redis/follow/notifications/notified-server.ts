@@ -12,7 +12,6 @@ import { Mutex } from '../../../../parallel.js';
 import type { ServerOptions } from '../../connection.js';
 import type { ImportSession } from '../../import-session.js';
 import type { KeySelection } from '../../key-selection.js';
-import type { RedisValue } from '../../value.js';
 import {
   createSourceOpener,
   explainSourceError,
@@ -21,13 +20,7 @@ import {
   type FollowedServer,
   type FollowProgress,
 } from '../followed-server.js';
-import {
-  digestPayload,
-  KeyCopier,
-  type CopierOptions,
-  type CopyListener,
-  type SourceKey,
-} from '../key-copier.js';
+import { KeyCopier, type CopierOptions, type CopyListener, type SourceKey } from '../key-copier.js';
 import { ChangedKeys, type ChangedKey } from './changed-keys.js';
 import { Probe } from './event-classes.js';
 import type { ServerState } from './server-state.js';
@@ -217,9 +210,9 @@ export class NotifiedServer implements FollowedServer {
       const { database, key, name } = copied;
       if (copy !== undefined && this.copier.largeValues.has(name))
         this.restingUntilMs.set(name, Date.now() + restFactor * (Date.now() - copy.startedAtMs));
-      if (copy === undefined || !mayHaveGroups(copy.value)) this.groupStreams.delete(name);
+      const digest = copy?.streamDigest;
+      if (digest === undefined) this.groupStreams.delete(name);
       else {
-        const digest = digestPayload(copy.payload);
         this.groupStreams.set(name, { database, key: Buffer.from(key), name, digest });
         if (this.groupStreams.size > groupStreamsMax)
           throw new Error(
@@ -229,12 +222,4 @@ export class NotifiedServer implements FollowedServer {
       listener(copied, copy);
     });
   }
-}
-
-/** The rows of groups follow a stream's entries, so the first batch of a long stream does not show them. */
-function mayHaveGroups({ type, firstBatch, laterBatches }: RedisValue): boolean {
-  return (
-    type === 'stream' &&
-    (laterBatches !== undefined || firstBatch.some(([kind]) => String(kind) === 'GROUP'))
-  );
 }

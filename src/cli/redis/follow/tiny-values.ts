@@ -1,0 +1,74 @@
+/**
+ * Writes the *tiny* values among a batch of dumps without decoding them, as the import of a file does: the
+ * strings of a slot go into one MSET, and a collection's payload goes to RESTORE. Most changed keys are
+ * tiny, and decoding them would cost the import more than sending them.
+ */
+import { KiB } from '../../../bytes.js';
+import { runWorkers } from '../../../parallel.js';
+import { checksumBytes, Encoding, isKnownVersion } from '../../../rdb/format.js';
+import { readSmallKey } from '../../../rdb/small-keys.js';
+import { slotOf } from '../../../slots/slot.js';
+import { KeyRejected, type RedisConnection } from '../connection.js';
+import { clampKeyExpiry } from '../expiry.js';
+import type { SpooledKey } from '../slot-spool.js';
+import { buildBatchCommands } from '../spooled-keys.js';
+import { hasExpired } from '../value.js';
+import { groupBy, type Dump } from './dump-reader.js';
+
+/** A larger value is decoded, because it may have so many elements that it counts as large. */
+const tinyBytesMax = KiB;
+/** A payload ends with its RDB version in two bytes, and its checksum. */
+const footerBytes = 2 + checksumBytes;
+/** Streams are always decoded, because an import must know whether they have consumer groups. */
+const streamEncodings = new Set<number>(
+  Object.entries(Encoding).flatMap(([name, code]) => (/stream/i.test(name) ? [code] : [])),
+);
+
+export interface TinyValue extends SpooledKey {
+  /** The RDB version of the value's encoding. */
+  readonly version: number;
+}
+
+/** Returns the value of a dump under the name `stored`, or undefined if it must be decoded or deleted. */
+export function findTinyValue(stored: Buffer, dump: Dump): TinyValue | undefined {
+  const { payload, expiresAtMs } = dump;
+  if (payload === undefined || hasExpired(expiresAtMs)) return undefined;
+  if (payload.length <= footerBytes || payload.length > tinyBytesMax) return undefined;
+  const [encoding = 0] = payload;
+  const version = payload.readUInt16LE(payload.length - footerBytes);
+  if (!isKnownVersion(version) || streamEncodings.has(encoding)) return undefined;
+  // A file has the key's name between the encoding and the value. A zero byte is the empty name.
+  const record = Buffer.from(payload.subarray(0, -footerBytes)).fill(0, 0, 1);
+  const small = readSmallKey(record, encoding, version);
+  if (small === undefined || small.expandedBytes > tinyBytesMax) return undefined;
+  const { value, expandedBytes } = small;
+  return {
+    key: stored,
+    encoding,
+    value,
+    expandedBytes,
+    version,
+    expiresAtMs: clampKeyExpiry(expiresAtMs),
+  };
+}
+
+/** Resolves to the values whose writes may have been refused. The caller writes them singly, to learn why. */
+export async function writeTinyValues(
+  target: RedisConnection,
+  values: readonly TinyValue[],
+): Promise<ReadonlySet<TinyValue>> {
+  const refused = new Set<TinyValue>();
+  const writes = groupBy(values, ({ key }) => slotOf(key)).flatMap((group) =>
+    buildBatchCommands(group, group[0]?.version ?? 0).map((command) => ({ group, command })),
+  );
+  await runWorkers(writes.length, writes, async (items) => {
+    for (const { group, command } of items)
+      try {
+        await target.executeArgv(command);
+      } catch (error) {
+        if (!(error instanceof KeyRejected)) throw error;
+        for (const value of group) refused.add(value);
+      }
+  });
+  return refused;
+}
