@@ -239,7 +239,7 @@ describe('following the notifications of a redis-server', function () {
     await scan();
     if (String(await from.client.ask('VADD v VALUES 2 1 1 e')).startsWith('-')) this.skip();
     await catchUp();
-    expect(omissions).to.deep.equal(['the data of module commands such as VADD']);
+    expect(omissions).to.deep.equal(['the data of commands such as VADD']);
   });
 });
 

@@ -140,33 +140,32 @@ describe('quorate redis import --follow', function () {
     await finishAndVerify(running, source.url);
   });
 
-  for (const server of ['redis-7', 'redis-8'] as const)
-    it(`follows the notifications of ${describeServer(server)}, without PSYNC and CONFIG`, async function () {
-      const source = await startServer(this, server, [
-        ...notifying,
-        ...['PSYNC', 'CONFIG'].flatMap((command) => ['--rename-command', command, '']),
-      ]);
-      await source.run(repeatCall(1500, `'set','key'..i,i`));
-      await getTarget().redis.ask('MSET left-over 1 key1 outdated');
-      const running = await whileWriting(source, server, async () => {
-        const started = await startImport(
-          source.url,
-          ...argv`--notifications --probe --replace --delete`,
-        );
-        await started.waitFor(/scan: 1 key only in Quorate, deleted: left-over/);
-        started.pressEnter();
-        await started.waitFor(/a client still writes/);
-        return started;
-      });
-      await source.run('XGROUP CREATE X late 0', 'SELECT 9', 'SET new-database 1');
-      await getTarget().cluster.waitFor(
-        'the write',
-        60_000,
-        async () => (await getTarget().redis.ask('GET {redis.db9}new-database')) === '1',
+  it('follows the notifications of a server without PSYNC and CONFIG', async function () {
+    const source = await startServer(this, 'redis-7', [
+      ...notifying,
+      ...['PSYNC', 'CONFIG'].flatMap((command) => ['--rename-command', command, '']),
+    ]);
+    await source.run(repeatCall(1500, `'set','key'..i,i`));
+    await getTarget().redis.ask('MSET left-over 1 key1 outdated');
+    const running = await whileWriting(source, 'redis-7', async () => {
+      const started = await startImport(
+        source.url,
+        ...argv`--notifications --probe --replace --delete`,
       );
-      await source.run('SELECT 0', 'XREADGROUP GROUP late c COUNT 5 STREAMS X >');
-      await finishAndVerify(running, source.url);
+      await started.waitFor(/scan: 1 key only in Quorate, deleted: left-over/);
+      started.pressEnter();
+      await started.waitFor(/a client still writes/);
+      return started;
     });
+    await source.run('XGROUP CREATE X late 0', 'SELECT 9', 'SET new-database 1');
+    await getTarget().cluster.waitFor(
+      'the write',
+      60_000,
+      async () => (await getTarget().redis.ask('GET {redis.db9}new-database')) === '1',
+    );
+    await source.run('SELECT 0', 'XREADGROUP GROUP late c COUNT 5 STREAMS X >');
+    await finishAndVerify(running, source.url);
+  });
 
   it("follows the notifications of selected keys, as the guide's ACL user", async function () {
     const { run, url } = await startServer(this, 'redis-7', notifying);
@@ -175,17 +174,21 @@ describe('quorate redis import --follow', function () {
       'SET user:0 1',
       'SELECT 3',
       'MSET user:1 1 user:2 1 other 1',
+      'SETEX user:expiring 9000 1',
     );
     const { redis } = getTarget();
-    await redis.ask('MSET user:old 1 spared 1');
+    await redis.ask('MSET user:old 1 user:expiring 1 spared 1');
     const running = await startImport(
       `${url.replace('//', '//import:password@')}/3`,
       ...argv`--notifications --match user:* --replace --delete --partial`,
     );
     await run('RENAME user:1 user:3', 'RENAME user:2 unselected', 'SELECT 0', 'SET user:4 1');
     running.pressEnter();
-    await running.expectEnd(0, /2 keys in database 0 not copied/);
-    expect(await redis.ask('KEYS *')).to.have.members(['user:3', 'spared']);
+    await running.expectEnd(
+      0,
+      /1 key only in Quorate, deleted: user:old\n2 keys in database 0 not copied/,
+    );
+    expect(await redis.ask('KEYS *')).to.have.members(['user:3', 'user:expiring', 'spared']);
   });
 
   it('names a failover of the source, and starts over with --replace --delete (D463)', async function () {

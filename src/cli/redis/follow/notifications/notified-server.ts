@@ -143,8 +143,7 @@ export class NotifiedServer implements FollowedServer {
         for (const stream of this.groupStreams.values()) this.changed.add(stream, Date.now());
       this.stateOfGroups = state;
       const command = state.findModuleCall(monitor.firstState);
-      if (command !== undefined)
-        this.options.onOmission(`the data of module commands such as ${command}`);
+      if (command !== undefined) this.options.onOmission(`the data of commands such as ${command}`);
       return (this.awaitedPosition = this.changed.position);
     });
     while ((this.changed.oldest?.position ?? Infinity) <= position) {

@@ -6,6 +6,7 @@ import { emptySourceMessage, toStoredPattern } from '../../key-selection.js';
 import { formatKeyCount } from '../../report.js';
 import { findSkippedData } from '../../skipped-keys.js';
 import { RedisStore } from '../../store.js';
+import { hasExpired } from '../../value.js';
 import type { FollowContext } from '../follow-context.js';
 import type { NotifiedServer } from './notified-server.js';
 
@@ -63,9 +64,12 @@ async function deleteTargetOnlyKeys(
       await runWorkers(request.concurrency, page, async (keys) => {
         for (const key of keys) {
           if (findDatabase(key) !== targetDatabase) continue;
-          if (await source.has(key.subarray(prefixLength))) continue;
+          // A key that expires in the source is deleted too, because it may be gone before the scan
+          // reaches it, and no notification of an expiry is required. Otherwise the scan restores it.
+          const expiresAtMs = await source.readExpiry(key.subarray(prefixLength), 'string');
+          if (expiresAtMs === 0) continue;
           await target.delete(key);
-          run.stats.extra.add(key);
+          if (hasExpired(expiresAtMs)) run.stats.extra.add(key);
         }
       });
   }

@@ -8,9 +8,9 @@ import { describeFlush, failoverCause, reshardingCause } from '../followed-serve
 /** These commands remove or exchange keys without naming them. */
 const flushCommands = /^(flushall|flushdb|swapdb|sflush|trimslots|cluster\|(flushslot|reset))$/;
 /** These commands change a stream's consumer groups without a notification. */
-const groupCommands = /^(xreadgroup|xack|xackdel|xnack|xclaim|xautoclaim)$/;
-/** The commands of modules have a dot in their names, except those of vector sets. */
-const moduleCommands = /\.|^vadd$/;
+const groupCommands = /^(xreadgroup|xack|xackdel|xdelex|xnack|xclaim|xautoclaim)$/;
+/** These commands use types that Quorate lacks: those of modules, which have a dot, vector sets and arrays. */
+const moduleCommands = /\.|^vadd$|^ar/;
 
 export class ServerState {
   private readonly fields: ReadonlyMap<string, string>;
