@@ -3,12 +3,12 @@ import { existsSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { Command } from 'commander';
 import { defaultNodeName } from '../../auth/identity.js';
+import { timeoutMsMax } from '../../client/client-options.js';
 import { checkAuthToken } from '../../client/connections.js';
 import { readTlsFiles } from '../../client/tls.js';
 import { defaultPorts, formatAddress, parseAddress, type Address } from '../../config/address.js';
 import {
   readCredentials,
-  parseBytes,
   parseEndpoints,
   parseInteger,
   parseTimeoutMs,
@@ -19,8 +19,9 @@ import {
 import { databaseCount } from '../../slots/databases.js';
 import { UsageError } from '../output.js';
 import type { ServerOptions } from './connection.js';
+import { addFollowFlags, parseFollowMethod, type FollowFlags } from './follow/follow-flags.js';
 
-interface ImportFlags extends ClientFlags {
+interface ImportFlags extends ClientFlags, FollowFlags {
   /** The Redis address of the Quorate node to import into. */
   readonly to?: string;
   /** A glob pattern that selects the keys to import. */
@@ -37,15 +38,11 @@ interface ImportFlags extends ClientFlags {
   readonly fromDatabase?: string;
   /** A directory with the CA of the source, and optionally a client certificate. */
   readonly sourceTls?: string;
-  readonly follow?: boolean;
-  /** With `--follow`, the most bytes of the replication stream that are buffered on disk. */
-  readonly queueSize?: string;
   readonly concurrency?: string;
 }
 
 /** By default, a node's Redis port is this much lower than its gRPC client port. */
 const redisPortOffset = 21;
-const defaultQueueSize = '16GiB';
 
 export function redisCommand(): Command {
   const redis = new Command('redis').addHelpText(
@@ -63,16 +60,13 @@ Examples:
 Each database keeps its number. If the URL names a database, only that one is copied: to database 0, or to
 --to-database.`,
   );
-  withClientFlags(
-    redis
-      .command('import <source>')
-      .description('copy all keys from an RDB file, or from a running server at a redis:// URL'),
+  addFollowFlags(
+    withClientFlags(
+      redis
+        .command('import <source>')
+        .description('copy all keys from an RDB file, or from a running server at a redis:// URL'),
+    ),
   )
-    .option('--follow', 'keep applying the writes of the server, until you press Enter')
-    .option(
-      '--queue-size <bytes>',
-      `with --follow, the limit on writes that wait in TMPDIR (default: ${defaultQueueSize})`,
-    )
     .option(
       '--source-tls <directory>',
       'ca.crt for a rediss:// URL, and tls.crt and tls.key if the server requires a client certificate',
@@ -85,12 +79,12 @@ Each database keeps its number. If the URL names a database, only that one is co
     .option('--delete', 'delete keys that only Quorate has')
     .option(
       '--partial',
-      'accept that Redis functions, module indexes or some databases are not imported',
+      'accept that Redis functions, module indexes, some databases or the tail of an AOF are not imported',
     )
     .option('--verify-only', 'only compare')
     .option(
       '--concurrency <n>',
-      'number of keys copied concurrently (default: 256, or 64 in a scan)',
+      'most keys or batches of keys copied concurrently (default: 256, or 64 in a scan)',
     )
     .action(runImportCommand);
   withClientFlags(redis.command('export <file>').description('write all keys to an RDB file'))
@@ -121,7 +115,7 @@ async function runImportCommand(location: string, flags: ImportFlags): Promise<v
   const isUrl = location.includes('://');
   if (follow && (verifyOnly || !isUrl))
     throw new UsageError('--follow needs the URL of a server, and excludes --verify-only');
-  if (!follow && flags.queueSize !== undefined) throw new UsageError('--queue-size needs --follow');
+  const followMethod = parseFollowMethod(flags);
   if (isUrl && fromDatabase !== undefined)
     throw new UsageError('--from-database is for files: end the URL with the database instead');
   const timeoutMs = parseTimeoutMs(flags);
@@ -153,10 +147,9 @@ async function runImportCommand(location: string, flags: ImportFlags): Promise<v
     const { runFileImport } = await import('./file-command.js');
     return runFileImport({ ...request, source: { path: requireFile(location), database } });
   }
-  if (follow) {
-    const queueBytesMax = parseBytes('--queue-size', flags.queueSize ?? defaultQueueSize);
+  if (followMethod !== undefined) {
     const { runFollowingImport } = await import('./follow/follow-command.js');
-    return runFollowingImport({ ...request, source: server }, queueBytesMax);
+    return runFollowingImport({ ...request, source: server }, followMethod);
   }
   const { runImport } = await import('./import-command.js');
   await runImport({ ...request, source: server });
@@ -239,6 +232,8 @@ export function buildTargetOptions(
   const options = {
     database: 0,
     timeoutMs,
+    // A node gives a Redis command the longest timeout that a client may ask for.
+    commandDeadlineMs: timeoutMsMax,
     isEncrypted: tls !== undefined,
     ...(typeof tls === 'string' && { tls: { ...readTlsFiles(tls), servername: tlsName } }),
     ...(token !== undefined && { password: token }),
