@@ -28,6 +28,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'processes/compat/workflows',
       'processes/security/security-page',
       'processes/redis/redis-import',
+      'processes/redis/redis-export',
       'processes/redis/import/',
       'processes/redis/redis-libraries',
       'processes/redis/sentinel/',

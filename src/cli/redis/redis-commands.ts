@@ -12,13 +12,13 @@ import {
   parseEndpoints,
   parseInteger,
   parseTimeoutMs,
-  withClient,
   withClientFlags,
   type ClientFlags,
 } from '../options.js';
 import { databaseCount } from '../../slots/databases.js';
 import { UsageError } from '../output.js';
 import type { ServerOptions } from './connection.js';
+import { exportCommand } from './export/definition.js';
 import { addFollowFlags, parseFollowMethod, type FollowFlags } from './follow/follow-flags.js';
 
 interface ImportFlags extends ClientFlags, FollowFlags {
@@ -56,6 +56,7 @@ Examples:
   quorate redis import redis://old:6379 --verify-only  compare both sides
   quorate redis import redis://old:6379/0 --to-database 1
   quorate redis export dump.rdb                        write a file that Redis loads
+  quorate redis export dump.rdb --from /backups        convert the latest backup
 
 Each database keeps its number. If the URL names a database, only that one is copied: to database 0, or to
 --to-database.`,
@@ -87,16 +88,7 @@ Each database keeps its number. If the URL names a database, only that one is co
       'most keys or batches of keys copied concurrently (default: 256, or 64 in a scan)',
     )
     .action(runImportCommand);
-  withClientFlags(redis.command('export <file>').description('write all keys to an RDB file'))
-    .option(
-      '--valkey',
-      'write expiring hash fields in the format of Valkey 9, and not of Redis 7.4',
-    )
-    .action(async (path: string, flags: ClientFlags & { readonly valkey?: boolean }) => {
-      const { runExport } = await import('./export-command.js');
-      const request = { path, isForValkey: flags.valkey === true, isJson: flags.output === 'json' };
-      await withClient(flags, (client) => runExport(client, request));
-    });
+  redis.addCommand(exportCommand());
   return redis;
 }
 
