@@ -47,24 +47,32 @@ export function instanceConfig(host: Config, instance: number): Config {
     redisAnnounce: redisAnnounce && shift(redisAnnounce),
     redisPlainAddress: redisPlainAddress && shift(redisPlainAddress),
     redisPlainAnnounce: redisPlainAnnounce && shift(redisPlainAnnounce),
-    // One sentinel on each host is enough.
+    // Only the first instance opens the Sentinel port, because one sentinel on each host is enough.
     redisSentinelAddress: undefined,
   };
 }
+
+const addressOptions = [
+  'clientAddress',
+  'peerAddress',
+  'httpAddress',
+  'redisAddress',
+  'redisPlainAddress',
+  'redisSentinelAddress',
+] as const;
 
 /** Lists the addresses that an instance listens on. */
 export function listInstancePorts(host: Config, instance: number): readonly InstancePort[] {
   const config = instanceConfig(host, instance);
   const { clientAddress: client, listenHost } = config;
   const redis = { ...client, port: client.port - redisPortOffset };
-  // These two ports do not simply follow --listen-host.
+  // These ports do not simply follow --listen-host.
   const ownHosts: Partial<Record<InstancePort['option'], string | undefined>> = {
     httpAddress: resolveHttpListenAddress(config).host,
     redisPlainAddress: config.redisPlainAddress?.host,
+    redisSentinelAddress: config.redisSentinelAddress?.host,
   };
-  return (
-    ['clientAddress', 'peerAddress', 'httpAddress', 'redisAddress', 'redisPlainAddress'] as const
-  ).flatMap((option) => {
+  return addressOptions.flatMap((option) => {
     const address = config[option] ?? (option === 'redisAddress' ? redis : 'off');
     if (address === 'off' || address.port <= 0) return [];
     const at = ownHosts[option] ?? (listenHost || address.host);

@@ -57,6 +57,11 @@ describe('the configuration of instances (several node processes on one host)', 
       'redisAddress of instance 2 and httpAddress of instance 1',
     ],
     [{ peerAddress: 'b:7404', listenHost: '::' }, 2, 'would share port 7404'],
+    [
+      { redisPlainAddress: 'a:6379', redisSentinelAddress: 'a:6383' },
+      2,
+      'redisPlainAddress of instance 2 and redisSentinelAddress of instance 1',
+    ],
     [{ httpAddress: 'a:65530' }, 3, 'would have port 65538'],
     [{ initialCluster: '1=a:7401/a:7400' }, 2, 'make them equal'],
   ] as const;
