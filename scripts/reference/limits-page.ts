@@ -33,6 +33,7 @@ import { shardGibMax } from '../../src/node/node-status.js';
 import { connectionsMax, unreadReplyBytesPerClientMax } from '../../src/node/redis-port.js';
 import { keysReplyBytesMax } from '../../src/resp/commands/generic/scan-in-job.js';
 import { resultElementsMax } from '../../src/resp/commands/generic/sort.js';
+import { sharedScriptBytesMax } from '../../src/resp/peers/script-replicator.js';
 import { loadedScriptsLimits } from '../../src/resp/scripts/loaded-scripts.js';
 import { scriptCacheBytesMax } from '../../src/resp/scripts/script-cache.js';
 import {
@@ -357,7 +358,7 @@ const redis: readonly Row[] = [
   ],
   [
     'scripts that SCRIPT LOAD keeps on all nodes',
-    `${count(loadedScriptsLimits.count)}, ${size(loadedScriptsLimits.bytes)}, each up to the size of a value`,
+    `${count(loadedScriptsLimits.count)}, ${size(loadedScriptsLimits.bytes)}, each up to ${size(sharedScriptBytesMax)}`,
     'Those that were loaded first remain only in the caches, as does a larger script',
   ],
   ['reply that a node recovers after a leader fails', size(receiptBytesMax), '`UNKNOWN`'],

@@ -15,6 +15,7 @@ import type {
   SharedScript,
 } from '../../../proto/messages.js';
 import { KiB, noBytes } from '../../bytes.js';
+import { recordValueBytesMax } from '../../config/limits.js';
 import type { Cancel } from '../../observe/clock.js';
 import { rpc } from '../../wire/rpc.js';
 import { LoadedScripts, type LoadedScript } from '../scripts/loaded-scripts.js';
@@ -22,6 +23,11 @@ import { sha1hex } from '../scripts/lua-library.js';
 import type { PeerCalls } from './peer-calls.js';
 
 export const antiEntropyIntervalMs = 1000;
+/**
+ * A longer script stays in the cache of its node, even if `--value-bytes-max` is raised. It could evict
+ * all other loaded scripts, and its transfer could take so long that the receiver counts as unresponsive.
+ */
+export const sharedScriptBytesMax = recordValueBytesMax;
 /** A request names at most this many scripts. */
 const hashesPerCall = 1000;
 /** A request carries this many bytes of sources, or else one larger script. */
@@ -66,7 +72,7 @@ export class ScriptReplicator {
 
   /** Stores a script on all responsive nodes. */
   async load(hash: string, source: Buffer): Promise<void> {
-    if (source.length > this.options.getScriptBytesMax()) return;
+    if (!this.canShare(source)) return;
     await this.broadcast((loadedAt) => ({ scripts: [{ hash, source, loadedAt }] }));
   }
 
@@ -112,25 +118,30 @@ export class ScriptReplicator {
     return { flushedAt: loaded.flushedAt, previousTime, digest: loaded.digest, missingHashes };
   }
 
-  /** Serves FindScripts. The caller's flush comes first, so that it gets no flushed script back. */
+  /** Serves FindScripts. The caller's latest flush is applied first, so that no flushed script returns. */
   answerSearch({ flushedAt, hashes, wantsSource }: FindScriptsRequest): FindScriptsReply {
     this.learnFlush(flushedAt);
     const findSource = (hash: string): Buffer | undefined =>
       this.findLoadedSource(hash) ?? this.options.cache.findSource(hash);
     const source = wantsSource ? (findSource(hashes[0] ?? '') ?? noBytes) : noBytes;
-    if (source.length > this.options.getScriptBytesMax()) return { hashes: [], source: noBytes };
+    if (!this.canShare(source)) return { hashes: [], source: noBytes };
     return { hashes: hashes.filter((hash) => findSource(hash) !== undefined), source };
   }
 
+  private canShare({ length }: Buffer): boolean {
+    return length <= Math.min(this.options.getScriptBytesMax(), sharedScriptBytesMax);
+  }
+
+  /** Applies the SCRIPT FLUSH of this time, unless this node already knows of it or of a later one. */
   private learnFlush(time: number): void {
     // A flush from before this node's start does not concern what it has cached since.
     if (this.loaded.flush(time) && time > this.startedAtMs) this.options.cache.clear();
   }
 
   /**
-   * Gives a load or flush its time, and applies it on all responsive nodes. It must be later than all
-   * earlier ones, which this node may have missed, and whose nodes' clocks may be ahead. If a reply
-   * shows that it is not, it is repeated once, with a time after those of all replies.
+   * Timestamps a load or flush, and applies it on all responsive nodes. The timestamp must exceed those
+   * of all earlier loads and flushes, but this node may have missed one from a node whose clock is ahead.
+   * If a reply reveals such a timestamp, the request is sent once more, with a higher one.
    */
   private async broadcast(buildRequest: (time: number) => ShareScriptsRequest): Promise<void> {
     const { calls } = this.options;

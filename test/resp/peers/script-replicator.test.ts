@@ -2,7 +2,10 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { KiB, MiB } from '../../../src/bytes.js';
 import { peerTimeoutMs } from '../../../src/resp/peers/peer-calls.js';
-import { antiEntropyIntervalMs } from '../../../src/resp/peers/script-replicator.js';
+import {
+  antiEntropyIntervalMs,
+  ScriptReplicator,
+} from '../../../src/resp/peers/script-replicator.js';
 import { LoadedScripts, loadedScriptsLimits } from '../../../src/resp/scripts/loaded-scripts.js';
 import { sha1hex } from '../../../src/resp/scripts/lua-library.js';
 import { clearScriptCache } from '../../../src/resp/scripts/script-cache.js';
@@ -165,6 +168,17 @@ describe('the scripts of the plain port', () => {
     network.level = 7;
     await waitForAntiEntropy();
     expect(listHolders()).to.eql([1, 2, 3]);
+  });
+
+  it('are not evicted by one huge script that a raised value limit allows', async () => {
+    const scripts = new ScriptReplicator({
+      calls: network.node(1).peers.calls,
+      cache: { findSource: () => undefined, clear: () => undefined },
+      getScriptBytesMax: () => 64 * MiB,
+    });
+    for (const text of [source, ' '.repeat(loadedScriptsLimits.bytes)])
+      await scripts.load(sha1hex(text), Buffer.from(text));
+    expect(listHolders()).to.eql([2, 3]);
   });
 
   it('ignore a source that does not have its hash', () => {
