@@ -45,7 +45,10 @@ export function createSentinel(options: NodeSentinelOptions): Sentinel {
   });
 }
 
-/** Creates the sentinel of the Sentinel port, which is what `options` then describes. */
+/**
+ * Creates the sentinel of the Sentinel port. The first argument describes that port, and `own` is the
+ * sentinel of this node's plain port.
+ */
 export function createSentinelGroup(
   { components, broker, listenAddress, getListener }: NodeSentinelOptions,
   own: Sentinel,

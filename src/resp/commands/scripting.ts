@@ -41,7 +41,10 @@ const createLeavingTest =
   (argv: readonly Buffer[], database: number): boolean =>
     database === 0 && leavingScripts.size > 0 && leavingScripts.has(findHash(argv[1]));
 
-/** The hashes that each job has searched in vain, so that a pipeline asks the other nodes only once for each. */
+/**
+ * The hashes that each job has not found on any node. A transaction or a batch of pipelined commands
+ * that repeats such a hash asks the other nodes only once.
+ */
 const missesByJob = new WeakMap<JobContext, Set<string>>();
 
 function findScriptByHash(arg?: Buffer, job?: JobContext): Script | Promise<Script> {
@@ -64,7 +67,10 @@ async function findScriptInCluster(hash: string, job: JobContext | undefined): P
 const isHash = (text: string): boolean => /^[\da-f]{40}$/.test(text);
 
 /** Handles SCRIPT EXISTS. */
-async function testScripts(args: readonly Buffer[], job: JobContext | undefined): Promise<Reply> {
+async function checkScriptsExist(
+  args: readonly Buffer[],
+  job: JobContext | undefined,
+): Promise<Reply> {
   const hashes = args.map((arg) => normalizeHash(arg));
   const isHere = hashes.map(
     (hash) => scriptCache.has(hash) || job?.scripts?.findLoadedSource(hash) !== undefined,
@@ -144,7 +150,7 @@ const scriptCommand: SlotHandler = async ([subcommand, ...args], _, job) => {
   }
   if (name === 'EXISTS') {
     if (args.length === 0) throw arityError('script|exists');
-    return testScripts(args, job);
+    return checkScriptsExist(args, job);
   }
   if (name === 'FLUSH') {
     if (args.length > 1 || !['', 'SYNC', 'ASYNC'].includes(toUpperCase(args[0])))

@@ -23,7 +23,8 @@ const discard: NodeHandler = (_, { client }) => client.transaction.discard();
 /**
  * Returns a value that changes whenever WATCH must count the key as changed. That is the revision,
  * except for a stream: as in Redis, its groups and consumers do not count, so that an idle consumer
- * aborts no transaction. Collection ids are never reused, and each change of entries changes the head.
+ * aborts no transaction. A stream's version consists of its collection id, which is never reused, its
+ * expiry time, and the metadata that every addition or removal of entries changes.
  */
 function describeVersion(key: Buffer, keyspace: TransactionKeyspace): Reply {
   const stream = keyspace.getType(key) === 'stream' ? keyspace.find(key, 'stream') : undefined;

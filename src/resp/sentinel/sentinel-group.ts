@@ -41,7 +41,10 @@ export class SentinelGroup implements SentinelView {
   private readonly members = new Map<number, Member>();
   /** The nodes whose poll is in flight. */
   private readonly polling = new Set<number>();
-  /** False until each node has been polled once. Before that, this node would always name itself. */
+  /**
+   * True once each other node has been polled since this node began to serve. Until then it names no
+   * master, because it would wrongly name itself.
+   */
   private hasPolledAll = false;
   private announcedMaster: SentinelInstance | undefined;
   private stopPolling: Cancel | undefined;
