@@ -5,10 +5,10 @@
  */
 import type { RpcMethod } from '../../../proto/definitions.js';
 import type { AccessControl } from '../../auth/access.js';
-import type { ApiLimits } from '../../config/limits.js';
+import { defaultRequestBytesMax, type ApiLimits } from '../../config/limits.js';
 import type { CallContext, UnaryMethod, UnaryMethods } from '../../router/unary.js';
 import { decodeRequest } from '../../wire/decode-request.js';
-import { rpc, type RpcOptions } from '../../wire/rpc.js';
+import { rpc, rpcsByPath, type RpcOptions } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
 import { createPageHandler, createPipelineHandler, createWatchHandler } from './stream-handlers.js';
 import {
@@ -80,10 +80,10 @@ export interface MethodTableOptions {
 }
 
 export function createMethodTable(options: MethodTableOptions): MethodTable {
-  const { requestBytesMax, stepBytesMax, commandMessageBytesMax } = options.limits;
+  const { requestBytesMax, stepBytesMax } = options.limits;
   const table = new Map<string, MethodRow>([...listStreamRows(options), ...listAdminRows(options)]);
   for (const [path, handle] of options.unaryMethods) {
-    const messageBytesMax = path === rpc.command.path ? commandMessageBytesMax : requestBytesMax;
+    const messageBytesMax = findUnaryBytesMax(path, options.limits);
     table.set(path, { kind: 'unary', servedBy: 'lean', messageBytesMax, handle });
   }
   // These two admin RPCs carry data in bulk. A migration chunk can exceed the size of a client
@@ -98,6 +98,16 @@ export function createMethodTable(options: MethodTableOptions): MethodTable {
     table.set(path, { kind: 'unary', servedBy: 'lean', messageBytesMax, handle });
   }
   return table;
+}
+
+/**
+ * Returns the size limit of a unary request. A lowered `--request-bytes-max` does not apply to the RPCs
+ * that only nodes may call, because those batch the data of many small client requests.
+ */
+function findUnaryBytesMax(path: string, limits: ApiLimits): number {
+  if (path === rpc.command.path) return limits.commandMessageBytesMax;
+  const isInternal = rpcsByPath.get(path)?.permission === 'node';
+  return Math.max(limits.requestBytesMax, isInternal ? defaultRequestBytesMax : 0);
 }
 
 function* listStreamRows(options: MethodTableOptions): Iterable<[string, StreamRow]> {
