@@ -7,6 +7,7 @@
  */
 import type {
   ListRedisClientsReply,
+  ListRedisClientsRequest,
   RedisClientFilter,
   RedisClientLine,
   UnblockRedisClientRequest,
@@ -21,6 +22,8 @@ import type { PeerClients } from './peers.js';
 
 /** A line has about 350 bytes, and at most 3.5 KiB, so a page takes a few milliseconds. */
 export const pageLinesMax = 500;
+/** A longer list of ids is applied to the replies, because a node that rejects a request counts as unresponsive. */
+const sentIdsMax = 500;
 
 export class RemoteClients implements PeerClients {
   private readonly calls: PeerCalls;
@@ -31,17 +34,20 @@ export class RemoteClients implements PeerClients {
 
   async list(filter: RedisClientFilter, bytesMax: number): Promise<readonly RedisClientLine[]> {
     const lines: RedisClientLine[] = [];
+    const keptIds = filter.ids.length > sentIdsMax ? new Set(filter.ids) : undefined;
+    const sentFilter = keptIds === undefined ? filter : { ...filter, ids: [] };
     let bytes = 0;
     const listNode = async (node: number): Promise<void> => {
       for (let afterId: number | undefined = 0; afterId !== undefined && bytes <= bytesMax;) {
-        const request: { filter: RedisClientFilter; afterId: number } = { filter, afterId };
+        const request: ListRedisClientsRequest = { filter: sentFilter, afterId };
         const page = (await this.calls.call(node, rpc.listRedisClients, request))?.lines ?? [];
-        lines.push(...page);
-        for (const { text } of page) bytes += text.length;
+        const kept = page.filter(({ id }) => keptIds?.has(id) ?? true);
+        lines.push(...kept);
+        for (const { text } of kept) bytes += text.length;
         afterId = page.length < pageLinesMax ? undefined : page.at(-1)?.id;
       }
     };
-    await Promise.all(this.findNodes(filter.ids).map(listNode));
+    await Promise.all(this.findNodes(sentFilter.ids).map(listNode));
     if (bytes <= bytesMax) return lines;
     throw new CommandError(`ERR the list exceeds ${bytesMax} bytes: filter it by TYPE or ID`);
   }

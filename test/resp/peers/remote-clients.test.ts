@@ -68,6 +68,14 @@ describe('CLIENT on the plain port of several nodes', () => {
   });
   afterEach(() => network.close());
 
+  it('lists by very many ids without sending them to the other nodes', async () => {
+    const [a, b, c] = [await connect(1, 'a'), await connect(2, 'b'), await connect(3, 'c')];
+    await connect(2, 'unlisted');
+    const unused = Array.from({ length: 900 }, (_, n) => b.id + 1e9 + n);
+    expect(await listNames(a, `ID ${[c.id, ...unused, b.id].join(' ')}`)).to.equal('c b');
+    expect(network.largestRequestBytes).to.be.below(1000);
+  });
+
   it('lists the same connections on every node, with all filters', async () => {
     const [a, b, c] = [await connect(3, 'a'), await connect(1, 'b'), await connect(2, 'c')];
     await (await connect(2, 'reader', 'shop')).client.ask('SUBSCRIBE shop');

@@ -28,6 +28,8 @@ export class PeerNetwork {
   remoteBytesMax = 16 * MiB;
   /** The number of calls between nodes so far. */
   callCount = 0;
+  /** The size of the largest request between nodes so far. */
+  largestRequestBytes = 0;
   /** The nodes for which a replica has run out of memory. */
   readonly truncated: number[] = [];
   /** The time that the calls to a node take, by its id. */
@@ -123,6 +125,7 @@ export class PeerNetwork {
   private createForwarder(from: number): RpcForwarder {
     const forward: RpcForwarder['forward'] = ({ address, path, request, call }, done) => {
       this.callCount++;
+      this.largestRequestBytes = Math.max(this.largestRequestBytes, request.length);
       const to = Number(address);
       const deliver = (): void => {
         const held = this.heldCalls.get(to) ?? this.heldCalls.get(from);
