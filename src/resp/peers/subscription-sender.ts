@@ -14,7 +14,7 @@ import { peerTimeoutMs, type PeerCalls } from './peer-calls.js';
 
 /** A channel or pattern with a longer name is counted only by the node of its subscribers. */
 export const replicatedNameBytesMax = 4 * KiB;
-/** A batch ends once it has this size, so that it stays small even for a low `--request-bytes-max`. */
+/** A batch ends once it has this size, so that its receiver applies it without stalling its event loop. */
 const batchBytesMax = 32 * KiB;
 /** The cost of a count beside its name, which limits a batch to 512 counts. */
 const countOverheadBytes = 64;
@@ -64,7 +64,7 @@ export class SubscriptionSender {
     return this.stream === undefined;
   }
 
-  /** Returns whether a receiver that holds the stream `heldId` has the counts, or is getting them. */
+  /** Returns false if a receiver that holds the stream `heldId` needs a new copy, and none is being sent. */
   serves(heldId: number): boolean {
     return this.stream !== undefined && (!this.stream.isCopied || this.stream.id === heldId);
   }
@@ -147,7 +147,7 @@ export class SubscriptionSender {
       stream.isCopied = isCopied;
       if (isCopied) this.releaseWaiters(sentCount);
     } else {
-      // One of the two nodes has restarted, or the receiver has given this node up.
+      // One of the two nodes has restarted, or the receiver has dropped these counts after a failed check.
       this.lastStreamId = Math.max(this.lastStreamId, reply.latestStream);
       this.sendCopy();
     }
@@ -155,8 +155,10 @@ export class SubscriptionSender {
 
   private takeCounts(stream: Stream): SubscriberCount[] {
     const counts: SubscriberCount[] = [];
+    // The batch shares one iterator, because each new one must skip the map's deleted entries again.
+    const changes = stream.changes.entries();
     for (let bytes = 0; bytes < batchBytesMax; bytes += countOverheadBytes) {
-      const topic = takeTopic(stream);
+      const topic = takeTopic(stream, changes);
       if (topic === undefined) break;
       const [kind, name] = topic;
       if (name.length > replicatedNameBytesMax) continue;
@@ -168,12 +170,15 @@ export class SubscriptionSender {
   }
 }
 
-/** Removes the next topic from the copy, or else from the changes. */
-function takeTopic(stream: Stream): TopicName | undefined {
+/** Removes and returns the next topic of the copy, or else the oldest change, which `changes` yields. */
+function takeTopic(
+  stream: Stream,
+  changes: Iterator<[string, TopicName], undefined>,
+): TopicName | undefined {
   const next = stream.uncopied?.next();
   if (next !== undefined && next.done !== true) return next.value;
   stream.uncopied = undefined;
-  const [oldest] = stream.changes;
+  const oldest = changes.next().value;
   if (oldest !== undefined) stream.changes.delete(oldest[0]);
   return oldest?.[1];
 }
