@@ -13,8 +13,12 @@ import type { Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { NodeLink } from '../../router/node-link.js';
 
+/** A node that does not answer a call within this time is marked as unresponsive. */
 export const peerTimeoutMs = 2000;
-/** An unresponsive node must answer this fast, so that one that stays slow does not delay commands again. */
+/**
+ * An unresponsive node is included again only after it has answered a call within this time. A node that
+ * stays slow would otherwise keep delaying commands.
+ */
 export const recoveryMsMax = 500;
 
 export interface PeerCallsOptions {

@@ -18,9 +18,11 @@ import {
 } from '../tracking/client-tracking.js';
 import type { PeerCalls } from './peer-calls.js';
 
+/** The memory of one node's queue. An invalidation that does not fit is reported as lost. */
 export const queuedBytesMax = 8 * MiB;
-/** A batch ends once it has this size, so that it stays small even for a low `--request-bytes-max`. */
+/** A batch ends once it has this size, so that its receiver delivers it without stalling its event loop. */
 const batchBytes = 32 * KiB;
+/** An invalidation with more bytes of keys is split into several. */
 const itemBytesMax = 16 * KiB;
 /** The memory of an invalidation, and of each of its keys, beside the bytes of the keys. */
 const overheadBytes = 64;
@@ -38,7 +40,7 @@ interface Queue {
 
 export class RemoteRedirects {
   private readonly calls: PeerCalls;
-  /** A node has a queue only while that is being sent. */
+  /** A node has an entry here only while `sendQueue` is scheduled or running for it. */
   private readonly queuesByNode = new Map<number, Queue>();
 
   constructor(calls: PeerCalls) {

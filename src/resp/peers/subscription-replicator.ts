@@ -72,7 +72,7 @@ export class SubscriptionReplicator {
     for (const node of nodes) if (!this.peers.has(node)) this.addPeer(node);
   }
 
-  /** Resolves when the responsive nodes have this node's current counts. Returns undefined if they do. */
+  /** Resolves when the responsive nodes have this node's current counts. Returns undefined if they already do. */
   waitUntilReplicated(): Promise<unknown> | undefined {
     const waits = [...this.peers].flatMap(([node, { sender }]) =>
       this.calls.isResponsive(node) ? (sender.waitUntilSent() ?? []) : [],
@@ -80,7 +80,7 @@ export class SubscriptionReplicator {
     return waits.length === 0 ? undefined : Promise.all(waits);
   }
 
-  /** Resolves when this node has asked every other for its counts. Returns undefined if it has. */
+  /** Resolves when the first check of every other node has ended. Returns undefined if none is in flight. */
   waitForCopies(): Promise<unknown> | undefined {
     return this.firstChecks.size === 0 ? undefined : Promise.all(this.firstChecks);
   }
