@@ -48,7 +48,10 @@ interface Group {
   readonly consumers: Map<string, Consumer>;
 }
 
-/** The first RDB version whose servers read every back length that `encodeListpack` writes. */
+/**
+ * Redis 8.8 has changed how a listpack stores the length of an item for two item sizes (see
+ * `hasAmbiguousBackLength`). A stream with such an item needs this RDB version.
+ */
 export const shortBackLengthVersion = 14;
 
 /** These are Redis' default limits for one listpack of a stream. */
@@ -158,7 +161,8 @@ export class StreamWriter {
 
   private finish(lastId: Id, entriesAdded: bigint, deletedIdMax: Id): void {
     const { emit, groups, length } = this;
-    // The first encoding has no counters, and a server derives them correctly only in the simplest case.
+    // `stream1` stores neither entries-added, entries-read nor the highest deleted id. A server derives
+    // them correctly only for a stream without groups that has never lost an entry.
     const needsCounters =
       groups.length > 0 || entriesAdded !== BigInt(length) || deletedIdMax.some(Boolean);
     if (needsCounters && this.encoding === 'stream1') this.encoding = 'stream2';
@@ -173,9 +177,9 @@ export class StreamWriter {
 
   private emitGroup({ head, entriesRead, pending, consumers }: Group, entriesAdded: bigint): void {
     const { emit } = this;
-    // XSETID can leave a group that has read more entries than were added, which newer servers refuse.
-    const isClamped = this.target === 'file' && entriesRead > entriesAdded;
-    emit(...head, encodeInteger(isClamped ? entriesAdded : entriesRead));
+    // Newer servers refuse a group that has read more entries than were added. Up to version 0.4.0,
+    // XSETID could leave such a group behind.
+    emit(...head, encodeInteger(entriesRead > entriesAdded ? entriesAdded : entriesRead));
     emit(...pending.finish(), encodeInteger(consumers.size));
     for (const [name, { seenMs, activeMs, pendingIds }] of consumers) {
       emit(encodeString(Buffer.from(name, 'latin1')), encodeTime(seenMs));

@@ -98,6 +98,17 @@ describe('the formats of DUMP', () => {
       );
     });
 
+  it('never let a group have read more entries than were added, which newer servers refuse', async () => {
+    const dumpWithEntriesRead = async (count: number): Promise<Buffer> => {
+      const redis = new MemoryRedis();
+      // Unlike XGROUP SETID, XRESTORE does not limit the count.
+      await runAll(redis, [...group, `XRESTORE k GROUP g 2-1 ${count}`]);
+      return dump(redis, 'k');
+    };
+    expect(await dumpWithEntriesRead(3)).to.deep.equal(await dumpWithEntriesRead(2));
+    expect(await dumpWithEntriesRead(1)).not.to.deep.equal(await dumpWithEntriesRead(2));
+  });
+
   for (const server of sampleServers)
     it(`include one that ${describeServer(server)} restores`, async function () {
       this.timeout(120_000);
