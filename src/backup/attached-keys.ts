@@ -16,14 +16,14 @@ export class AttachedKeys {
   private readonly leaseIdsByMember = new Map<string, string>();
   private readonly recognizedWrites = new Set<string>();
 
-  /** The number of keys that `recognize` has found attached. */
+  /** The number of keys for which `recognize` has returned true. */
   get count(): number {
     return this.recognizedWrites.size;
   }
 
   /**
-   * True if a lease lists a write that `recognize` has not found attached. Either a later write has
-   * replaced it, or it was read before its lease.
+   * True if a lease lists a key for which `recognize` has not returned true. Either the key was
+   * overwritten or deleted after it was attached, or it was read before its lease, and so was missed.
    */
   get hasUnrecognizedMembers(): boolean {
     for (const [write, leaseId] of this.leaseIdsByMember)
@@ -31,7 +31,7 @@ export class AttachedKeys {
     return false;
   }
 
-  /** Takes note of a record if it belongs to a lease. A record may be added more than once. */
+  /** Remembers a lease, or the keys that it lists, and ignores other records. Adding a record twice is safe. */
   addRecord({ kind, key, stored }: BackupRecord): void {
     if (!isLeaseRecord(stored)) return;
     if (kind === KeyKind.value)
@@ -42,7 +42,7 @@ export class AttachedKeys {
       this.leaseIdsByMember.set(nameWrite(member), leaseId);
   }
 
-  /** Returns whether a value names a lease, or one of the leases so far lists it. */
+  /** Returns whether a key is attached, according to its value or the leases added so far, and counts it if so. */
   recognize(key: Uint8Array, { revision, ordinal, lease }: StoredValue): boolean {
     if (lease === undefined && this.leaseIdsByMember.size === 0) return false;
     const write = nameWrite({ key, revision, ordinal });

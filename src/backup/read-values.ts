@@ -2,10 +2,10 @@
  * Decodes the records of a backup or a cut to Redis values, for `quorate backup cat` and `quorate redis
  * export`.
  *
- * A run has all value records first, ordered by key. The elements of expanded collections follow, ordered
- * by collection id, so the two are matched in a hash join. If the value records of a run's expanded
- * collections do not fit into memory, the run is read once more for each further share of them, as in a
- * block nested loop join.
+ * A large collection is *expanded*: it has a value record under its key, and one record for each element
+ * under its collection id. A run (record-runs.ts) has all value records first, and then all elements, so
+ * the two are matched in a hash join on the collection id. If the join's table does not fit into memory,
+ * each pass over the run joins only as many collections as fit, as in a block nested loop join.
  */
 import { KeyKind } from '../../storage/index.js';
 import { asBuffer, KiB, MiB, noBytes, startsWith } from '../bytes.js';
@@ -48,7 +48,7 @@ export interface ValuePart {
   readonly type: CollectionType | 'string';
   /** The expiry in Unix milliseconds, or 0. */
   readonly expiresAtMs: number;
-  /** True for a hash in which any part may have expiring fields. */
+  /** True in every part of a hash that has expiring fields, even if this part has none. */
   readonly hasFieldExpiry: boolean;
   /** The last part may be empty, and so may a whole hash whose fields have expired. */
   readonly elements: readonly Element[];
@@ -56,12 +56,12 @@ export interface ValuePart {
 }
 
 export interface ReadOptions {
-  /** Learns of the leases that are read. The keys that it recognizes are omitted, like the leases. */
+  /** Collects the leases as they are read. Leases and the keys that are attached to them are omitted. */
   readonly attachedKeys: AttachedKeys;
   readonly prefix?: Uint8Array;
   /** The wall-clock time of the cut. If it is given, expiries are converted from log time (D609). */
   readonly wallMs?: number;
-  /** The memory for the value records of one run's expanded collections. */
+  /** The memory limit of the join's table, beyond which a run takes several passes. */
   readonly joinBytesMax?: number;
 }
 
@@ -96,13 +96,16 @@ function createExpiryConverter({ logTimeMs }: RecordRun, { wallMs }: ReadOptions
 
 /** Converts the records of one pass over a run. */
 class RunPass {
-  /** The position of the first expanded value that did not fit into memory, among all of the run. */
+  /** Where the next pass starts: the index, among the run's expanded values, of the first that did not fit. */
   firstDeferred: number | undefined;
   private readonly convertExpiry: ExpiryConverter;
-  /** The position of the first expanded value that this pass takes. Only the first pass takes the others. */
+  /** The index of the first expanded value that this pass joins. Values that are not expanded belong to the first pass. */
   private readonly from: number;
   private readonly options: ReadOptions;
-  /** The value records whose elements are yet to come, by collection id. Strings are smaller than Buffers. */
+  /**
+   * The join's table: the value records whose elements are yet to come, by collection id. They are kept as
+   * Latin-1 strings, which take less memory than Buffers.
+   */
   private readonly waiting = new Map<string, { readonly key: string; readonly stored: string }>();
   private waitingBytes = 0;
   private expandedCount = 0;

@@ -27,8 +27,8 @@ const bytesPerStep = 64 * KiB;
 type Elements = Iterable<Element> | AsyncIterable<Element>;
 
 /**
- * The writer calls this after each step with the strings and bytes that it has handled, and waits for the
- * result. A server yields to its event loop in it.
+ * The encoder calls this after each element, and after each step of the checksum, with the numbers of
+ * strings and bytes that it has processed. It awaits the result, so that a node can serve other clients.
  */
 export type ChargeWork = (strings: number, bytes: number) => Promise<void> | undefined;
 

@@ -132,15 +132,17 @@ export class KeyExporter {
   }
 
   /**
-   * Yields each field of a hash at most once, and returns whether its revision must be checked. That of a
-   * hash with expiring fields is not, because every expiry changes it, even if all writers have stopped.
+   * Yields each field of a hash at most once, and returns whether the caller must check that the hash's
+   * revision is unchanged. A hash with expiring fields is exempt, because every expiry changes its
+   * revision, even if all writers have stopped.
    */
   private async *readFields(key: Buffer): AsyncGenerator<Element, boolean> {
     let pageCount = 0;
     let hasExpiry = false;
     let readUpTo = -1;
     for await (const { elements } of readPages(this.server, key, 'hash', atomicLengthMax)) {
-      // HSCAN returns ascending ranges of positions, but all fields of a hash that has become small.
+      // HSCAN pages through the fields in the order of `hashName`. But once a hash has shrunk to a single
+      // record, HSCAN returns all its fields, so those of earlier pages are skipped here.
       const from = readUpTo + 1;
       for (const field of elements) {
         const position = hashName(field[0] ?? noBytes);

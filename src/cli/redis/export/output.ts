@@ -1,4 +1,4 @@
-/** The file of an export, which both a snapshot and a scan fill. */
+/** Writes the RDB file of an export, whether its keys come from a snapshot or from a scan. */
 import { RdbFileWriter, type FileVersion, type KeyToWrite } from '../../../rdb/file-writer.js';
 import { findDatabase, getDatabasePrefix } from '../../../slots/databases.js';
 import type { DumpFile } from '../../kv/dump-file.js';

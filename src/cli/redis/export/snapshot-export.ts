@@ -122,8 +122,8 @@ function exportSnapshot(
     const writeFile = (): Promise<KeyWriter> =>
       writeValues(readValues(runs, { attachedKeys, wallMs }), startWriter());
     let writer = await writeFile();
-    // The file may have a key that only a later lease has listed. That is rare, so it is cheaper to write
-    // the file again, now that all leases are known, than to read every snapshot twice.
+    // A key that was attached at cluster level 5 is wrongly exported if it is read before its lease. That
+    // is rare, so the leases are not read in advance. Instead, the file is written again once they are known.
     if (attachedKeys.hasUnrecognizedMembers) writer = await writeFile();
     return { ...writer.finish(), leasedKeys: attachedKeys.count, isSnapshot: isConsistent };
   });

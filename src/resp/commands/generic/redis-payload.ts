@@ -113,7 +113,7 @@ async function* listElements(value: Collection): AsyncGenerator<Element> {
         yield expiresAtMs > 0 ? [name, content, toBytes(expiresAtMs)] : [name, content];
       return;
     case 'stream':
-      // Copying compares the stream's counts with its records.
+      // `copy` rejects if the stream is damaged, that is, if its counts contradict its records.
       yield* listRows(await value.copy());
   }
 }
