@@ -2,7 +2,9 @@ import { expect } from 'chai';
 import { RedisConnection } from '../../src/cli/redis/connection.js';
 import { parseFollowMethod } from '../../src/cli/redis/follow/follow-flags.js';
 import { ChangedKeys } from '../../src/cli/redis/follow/notifications/changed-keys.js';
+import { Probe } from '../../src/cli/redis/follow/notifications/event-classes.js';
 import { NotifiedServer } from '../../src/cli/redis/follow/notifications/notified-server.js';
+import { Subscriber } from '../../src/cli/redis/follow/notifications/subscriber.js';
 import { KeySelection } from '../../src/cli/redis/key-selection.js';
 import { parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
 import { RedisStore } from '../../src/cli/redis/store.js';
@@ -167,6 +169,12 @@ describe('following the notifications of a redis-server', function () {
       await expectFailure(follower.subscribe(), message);
     });
 
+  for (const mayProbe of [false, true])
+    it(`refuses a setting without expiries on ${describeServer('valkey-9')}, ${mayProbe ? 'with' : 'without'} --probe (D618)`, async function () {
+      await prepare(this, { server: 'valkey-9', events: 'Eg$lshzte', mayProbe });
+      await expectFailure(follower.subscribe(), /lacks x: add EA/);
+    });
+
   it('refuses a replica', async function () {
     await prepare(this);
     await from.run(`REPLICAOF 127.0.0.1 ${to.port}`);
@@ -232,6 +240,19 @@ describe('following the notifications of a redis-server', function () {
     await from.run('DEL a');
     await catchUp();
     expect(String(follower.progress.lastWrite?.key)).to.equal('a');
+  });
+
+  it('does not take the probe of another import for the write of a client', async function () {
+    await prepare(this);
+    await scan();
+    const server = parseRedisUrl(from.url, 30_000);
+    const [connection, probe] = [await RedisConnection.open(server), new Probe()];
+    const subscriber = new Subscriber(server, (_, event, key) => void probe.noteEvent(event, key));
+    opened.push(connection, subscriber);
+    await subscriber.start();
+    expect(await probe.findMissingClasses(connection, subscriber)).to.equal('');
+    expect(await catchUp(), 'the number of notifications').to.be.above(0);
+    expect(follower.progress.lastWrite).to.equal(undefined);
   });
 
   it(`reports the commands of modules on ${describeServer('redis-8')}`, async function () {

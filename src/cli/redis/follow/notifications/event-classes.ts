@@ -22,10 +22,16 @@ const probeCommands = [
 ] as const;
 
 /**
- * The classes that an import needs: those above, and `e` for evictions. It does not need `x`, because
- * a key expires in Quorate by itself.
+ * The classes that an import needs: those above, `x` for expiries, and `e` for evictions. A key expires in
+ * Quorate by itself, but Valkey also announces a deletion by `EXPIRE key 0` only as an expiry.
  */
-const neededClasses = [...probeCommands.map(({ letter }) => letter), 'e'];
+const neededClasses = [...probeCommands.map(({ letter }) => letter), 'x', 'e'];
+
+const probeKeyPrefix = 'quorate-import-probe-';
+
+/** Returns true for the key of any probe, including that of another import from the same server. */
+export const isProbeKey = (key: Buffer): boolean =>
+  key.toString('latin1', 0, probeKeyPrefix.length) === probeKeyPrefix;
 
 /** Returns the letters that the server's setting lacks. Throws UsageError if CONFIG GET is forbidden. */
 export async function readMissingClasses(connection: RedisConnection): Promise<string> {
@@ -47,15 +53,16 @@ export async function readMissingClasses(connection: RedisConnection): Promise<s
 }
 
 export class Probe {
-  /** The prefix of the probe's key. It is random, so that no application has such a key. */
-  private readonly prefix = `quorate-import-probe-${randomUUID()}`;
+  /** The name of the probe's key, without a hash tag. It is random, so that no application has such a key. */
+  private readonly name = `${probeKeyPrefix}${randomUUID()}`;
   private key: Buffer | undefined;
-  private readonly events = new Set<string>();
+  /** The events of the latest probe, in the order of their arrival. */
+  private events: string[] = [];
 
   /** Records an event of the probe's key. Returns false for any other key. */
   noteEvent(event: string, key: Buffer): boolean {
     if (this.key?.equals(key) !== true) return false;
-    this.events.add(event);
+    this.events.push(event);
     return true;
   }
 
@@ -65,27 +72,34 @@ export class Probe {
    */
   async findMissingClasses(connection: RedisConnection, subscriber: Subscriber): Promise<string> {
     const key = (this.key ??= await this.chooseKey(connection));
-    this.events.clear();
-    await connection.executeTransaction(
-      probeCommands.flatMap(({ event, args }): RedisArgv[] => [
+    this.events = [];
+    await connection.executeTransaction([
+      ...probeCommands.flatMap(({ event, args }): RedisArgv[] => [
         [event, key, ...args],
         ['del', key],
       ]),
-    );
+      // An expiry time in the past deletes the key. Redis announces that as `del`, and Valkey as `expired`.
+      ['set', key, '1'],
+      ['pexpireat', key, '1'],
+    ]);
     await subscriber.drain();
-    const missing = probeCommands.filter(({ event }) => !this.events.has(event));
-    return (this.events.size === 0 ? 'E' : '') + missing.map(({ letter }) => letter).join('');
+    const missing = probeCommands.filter(({ event }) => !this.events.includes(event));
+    return [
+      ...(this.events.length === 0 ? ['E'] : []),
+      ...missing.map(({ letter }) => letter),
+      ...(this.events.at(-1) === 'set' ? ['x'] : []),
+    ].join('');
   }
 
   /** In a cluster, the key must be in a slot of this node. */
   private async chooseKey(connection: RedisConnection): Promise<Buffer> {
-    if (!isCluster(connection.info)) return Buffer.from(this.prefix);
+    if (!isCluster(connection.info)) return Buffer.from(this.name);
     const nodes = String(await connection.execute('CLUSTER', 'NODES'));
     const slot = /myself.* connected (\d+)/.exec(nodes)?.[1];
     if (slot === undefined) throw new Error(`${connection.displayAddress}: it has no slots`);
-    // Every slot has a number below 110,000 that hashes to it.
+    // The loop ends, because every slot is the hash of some number below 110,000.
     let tag = 0;
     while (slotOf(Buffer.from(String(tag))) !== Number(slot)) tag++;
-    return Buffer.from(`${this.prefix}{${tag}}`);
+    return Buffer.from(`${this.name}{${tag}}`);
   }
 }

@@ -22,7 +22,7 @@ import {
 } from '../followed-server.js';
 import { KeyCopier, type CopierOptions, type CopyListener, type SourceKey } from '../key-copier.js';
 import { ChangedKeys, type ChangedKey } from './changed-keys.js';
-import { Probe } from './event-classes.js';
+import { isProbeKey, Probe } from './event-classes.js';
 import type { ServerState } from './server-state.js';
 import { SourceMonitor } from './source-monitor.js';
 import { Subscriber } from './subscriber.js';
@@ -193,7 +193,9 @@ export class NotifiedServer implements FollowedServer {
     const isExpiry =
       expiryEvents.test(event) || (event === 'del' && this.expiringHash === selected.name);
     this.expiringHash = event === 'hexpired' ? selected.name : undefined;
-    if (!isExpiry) this.noteClientWrite({ position: this.changed.position, key });
+    // The probes of another import would otherwise keep this one from ending.
+    if (!isExpiry && !isProbeKey(key))
+      this.noteClientWrite({ position: this.changed.position, key });
   }
 
   private noteClientWrite(write: ClientWrite): void {
