@@ -59,7 +59,7 @@ export async function readDumps<Key extends { readonly key: Buffer }>(
     : readGroup(keys);
 }
 
-/** Returns the groups of items that have the same number. Node 20 lacks `Map.groupBy`. */
+/** Groups the items for which `findNumber` returns the same result. Node 20 lacks `Map.groupBy`. */
 export function groupBy<T>(items: readonly T[], findNumber: (item: T) => number): T[][] {
   const groups = new Map<number, T[]>();
   for (const item of items) {

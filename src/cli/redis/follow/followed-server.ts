@@ -4,11 +4,12 @@ import type { KeyRejected, ServerOptions } from '../connection.js';
 import type { ImportSession } from '../import-session.js';
 import { RedisStore } from '../store.js';
 
-/**
- * A *position* orders the writes of one server. It is an offset in the replication stream, or a number
- * of notifications.
- */
+/** A write that a client of the source has made, as opposed to an expiry or an eviction. */
 export interface ClientWrite {
+  /**
+   * A *position* orders the writes of one server. It is an offset in the replication stream, or the
+   * sequence number of a notification.
+   */
   readonly position: number;
   readonly key: Buffer;
 }

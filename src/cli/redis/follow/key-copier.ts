@@ -57,7 +57,7 @@ const smallBytesMax = 16 * KiB;
 /** The memory limit of the `largeValues` cache. An evicted key counts as small until its next copy. */
 const largeValuesBytesMax = 64 * MiB;
 const rejectedKeysMax = 100_000;
-/** The source serves no other client while it executes a request, so a request reads few enough keys. */
+/** A request reads at most this many keys, because the source serves no other client meanwhile. */
 const batchKeysMax = 64;
 /** A request has fewer keys if the sizes of the latest values suggest that its reply would exceed this. */
 const batchBytesTarget = MiB;
@@ -108,7 +108,7 @@ export class KeyCopier {
       const isHuge = this.largeValues.get(key.name)?.isHuge ?? this.rejected.has(key.name);
       (isHuge ? hugeKeys : otherKeys).push(key);
     }
-    // The keys of a slot are put next to each other, because they can share commands.
+    // The keys of a slot are put next to each other, so that one transaction or MSET can cover them.
     const groups = groupBy(otherKeys, ({ database }) => database).map((group) =>
       groupBy(group, ({ key }) => slotOf(key)).flat(),
     );

@@ -1,7 +1,7 @@
 /**
- * Writes the *tiny* values among a batch of dumps without decoding them, as the import of a file does: the
- * strings of a slot go into one MSET, and a collection's payload goes to RESTORE. Most changed keys are
- * tiny, and decoding them would cost the import more than sending them.
+ * Writes *tiny* values, those of at most 1 KiB, without decoding their DUMP payloads. As in the import of a
+ * file, the strings of a slot go into one MSET, and a collection's payload goes to RESTORE. Most changed keys
+ * are tiny, and decoding them would cost the import more than sending them.
  */
 import { KiB } from '../../../bytes.js';
 import { runWorkers } from '../../../parallel.js';
@@ -37,7 +37,8 @@ export function findTinyValue(stored: Buffer, dump: Dump): TinyValue | undefined
   const [encoding = 0] = payload;
   const version = payload.readUInt16LE(payload.length - footerBytes);
   if (!isKnownVersion(version) || streamEncodings.has(encoding)) return undefined;
-  // A file has the key's name between the encoding and the value. A zero byte is the empty name.
+  // `readSmallKey` expects a key's name before the value, as in an RDB file. So the payload's first byte, its
+  // encoding, is replaced by a zero, which encodes the empty name.
   const record = Buffer.from(payload.subarray(0, -footerBytes)).fill(0, 0, 1);
   const small = readSmallKey(record, encoding, version);
   if (small === undefined || small.expandedBytes > tinyBytesMax) return undefined;

@@ -1,14 +1,14 @@
 /**
  * The queue of the keys that have changed on one server since their last copy, oldest change first. A
- * key waits in it once, however often it changes. It leaves before it is read, so that a change during
- * its copy queues it again.
+ * key is queued only once, however often it changes. It is removed before it is read from the source, so
+ * that a change during its copy queues it again.
  */
 import { MiB } from '../../../../bytes.js';
 import { formatCount } from '../../../output.js';
 import type { SourceKey } from '../key-copier.js';
 
 export interface ChangedKey extends SourceKey {
-  /** The position of the key's oldest change that Quorate lacks. */
+  /** The sequence number of the key's oldest change that Quorate lacks. */
   readonly position: number;
   readonly changedAtMs: number;
 }
@@ -17,9 +17,10 @@ export interface ChangedKey extends SourceKey {
 const measureEntry = ({ name }: SourceKey): number => 250 + 2 * name.length;
 
 export class ChangedKeys {
-  /** The number of changes so far. */
+  /** The sequence number of the latest change. The first change has the number 1. */
   position = 0;
   private readonly waiting = new Map<string, ChangedKey>();
+  /** The keys that are being copied. */
   private taken: readonly ChangedKey[] = [];
   private readonly bytesMax: number;
   private bytes = 0;
@@ -40,7 +41,10 @@ export class ChangedKeys {
       : taken;
   }
 
-  /** Records a change, or with `digest` a possible change. Throws if the queue is full. */
+  /**
+   * Queues a key that has changed. A key with a `digest` may be unchanged, and is written only if its DUMP
+   * payload has another digest. Throws if the queue is full.
+   */
   add({ database, key, name, digest }: SourceKey, nowMs: number): void {
     const position = ++this.position;
     const known = this.waiting.get(name);

@@ -1,7 +1,8 @@
 /**
- * Keeps Quorate equal to a server that accepts no replica. It subscribes to the server's keyspace
+ * Keeps Quorate equal to a server that forbids PSYNC. It subscribes to the server's keyspace
  * notifications, and then scans it. A key that never changes is returned by the scan, and any other key
- * is named by a notification, after which it is copied again.
+ * is named by a notification, after which it is copied again. The work is done in *rounds*, each of which
+ * copies a limited number of keys.
  *
  * Consumer groups are the exception, because XREADGROUP, XACK and XCLAIM send no notification. If one of
  * them has run, `catchUp` reads all streams with groups again, and copies those that differ (rule D619).
@@ -37,8 +38,11 @@ export interface NotifiedOptions extends Omit<CopierOptions, 'openSource'> {
 const checkIntervalMs = 1000;
 /** A round copies at most this many changed keys, so that the scan and the checks get their turns. */
 const roundKeysMax = 4000;
-/** After a large value has been copied, it rests for this many times the duration of that copy. */
-const restFactor = 10;
+/**
+ * A large value is not copied again during a *cooldown*, which lasts this many times as long as its last
+ * copy. That limits the share of time for which its DUMP blocks the source.
+ */
+const cooldownFactor = 10;
 const groupStreamsMax = 1_000_000;
 /** These events report a read, or accompany another event of the same write. */
 const redundantEvents = /^(keymiss|new|overwritten|type_changed)$/;
@@ -56,15 +60,15 @@ export class NotifiedServer implements FollowedServer {
   private readonly changed = new ChangedKeys();
   /** The streams that may have consumer groups, with the digests of their last copies. */
   private readonly groupStreams = new Map<string, SourceKey>();
-  /** The times until which large values are not copied again. */
-  private readonly restingUntilMs = new Map<string, number>();
-  /** Copies and checks take turns, so that a check knows every stream that was read before it. */
-  private readonly turns = new Mutex();
+  /** The time at which the cooldown of each large value ends. */
+  private readonly cooldownEndsMs = new Map<string, number>();
+  /** Rounds and `catchUp` exclude each other, so that `groupStreams` is complete when `catchUp` reads it. */
+  private readonly mutex = new Mutex();
   private monitor: Promise<SourceMonitor> | undefined;
   private checkedAtMs = 0;
-  /** The server's state when all streams with groups were last queued. */
+  /** The server's state at the previous `catchUp`. Quorate has or will get all changes of groups before it. */
   private stateOfGroups: ServerState | undefined;
-  /** `catchUp` waits for the changes up to this position, so their keys do not rest. */
+  /** `catchUp` waits for the changes up to this position, so their keys skip the cooldown. */
   private awaitedPosition = 0;
   private hasAnnouncedEviction = false;
   /** The key of the previous event, if that event was the expiry of a hash field. */
@@ -108,16 +112,17 @@ export class NotifiedServer implements FollowedServer {
 
   /** Copies a page of the scan and then some changed keys, and checks the server if that is due. */
   runRound(scanned: readonly SourceKey[] = []): Promise<void> {
-    return this.takeTurn(async () => {
+    return this.runExclusively(async () => {
       await this.copy(scanned, (_, copy) => (this.copiedCount += copy === undefined ? 0 : 1));
       const nowMs = Date.now();
-      for (const [name, untilMs] of this.restingUntilMs)
-        if (untilMs <= nowMs) this.restingUntilMs.delete(name);
+      for (const [name, untilMs] of this.cooldownEndsMs)
+        if (untilMs <= nowMs) this.cooldownEndsMs.delete(name);
       const isDue = ({ name, position }: ChangedKey): boolean =>
-        position <= this.awaitedPosition || !this.restingUntilMs.has(name);
+        position <= this.awaitedPosition || !this.cooldownEndsMs.has(name);
       await this.changed.take(roundKeysMax, isDue, (keys) =>
         this.copy(keys, ({ digest, position, key }) => {
           this.updateCount++;
+          // A key with a digest gets here only if it differed, so a consumer has changed that stream.
           if (digest !== undefined) this.noteClientWrite({ position, key });
         }),
       );
@@ -129,14 +134,14 @@ export class NotifiedServer implements FollowedServer {
 
   async follow(): Promise<never> {
     for (;;) {
-      if (this.changed.size - this.restingUntilMs.size < roundKeysMax)
+      if (this.changed.size - this.cooldownEndsMs.size < roundKeysMax)
         await setTimeout(roundPauseMs);
       await this.runRound();
     }
   }
 
   async catchUp(): Promise<number> {
-    const position = await this.takeTurn(async () => {
+    const position = await this.runExclusively(async () => {
       const monitor = await this.getMonitor();
       const state = await monitor.check();
       if (state.mayHaveChangedGroups(this.stateOfGroups ?? monitor.firstState))
@@ -167,8 +172,8 @@ export class NotifiedServer implements FollowedServer {
       ));
   }
 
-  private takeTurn<T>(task: () => Promise<T>): Promise<T> {
-    return this.turns.run(async () => {
+  private runExclusively<T>(task: () => Promise<T>): Promise<T> {
+    return this.mutex.run(async () => {
       this.subscriber.requireOpen();
       try {
         return await task();
@@ -210,7 +215,10 @@ export class NotifiedServer implements FollowedServer {
     return this.copier.copy(keys, (copied, copy) => {
       const { database, key, name } = copied;
       if (copy !== undefined && this.copier.largeValues.has(name))
-        this.restingUntilMs.set(name, Date.now() + restFactor * (Date.now() - copy.startedAtMs));
+        this.cooldownEndsMs.set(
+          name,
+          Date.now() + cooldownFactor * (Date.now() - copy.startedAtMs),
+        );
       const digest = copy?.streamDigest;
       if (digest === undefined) this.groupStreams.delete(name);
       else {

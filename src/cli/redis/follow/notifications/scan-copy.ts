@@ -64,8 +64,8 @@ async function deleteTargetOnlyKeys(
       await runWorkers(request.concurrency, page, async (keys) => {
         for (const key of keys) {
           if (findDatabase(key) !== targetDatabase) continue;
-          // A key that expires in the source is deleted too, because it may be gone before the scan
-          // reaches it, and no notification of an expiry is required. Otherwise the scan restores it.
+          // A key that has a TTL in the source is deleted too, because it may expire unannounced before
+          // the scan reaches it. If it still exists then, the scan copies it again.
           const expiresAtMs = await source.readExpiry(key.subarray(prefixLength), 'string');
           if (expiresAtMs === 0) continue;
           await target.delete(key);

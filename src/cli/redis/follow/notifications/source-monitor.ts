@@ -1,5 +1,5 @@
 /**
- * Checks regularly that the notifications of one server still tell of all its changes, and rejects with
+ * Checks regularly that the notifications of one server still cover all its changes, and rejects with
  * HistoryLost otherwise. No check changes the server's configuration, and only a probe writes to it.
  */
 import { isCluster, type RedisConnection } from '../../connection.js';
@@ -11,8 +11,9 @@ import type { Subscriber } from './subscriber.js';
 interface MonitoredServer {
   readonly connection: RedisConnection;
   readonly subscriber: Subscriber;
-  /** It is defined if the user allows probes. */
+  /** The probe is undefined unless the user has given `--probe`. */
   readonly probe: Probe | undefined;
+  /** Each check calls this to learn whether an `evicted` notification has ever arrived. */
   readonly hasAnnouncedEviction: () => boolean;
 }
 
