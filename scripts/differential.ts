@@ -1,7 +1,7 @@
 /**
  * `npm run differential` sends the same random commands to Quorate and to Redis 8, and compares the
  * replies and the final contents. Without `--minutes`, it runs the cases of one seed. With it, it goes
- * on to the following seeds until the time is up.
+ * on to the following seeds until the time is up. With `--nodes`, the commands go to all nodes in turn.
  */
 import { randomInt } from 'node:crypto';
 import { parseArgs } from 'node:util';

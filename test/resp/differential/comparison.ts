@@ -1,6 +1,7 @@
 /** Runs a case on Quorate and on Redis, and compares their replies and their final contents. */
 import { isWrite, type Argv, type Case, type Step } from './cases.js';
-import type { Connection, Reply } from './connection.js';
+import type { ConnectionRing } from './connection-ring.js';
+import type { Reply } from './connection.js';
 import { createCheck, missingReply } from './oracle.js';
 import { sendAlongPath } from './paths.js';
 import { mainKey } from './words.js';
@@ -37,11 +38,11 @@ const listTexts = (reply = missingReply): string[] => reply.items.map(({ text })
 export class Comparison {
   /** The number of commands whose replies have been compared. */
   commandCount = 0;
-  private readonly quorate: Connection;
-  private readonly redis: Connection;
+  private readonly quorate: ConnectionRing;
+  private readonly redis: ConnectionRing;
   private differences: Difference[] = [];
 
-  constructor(quorate: Connection, redis: Connection) {
+  constructor(quorate: ConnectionRing, redis: ConnectionRing) {
     this.quorate = quorate;
     this.redis = redis;
   }
@@ -49,17 +50,18 @@ export class Comparison {
   /** Expects empty servers, and leaves them empty. */
   async run({ shape, version, setup, steps }: Case): Promise<readonly Difference[]> {
     this.differences = [];
-    await this.sendToBoth([['HELLO', String(version)]]);
+    this.quorate.rewind();
+    await this.sendToAll(['HELLO', String(version)]);
     await this.compare('setup', setup);
     for (const step of steps)
       if (!this.hasDiverged) await this.compare(step.path, step.operations.flat(), step);
     // MOVE and COPY also write to database 1.
     for (const database of ['1', '0']) {
-      await this.sendToBoth([['SELECT', database]]);
+      await this.sendToAll(['SELECT', database]);
       if (!this.hasDiverged) await this.compareContents(shape.kind === 'hyperloglog');
-      for (const connection of [this.quorate, this.redis]) {
-        const keys = listTexts((await connection.send([['KEYS', '*']]))[0]);
-        if (keys.length > 0) await connection.send([['DEL', ...keys]]);
+      for (const ring of [this.quorate, this.redis]) {
+        const keys = listTexts((await ring.send([['KEYS', '*']]))[0]);
+        if (keys.length > 0) await ring.send([['DEL', ...keys]]);
       }
     }
     return this.differences;
@@ -70,8 +72,8 @@ export class Comparison {
     return this.differences.some(({ argv }) => isWrite(argv));
   }
 
-  private async sendToBoth(commands: readonly Argv[]): Promise<void> {
-    await Promise.all([this.quorate.send(commands), this.redis.send(commands)]);
+  private async sendToAll(argv: Argv): Promise<void> {
+    await Promise.all([this.quorate.sendToAll(argv), this.redis.sendToAll(argv)]);
   }
 
   /** Returns Quorate's replies. */

@@ -2,7 +2,8 @@
 import { extractKeys } from '../../../src/resp/command.js';
 import { commands as commandTable } from '../../../src/resp/command-table.js';
 import { isWrite, type Argv, type Path, type Step } from './cases.js';
-import type { Connection, Reply } from './connection.js';
+import type { ConnectionRing } from './connection-ring.js';
+import type { Reply } from './connection.js';
 import { missingReply } from './oracle.js';
 import { mainKey } from './words.js';
 
@@ -36,7 +37,7 @@ function listKeys(commands: readonly Argv[]): string[] {
 }
 
 export async function sendAlongPath(
-  connection: Connection,
+  ring: ConnectionRing,
   { path, declaresKeys }: Omit<Step, 'operations'>,
   commands: readonly Argv[],
 ): Promise<readonly Reply[]> {
@@ -46,13 +47,14 @@ export async function sendAlongPath(
   switch (path) {
     case 'alone': {
       const replies: Reply[] = [];
-      for (const argv of commands) replies.push(...(await connection.send([argv])));
+      for (const argv of commands) replies.push(...(await ring.send([argv])));
       return replies;
     }
     case 'pipeline':
-      return connection.send(commands);
+      return ring.send(commands);
     case 'MULTI in one slot':
     case 'MULTI across slots': {
+      const connection = ring.take();
       if (declaresKeys) await connection.send([['WATCH', ...listKeys(commands)]]);
       return unpack((await connection.send([['MULTI'], ...commands, ['EXEC']])).at(-1));
     }
@@ -62,10 +64,10 @@ export async function sendAlongPath(
       const keys = declaresKeys ? listKeys(commands) : [mainKey];
       // In Redis, PFCOUNT stores its result, so a read-only script cannot call it.
       const suffix = commands.some((argv) => isWrite(argv) || argv[0] === 'PFCOUNT') ? '' : '_RO';
-      const [hash] = declaresKeys ? await connection.send([['SCRIPT', 'LOAD', script]]) : [];
+      const [hash] = declaresKeys ? await ring.send([['SCRIPT', 'LOAD', script]]) : [];
       const call = hash ? [`EVALSHA${suffix}`, hash.text ?? ''] : [`EVAL${suffix}`, script];
       const args = commands.flatMap((argv) => [String(argv.length), ...argv]);
-      const [reply] = await connection.send([[...call, String(keys.length), ...keys, ...args]]);
+      const [reply] = await ring.send([[...call, String(keys.length), ...keys, ...args]]);
       return unpack(reply);
     }
   }

@@ -1,16 +1,14 @@
-/** Starts the two sides of the differential test: a Quorate cluster with default options, and Redis. */
-import { slotOf } from '../../../src/slots/slot.js';
+/** Starts the two sides of the differential test: a Quorate cluster, and Redis. */
 import { parsePort } from '../../../src/testing/ports.js';
-import { bytes, leaderOf, startCluster } from '../../processes/support/fixture.js';
-import { ownerOf } from '../../processes/support/migrating.js';
+import { startCluster } from '../../processes/support/fixture.js';
 import { RealRedis } from '../support/real-redis.js';
 import { Comparison } from './comparison.js';
+import { ConnectionRing } from './connection-ring.js';
 import { Connection } from './connection.js';
-import { mainKey } from './words.js';
 
 export interface ServerOptions {
   readonly redisProgram: string;
-  /** With several nodes, the test connects to one that does not lead the shard of the main key. */
+  /** The test connects to every node, and uses these connections in turn. */
   readonly nodes: number;
   /** The path of Quorate's entry point. Default: the current build. */
   readonly program?: string;
@@ -22,22 +20,13 @@ export interface Servers {
 }
 
 export async function startServers({ redisProgram, ...options }: ServerOptions): Promise<Servers> {
-  const fixture = await startCluster({
-    ...options,
-    shards: 4,
-    redis: true,
-    hasDefaultTimers: true,
-  });
+  const fixture = await startCluster({ ...options, shards: 4, redis: true });
   try {
-    const { cluster, client } = fixture;
-    const leader = await leaderOf(cluster, await ownerOf(client, slotOf(bytes(mainKey))));
-    const { redisPlainAddress = '' } = cluster.node(1 + (leader % options.nodes));
     // Redis checks the timeouts of blocking commands `hz` times a second.
     const real = await RealRedis.start(['--hz', '100', '--locale-collate', 'C'], redisProgram);
-    const [ours, theirs] = [
-      new Connection(parsePort(redisPlainAddress)),
-      new Connection(real.path),
-    ];
+    const ports = fixture.cluster.nodes.map((node) => parsePort(node.redisPlainAddress ?? ''));
+    const ours = new ConnectionRing(ports.map((port) => new Connection(port)));
+    const theirs = new ConnectionRing([new Connection(real.path)]);
     const stop = (): Promise<void> => {
       for (const each of [ours, theirs, real]) each.close();
       return fixture.stop();
