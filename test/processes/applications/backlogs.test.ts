@@ -1,10 +1,12 @@
 /**
- * Lets job queues remove backlogs that exceed one log entry. The programs check their own counts.
- * `FULL_SIZES=1` gives each backlog 50,000 jobs.
+ * Lets job queues remove backlogs that exceed one log entry, through a load balancer. The programs
+ * check their own counts. `FULL_SIZES=1` gives each backlog 50,000 jobs.
  */
 import { expect } from 'chai';
 import { prepareProgram } from '../../../scripts/application-programs.js';
-import { followerOf, startCluster, type RunningCluster } from '../support/fixture.js';
+import { leaderOf, startCluster, type RunningCluster } from '../support/fixture.js';
+import { withLoadBalancer } from '../support/load-balancer.js';
+import { killNode } from './node-kill.js';
 import { areProgramsInstalled, RunningProgram } from './running-program.js';
 
 /** The programs add 500 jobs at a time. */
@@ -17,30 +19,40 @@ const programs = {
   Celery: 'celery_backlog.py',
   RQ: 'rq_backlog.py',
 };
-const runs = Object.entries(programs).flatMap(([library, command]) =>
-  [0, 1].map((database) => ({ name: `${library} in database ${database}`, command, database })),
-);
 
 describe(`a backlog of ${jobCount} jobs`, function () {
   this.timeout(2 * programTimeoutMs);
-  let quorate: RunningCluster | undefined;
+  let quorate: RunningCluster;
+  let stopCluster: (() => Promise<void>) | undefined;
 
   before(async function () {
     if (!areProgramsInstalled()) this.skip();
     quorate = await startCluster({ shards: 4, redis: true, hasDefaultTimers: true });
+    stopCluster = () => quorate.stop();
   });
-  after(() => quorate?.stop());
+  after(() => stopCluster?.());
 
-  for (const { name, command, database } of runs)
-    it(`is removed by ${name}`, async () => {
-      if (quorate === undefined) throw new Error('the cluster has not started');
-      const { cluster } = quorate;
-      const { redisPlainAddress } = cluster.node(await followerOf(cluster));
-      const [file, ...args] = command.split(' ');
-      const url = `redis://${redisPlainAddress}/${database}`;
-      const program = prepareProgram(`backlogs/${file}`, url, ...args);
-      const env = { ...program.env, JOBS: String(jobCount) };
-      const lines = await new RunningProgram({ ...program, env }).finish(programTimeoutMs);
-      expect(lines.at(-1)).to.equal('end');
-    });
+  function removeAllBacklogs(database: number): void {
+    for (const [name, command] of Object.entries(programs))
+      it(`is removed by ${name} in database ${database}`, () =>
+        withLoadBalancer(quorate.cluster, quorate.cluster.ids, async ({ address }) => {
+          const [file, ...args] = command.split(' ');
+          const url = `redis://${address}/${database}`;
+          const program = prepareProgram(`backlogs/${file}`, url, ...args);
+          const env = { ...program.env, JOBS: String(jobCount) };
+          const lines = await new RunningProgram({ ...program, env }).finish(programTimeoutMs);
+          expect(lines.at(-1)).to.equal('end');
+        }));
+  }
+
+  describe('with three nodes', () => {
+    removeAllBacklogs(0);
+    removeAllBacklogs(1);
+  });
+
+  // A program whose connection broke would repeat a removal, and then find a different count.
+  describe('after a leader has been killed', () => {
+    before(async () => killNode(quorate.cluster, await leaderOf(quorate.cluster)));
+    removeAllBacklogs(2);
+  });
 });

@@ -1,15 +1,20 @@
-/** Runs programs that use popular Redis libraries, and compares their output with that on Redis. */
+/**
+ * Runs programs that use popular Redis libraries through a load balancer, and compares their output
+ * with that on Redis. Most of them fail when a connection breaks, so the node that is killed here dies
+ * before they start. `failover.test.ts` kills one while a program runs.
+ */
 import { expect } from 'chai';
-import { Redis } from 'ioredis';
-import { prepareProgram } from '../../../scripts/application-programs.js';
-import { freePorts } from '../../../src/testing/ports.js';
-import { RealRedis } from '../../resp/support/real-redis.js';
-import { followerOf, startCluster, type RunningCluster } from '../support/fixture.js';
-import { areProgramsInstalled, RunningProgram } from './running-program.js';
+import { leaderOf, startCluster, type RunningCluster } from '../support/fixture.js';
+import { withLoadBalancer } from '../support/load-balancer.js';
+import {
+  failoverPrograms,
+  programTimeoutMs,
+  runInEmptyDatabase,
+  runOnRedis,
+} from './library-comparison.js';
+import { killNode } from './node-kill.js';
+import { areProgramsInstalled } from './running-program.js';
 
-/** Database 0 is spread over all shards, and database 1 is one slot. */
-const databases = [0, 1];
-const programTimeoutMs = 90_000;
 const programs: Readonly<Record<string, string>> = {
   BullMQ: 'bullmq.cjs',
   Bull: 'bull.cjs',
@@ -25,51 +30,47 @@ const programs: Readonly<Record<string, string>> = {
   'connect-redis': 'connect-redis.cjs',
   'rate-limiter-flexible': 'rate-limiter-flexible.cjs',
   redlock: 'redlock.cjs',
-  '@socket.io/redis-adapter': 'socket-io.cjs',
   'valkey-glide': 'valkey-glide.cjs',
   phpredis: 'sessions.php',
   'redis-cli': 'redis-cli.sh',
+  ...failoverPrograms,
 };
 
-async function runInEmptyDatabase(file: string, url: string): Promise<readonly string[]> {
-  const client = new Redis(url);
-  await client.flushdb().finally(() => {
-    client.disconnect();
-  });
-  return new RunningProgram(prepareProgram(`libraries/${file}`, url)).finish(programTimeoutMs);
-}
-
-describe('Redis libraries, through a node that does not lead', function () {
+describe('Redis libraries behind a load balancer', function () {
   this.timeout(3 * programTimeoutMs);
-  let quorate: RunningCluster | undefined;
-  let redis: RealRedis | undefined;
-  let redisAddress = '';
+  let quorate: RunningCluster;
+  let stopCluster: (() => Promise<void>) | undefined;
 
   before(async function () {
     if (!areProgramsInstalled()) this.skip();
-    const [port] = await freePorts(1);
-    redisAddress = `127.0.0.1:${port}`;
-    redis = await RealRedis.start(['--port', String(port), '--bind', '127.0.0.1']);
     quorate = await startCluster({ shards: 4, redis: true, flags: { 'redis-flush': 'true' } });
+    stopCluster = () => quorate.stop();
   });
 
-  after(async () => {
-    redis?.close();
-    await quorate?.stop();
-  });
+  after(() => stopCluster?.());
 
-  for (const database of databases)
-    for (const [name, file] of Object.entries(programs))
+  function compareAllPrograms(database: number): void {
+    for (const [name, command] of Object.entries(programs))
       it(`${name} gives the same results as on Redis, in database ${database}`, async () => {
-        if (quorate === undefined) throw new Error('the cluster has not started');
         const { cluster } = quorate;
-        const { redisPlainAddress } = cluster.node(await followerOf(cluster));
-        const [expected, actual] = await Promise.all(
-          [redisAddress, redisPlainAddress].map((address) =>
-            runInEmptyDatabase(file, `redis://${address}/${database}`),
+        const [expected, actual] = await Promise.all([
+          runOnRedis(command, database),
+          withLoadBalancer(cluster, cluster.ids, ({ address }) =>
+            runInEmptyDatabase(command, `redis://${address}/${database}`),
           ),
-        );
-        expect(expected?.at(-1)).to.equal('end');
+        ]);
         expect(actual).to.deep.equal(expected);
       });
+  }
+
+  describe('with three nodes', () => {
+    // Database 0 is spread over all shards, and database 1 is one slot.
+    compareAllPrograms(0);
+    compareAllPrograms(1);
+  });
+
+  describe('after a leader has been killed', () => {
+    before(async () => killNode(quorate.cluster, await leaderOf(quorate.cluster)));
+    compareAllPrograms(0);
+  });
 });

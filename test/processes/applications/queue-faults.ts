@@ -1,15 +1,17 @@
 /**
- * Runs job queues while leaders are killed and their slots migrate. The programs change only their
- * connection settings. `FULL_SIZES=1` runs 10,000 jobs through each, in databases 0 and 1.
+ * Runs job queues through a load balancer, while leaders are killed and their slots migrate. The programs
+ * change only their connection settings. `FULL_SIZES=1` runs 10,000 jobs through each, in databases 0 and 1.
  */
 import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
 import { slotCount, slotOf } from '../../../src/slots/slot.js';
-import { bytes, startCluster, type Fixture, type RunningCluster } from '../support/fixture.js';
+import { bytes, leaderOf, shareCluster, type Fixture } from '../support/fixture.js';
+import { withLoadBalancer } from '../support/load-balancer.js';
 import { ended, migrate, ownerOf } from '../support/migrating.js';
 import type { JobLedger } from './job-ledger.js';
+import { killNode } from './node-kill.js';
 import { QueueRun } from './queue-run.js';
 import { areProgramsInstalled } from './running-program.js';
 
@@ -18,8 +20,9 @@ const jobCount = isFull ? 10_000 : 300;
 const shardCount = 2;
 /** A block of this many slots holds the queue's list and, in database 0, some of its jobs. */
 const blockSize = 256;
-/** The node that the programs connect to. */
-const entryNode = 1;
+const allNodes = [1, 2, 3];
+/** A test that must lose no connection kills only this node, and leaves it out of the load balancer. */
+const unconnectedNode = 3;
 const clusterTimeoutMs = 60_000;
 
 interface Queue {
@@ -29,12 +32,23 @@ interface Queue {
   readonly key: string;
   /** The databases in which the queue is tested. Default: only 0. */
   readonly databases?: readonly number[];
-  /** True if the queue runs a job again whose delivery was lost. */
-  readonly retriesLostJobs?: boolean;
+  /**
+   * What the queue does, also on Redis, when its workers lose their connections. Most queues remove a
+   * job before they run it, and so lose a job whose reply is lost with the connection.
+   */
+  readonly onDisconnect: 'retries lost jobs' | 'reconnects' | 'quits';
+}
+
+/** Where a queue runs, and what happens to it. */
+interface Scenario {
+  readonly database: number;
+  /** The nodes behind the load balancer. */
+  readonly nodes: readonly number[];
+  readonly faults: readonly Fault[];
 }
 
 /** Disturbs a queue whose waiting jobs are in `slot`. */
-type Fault = (fixture: Fixture, slot: number) => Promise<void>;
+type Fault = (fixture: Fixture, slot: number, run: QueueRun) => Promise<void>;
 
 /** Makes one of `nodes` lead the slot's shard, kills it, and restarts it after the election. */
 async function killLeader(
@@ -63,8 +77,15 @@ async function killLeader(
   await cluster.waitUntilReady(clusterTimeoutMs);
 }
 
-const killOtherNode: Fault = (fixture, slot) => killLeader(fixture, slot, [2, 3]);
-const killEntryNode: Fault = (fixture, slot) => killLeader(fixture, slot, [entryNode]);
+const killUnconnectedLeader: Fault = (fixture, slot) =>
+  killLeader(fixture, slot, [unconnectedNode]);
+const killAnyLeader: Fault = (fixture, slot) => killLeader(fixture, slot, allNodes);
+
+/** Kills the leader of the queue for good. Only the jobs that are enqueued afterwards must run. */
+const killLeaderAndExcuseJobs: Fault = async ({ cluster, client }, slot, run) => {
+  await killNode(cluster, await leaderOf(cluster, await ownerOf(client, slot)));
+  await run.excuseEarlierJobs();
+};
 
 /**
  * Returns a fault that moves the block of `size` slots around the queue's slot, each to the next
@@ -72,7 +93,7 @@ const killEntryNode: Fault = (fixture, slot) => killLeader(fixture, slot, [entry
  */
 const moveSlots =
   (size: number, meanwhile?: Fault): Fault =>
-  async (fixture, slot) => {
+  async (fixture, slot, run) => {
     const { client } = fixture;
     const start = slot - (slot % size);
     const moves = (await client.topology()).slots
@@ -86,7 +107,7 @@ const moveSlots =
     const started = await Promise.all(
       moves.map(async (move) => ({ ...move, id: await migrate(client, move) })),
     );
-    await meanwhile?.(fixture, slot);
+    await meanwhile?.(fixture, slot, run);
     for (const { id, last, target } of started) {
       const migration = await ended(fixture, id);
       expect(await ownerOf(client, last), JSON.stringify(migration)).to.equal(target);
@@ -94,67 +115,93 @@ const moveSlots =
   };
 
 /** Causes the faults in turn. The queue is busy throughout, and must progress after each. */
-async function runWithFaults(
+function runWithFaults(
   fixture: Fixture,
   { name, file, key }: Queue,
-  database: number,
-  faults: readonly Fault[],
+  { database, nodes, faults }: Scenario,
 ): Promise<JobLedger> {
   const jobsPerFault = Math.ceil(jobCount / (faults.length + 1));
   const slot = database === 0 ? slotOf(bytes(key)) : getDatabaseSlot(database);
-  const url = `redis://${fixture.cluster.node(entryNode).redisPlainAddress}/${database}`;
-  const run = new QueueRun(file, url, join(mkdtempSync(join(fixture.directory, name)), 'done'));
-  try {
-    await run.performJobs(jobsPerFault);
-    for (const [n, fault] of faults.entries()) {
-      await fault(fixture, slot);
-      await run.performJobs((n + 2) * jobsPerFault);
+  const doneFile = join(mkdtempSync(join(fixture.directory, name)), 'done');
+  return withLoadBalancer(fixture.cluster, nodes, async ({ address }) => {
+    const run = new QueueRun(file, `redis://${address}/${database}`, doneFile);
+    try {
+      await run.performJobs(jobsPerFault);
+      for (const [n, fault] of faults.entries()) {
+        await fault(fixture, slot, run);
+        await run.performJobs((n + 2) * jobsPerFault);
+      }
+      const ledger = await run.drain();
+      const { acknowledged, duplicates, missing } = ledger;
+      console.log(
+        `${name}: ${acknowledged} jobs, ${faults.length} faults, ${duplicates} duplicates`,
+      );
+      expect(missing, `lost jobs\n${run.describe()}`).to.deep.equal([]);
+      expect(acknowledged).to.be.at.least(jobCount);
+      return ledger;
+    } finally {
+      run.stop();
     }
-    const ledger = await run.drain();
-    const { acknowledged, duplicates, missing } = ledger;
-    console.log(`${name}: ${acknowledged} jobs, ${faults.length} faults, ${duplicates} duplicates`);
-    expect(missing, `lost jobs\n${run.describe()}`).to.deep.equal([]);
-    expect(acknowledged).to.be.at.least(jobCount);
-    return ledger;
-  } finally {
-    run.stop();
-  }
+  });
 }
 
 /** Defines the tests of job queues, which share one cluster. Database 0 is spread over all shards, and any other is one slot. */
 export function describeJobQueues(title: string, queues: readonly Queue[]): void {
   describe(title, function () {
     this.timeout(isFull ? 1_800_000 : 400_000);
-    let fixture: RunningCluster;
-    let stopCluster: (() => Promise<void>) | undefined;
+    const withSharedCluster = shareCluster({ shards: shardCount, redis: true });
 
-    before(async function () {
+    before(function () {
       if (!areProgramsInstalled()) this.skip();
-      fixture = await startCluster({ shards: shardCount, redis: true });
-      stopCluster = () => fixture.stop();
     });
 
-    after(() => stopCluster?.());
+    const expectEachJobOnce = async (
+      fixture: Fixture,
+      queue: Queue,
+      scenario: Scenario,
+    ): Promise<void> => {
+      const { failures, duplicates } = await runWithFaults(fixture, queue, scenario);
+      expect({ failures, duplicates }).to.deep.equal({ failures: [], duplicates: 0 });
+    };
 
-    const round = [killOtherNode, moveSlots(blockSize), moveSlots(blockSize, killOtherNode)];
-    const faults = isFull ? [...round, moveSlots(slotCount), ...round] : round;
-
+    const round = [
+      killUnconnectedLeader,
+      moveSlots(blockSize),
+      moveSlots(blockSize, killUnconnectedLeader),
+    ];
     for (const queue of queues)
       for (const database of isFull ? [0, 1] : (queue.databases ?? [0]))
-        it(`${queue.name} runs each job once in database ${database}, while leaders are killed and slots migrate`, async () => {
-          const { failures, duplicates } = await runWithFaults(fixture, queue, database, faults);
-          expect({ failures, duplicates }).to.deep.equal({ failures: [], duplicates: 0 });
-        });
+        it(`${queue.name} runs each job once in database ${database}, while leaders are killed and slots migrate`, () =>
+          withSharedCluster((fixture) =>
+            expectEachJobOnce(fixture, queue, {
+              database,
+              nodes: allNodes.filter((node) => node !== unconnectedNode),
+              faults: isFull ? [...round, moveSlots(slotCount), ...round] : round,
+            }),
+          ));
 
-    // Most queues remove a job before they run it. So, as on Redis, they lose a job whose reply is
-    // lost with the connection. BullMQ retries it after a minute, which is too slow for every run.
-    for (const queue of queues.filter(({ retriesLostJobs }) => isFull && retriesLostJobs))
-      it(`${queue.name} loses no job when the node that it is connected to is killed`, async () => {
-        await runWithFaults(fixture, queue, 2, [
-          killEntryNode,
-          moveSlots(blockSize),
-          killEntryNode,
-        ]);
-      });
+    for (const queue of queues.filter(({ onDisconnect }) => onDisconnect !== 'quits'))
+      it(`${queue.name} runs all later jobs when one of the three nodes that it is connected to is killed`, () =>
+        withSharedCluster(async (fixture) => {
+          const faults = [killLeaderAndExcuseJobs];
+          await runWithFaults(fixture, queue, { database: 2, nodes: allNodes, faults });
+        }));
+
+    for (const queue of queues.filter(({ onDisconnect }) => onDisconnect === 'quits'))
+      it(`${queue.name} runs each job once when it starts after one of three nodes has been killed`, () =>
+        withSharedCluster(async (fixture) => {
+          await killNode(fixture.cluster, await leaderOf(fixture.cluster));
+          await expectEachJobOnce(fixture, queue, { database: 2, nodes: allNodes, faults: [] });
+        }));
+
+    // BullMQ retries a lost job after a minute, which is too slow for every run.
+    for (const queue of queues.filter(
+      ({ onDisconnect }) => isFull && onDisconnect === 'retries lost jobs',
+    ))
+      it(`${queue.name} loses no job when the nodes that it is connected to are killed`, () =>
+        withSharedCluster(async (fixture) => {
+          const faults = [killAnyLeader, moveSlots(blockSize), killAnyLeader];
+          await runWithFaults(fixture, queue, { database: 3, nodes: allNodes, faults });
+        }));
   });
 }

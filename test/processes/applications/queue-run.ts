@@ -23,6 +23,8 @@ export class QueueRun {
   private readonly doneFile: string;
   private readonly feeder: NodeJS.Timeout;
   private requested = 0;
+  /** The jobs with lower numbers may be lost. */
+  private firstRequiredJob = 0;
 
   constructor(file: string, url: string, doneFile: string) {
     writeFileSync(doneFile, '');
@@ -47,10 +49,25 @@ export class QueueRun {
       throw new Error(`the queue has stalled\n${this.describe()}`);
   }
 
+  /**
+   * Stops expecting the jobs that have been requested so far, and waits until the workers have
+   * performed some later ones.
+   */
+  async excuseEarlierJobs(): Promise<void> {
+    this.firstRequiredJob = this.requested;
+    const countLaterJobs = (): number =>
+      this.readPerformed().filter((job) => this.isRequired(job)).length;
+    if (!(await this.waitWhileBusy(() => countLaterJobs() >= workerCount)))
+      throw new Error(`the queue has stalled\n${this.describe()}`);
+  }
+
   /** Stops producing, and waits for the remaining jobs. Those still missing then are lost. */
   async drain(): Promise<JobLedger> {
     clearInterval(this.feeder);
-    const balance = (): JobLedger => balanceLedger(this.producer.lines, this.readPerformed());
+    const balance = (): JobLedger => {
+      const ledger = balanceLedger(this.producer.lines, this.readPerformed());
+      return { ...ledger, missing: ledger.missing.filter((job) => this.isRequired(job)) };
+    };
     if (!(await this.waitWhileBusy(() => this.producer.lines.length >= this.requested)))
       throw new Error(`the producer has stalled\n${this.describe()}`);
     await this.waitWhileBusy(() => balance().missing.length === 0);
@@ -65,6 +82,10 @@ export class QueueRun {
 
   describe(): string {
     return `log of the producer:\n${this.producer.log}\nlog of the workers:\n${this.workers.log}`;
+  }
+
+  private isRequired(job: string): boolean {
+    return Number(job) >= this.firstRequiredJob;
   }
 
   private readPerformed(): readonly string[] {

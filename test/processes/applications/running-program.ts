@@ -2,9 +2,11 @@
 import { spawn, spawnSync, type ChildProcessWithoutNullStreams } from 'node:child_process';
 import { once } from 'node:events';
 import { createInterface } from 'node:readline';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { Invocation } from '../../../scripts/application-programs.js';
 
 const logBytesMax = 8000;
+const pollIntervalMs = 20;
 
 /** Commands that succeed if Debian's packages for the programs are installed. */
 const probes: readonly (readonly [string, ...string[]])[] = [
@@ -47,6 +49,16 @@ export class RunningProgram {
     this.child.stdin.write(`${line}\n`);
   }
 
+  /** Waits until the program has printed `line`. Rejects if it ends first, or at the timeout. */
+  async waitForLine(line: string, timeoutMs: number): Promise<void> {
+    const deadlineMs = performance.now() + timeoutMs;
+    while (!this.lines.includes(line)) {
+      if (this.hasExited || performance.now() > deadlineMs)
+        throw new Error(`the program did not print "${line}"\n${this.describe()}`);
+      await sleep(pollIntervalMs);
+    }
+  }
+
   /** Resolves with the program's output. Rejects if it fails or does not end in time. */
   async finish(timeoutMs: number): Promise<readonly string[]> {
     const [code] = (await once(this.child, 'close', {
@@ -54,10 +66,14 @@ export class RunningProgram {
     }).catch(() => ['none in time'])) as readonly unknown[];
     this.kill();
     if (code === 0) return this.lines;
-    throw new Error(`exit code: ${String(code)}\n${this.lines.join('\n')}\n${this.log}`);
+    throw new Error(`exit code: ${String(code)}\n${this.describe()}`);
   }
 
   kill(): void {
     this.watchdog.stdin.end();
+  }
+
+  private describe(): string {
+    return `${this.lines.join('\n')}\n${this.log}`;
   }
 }

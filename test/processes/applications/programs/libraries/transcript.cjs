@@ -1,4 +1,6 @@
 /** Runs a program whose output must be the same on every server, at any speed. */
+const { once } = require('node:events');
+
 const url = process.env.REDIS_URL;
 
 function show(label, value) {
@@ -18,6 +20,16 @@ async function until(condition) {
 /** Resolves with the value of a promise, or with the message of its error. */
 const settle = (promise) => promise.catch((error) => `error: ${error.message}`);
 
+/** If the test has set FAILOVER, lets it kill a node, and waits until it has done so. */
+async function allowFailover() {
+  if (process.env.FAILOVER === undefined) return;
+  console.log('ready for the failover');
+  await once(process.stdin, 'data');
+}
+
+/** Logs an error that a client reports before it reconnects. */
+const logError = (error) => console.error(error.message);
+
 function run(...steps) {
   const runSteps = async () => {
     for (const step of steps) await step();
@@ -26,4 +38,4 @@ function run(...steps) {
   runSteps().catch(fail);
 }
 
-module.exports = { fail, run, settle, show, until, url };
+module.exports = { allowFailover, fail, logError, run, settle, show, until, url };

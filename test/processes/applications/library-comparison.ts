@@ -1,0 +1,53 @@
+/** Runs a program of `programs/libraries/` on Quorate and on Redis, which must give the same output. */
+import { expect } from 'chai';
+import { Redis } from 'ioredis';
+import { prepareProgram, type Invocation } from '../../../scripts/application-programs.js';
+import { freePorts, host } from '../../../src/testing/ports.js';
+import { RealRedis } from '../../resp/support/real-redis.js';
+import { RunningProgram } from './running-program.js';
+
+export const programTimeoutMs = 120_000;
+
+/**
+ * The programs that reconnect by themselves, and let the test kill a node halfway. Each relies on state
+ * that a single server has: subscriber counts, loaded scripts, or the list of clients.
+ */
+export const failoverPrograms: Readonly<Record<string, string>> = {
+  "Socket.IO's Redis adapter": 'socket-io.cjs classic',
+  "Socket.IO's sharded adapter": 'socket-io.cjs sharded',
+  "Socket.IO's streams adapter": 'socket-io.cjs streams',
+  RedisSMQ: 'redis-smq.cjs',
+  GroupMQ: 'groupmq.cjs',
+  "BullMQ's getWorkers()": 'bullmq-workers.cjs',
+};
+
+/** Returns how to run a program, which is given as its file and its arguments. */
+export function prepareLibraryProgram(command: string, url: string): Invocation {
+  const [file, ...args] = command.split(' ');
+  return prepareProgram(`libraries/${file}`, url, ...args);
+}
+
+export async function flushDatabase(url: string): Promise<void> {
+  const client = new Redis(url);
+  await client.flushdb().finally(() => {
+    client.disconnect();
+  });
+}
+
+export async function runInEmptyDatabase(command: string, url: string): Promise<readonly string[]> {
+  await flushDatabase(url);
+  return new RunningProgram(prepareLibraryProgram(command, url)).finish(programTimeoutMs);
+}
+
+/** Returns the output of a program on a new redis-server. */
+export async function runOnRedis(command: string, database: number): Promise<readonly string[]> {
+  const [port] = await freePorts(1);
+  const redis = await RealRedis.start(['--port', String(port), '--bind', host]);
+  try {
+    const lines = await runInEmptyDatabase(command, `redis://${host}:${port}/${database}`);
+    expect(lines.at(-1)).to.equal('end');
+    return lines;
+  } finally {
+    redis.close();
+  }
+}
