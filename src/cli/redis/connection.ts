@@ -40,12 +40,12 @@ const attemptsMax = 10;
  * useful limit, because ioredis repeats each of them up to 16 times in a cluster.
  */
 const timeoutsPerCommandMax = 3;
-/** A command to Quorate gets this many attempts however long they take, because one may use up its deadline. */
+/** A command to Quorate gets at least this many attempts, because a single slow one may exceed the time limit. */
 const quorateAttemptsMin = 3;
 /** The import gives up once this many attempts of a command to Quorate have got no reply. */
 const silentAttemptsMax = 2;
 const pauseMsMax = 2000;
-/** The window counts this many bytes for each word of a command, besides its content. */
+/** The adaptive window counts this many bytes for each argument of a command, besides its content. */
 const wordOverheadBytes = 16;
 
 /** Reports that a server, or a node of its cluster, has stopped serving commands. */
@@ -66,6 +66,8 @@ export class RedisConnection {
   private readonly timeoutMs: number;
   /** Once this is set, every command fails at once, so that queued commands do not time out in turn. */
   private outage: ServerUnavailable | undefined;
+  /** Selects the primary for `executeOnOneNode`. It advances after each failed attempt. */
+  private nodeTurn = 0;
 
   private constructor(link: Client | ClientPool, name: string, info: string, timeoutMs: number) {
     this.timeoutMs = timeoutMs;
@@ -116,6 +118,24 @@ export class RedisConnection {
     return this.withRetries([argv], (client) => client.callBuffer(command, args) as Promise<Reply>);
   }
 
+  /**
+   * Executes a command without keys. In a cluster, all such commands go to the same primary until it
+   * fails, and then to another.
+   */
+  executeOnOneNode(...argv: RedisArgv): Promise<Reply> {
+    const [command, ...args] = argv;
+    return this.withRetries([argv], async (client) => {
+      const nodes = listPrimaryClients(client);
+      const node = nodes[this.nodeTurn % nodes.length] ?? client;
+      try {
+        return (await node.callBuffer(command, args)) as Reply;
+      } catch (error) {
+        this.nodeTurn++;
+        throw error;
+      }
+    });
+  }
+
   /** Executes the commands in one MULTI transaction, so that no reader sees a partial value. */
   executeTransaction(commands: readonly RedisArgv[]): Promise<readonly unknown[]> {
     return this.withRetries(commands, async (client) => {
@@ -143,6 +163,11 @@ export class RedisConnection {
 
   /** Fetches the current INFO of each primary. */
   readInfoOfPrimaries(): Promise<readonly string[]> {
+    // Each attempt lists Quorate's primaries again, because others take over from a node that has died.
+    if (this.link instanceof ClientPool)
+      return this.withRetries([['INFO']], (client) =>
+        Promise.all(listPrimaryClients(client).map((each) => each.info())),
+      );
     return Promise.all(
       this.listPrimaries().map((each) => each.withRetries([['INFO']], (client) => client.info())),
     );
@@ -203,7 +228,10 @@ export class RedisConnection {
     }
   }
 
-  /** Works like `retry`. Only the time of attempts that end with an error counts toward the limit. */
+  /**
+   * Works like `retry`, for Quorate. The time that a request waits for the pool to reconnect, or for a
+   * reply that never comes, does not count toward its time limit.
+   */
   private async retryInPool<T>(
     pool: ClientPool,
     isSpread: boolean,
@@ -268,6 +296,10 @@ async function checkDatabase(client: Redis, name: string, database: number): Pro
     client.disconnect();
     throw new UsageError(`${name} refuses database ${database}: ${messageOf(error)}`);
   }
+}
+
+function listPrimaryClients(client: Client): readonly Redis[] {
+  return client instanceof Cluster ? client.nodes('master') : [client];
 }
 
 /** EXECABORT only says that a queued command was refused, so this returns that command's own error. */

@@ -3,7 +3,7 @@
  * RESP, but their commands differ.
  */
 import type { ValueType } from '../../rdb/format.js';
-import type { RedisConnection, Reply } from './connection.js';
+import { isCluster, type RedisConnection, type Reply } from './connection.js';
 import type { ElementServer } from '../kv/element-reader.js';
 
 /** The server-specific way to list keys and to read their types and expiry times. */
@@ -41,8 +41,9 @@ const ttlToleranceMs = 5000;
 async function* scanPages(
   fetchPage: (cursor: Buffer) => Promise<Reply>,
   end: string,
+  start = end,
 ): AsyncGenerator<readonly Buffer[]> {
-  let cursor: Buffer = Buffer.from(end);
+  let cursor: Buffer = Buffer.from(start);
   do {
     const [next, page] = (await fetchPage(cursor)) as readonly [Buffer, readonly Buffer[] | null];
     yield page ?? [];
@@ -75,6 +76,25 @@ const preRedis7Dialect: Dialect = {
   readExpiry: async (connection, key) =>
     ttlToExpiry(Number(await connection.execute('PTTL', key)), 1),
   toleranceMs: ttlToleranceMs,
+};
+
+/**
+ * On Quorate's cluster port, the cursor 0 covers only the slots that the node leads at that moment. A scan
+ * of each primary in turn would therefore miss a shard whose leader changes meanwhile. From a cursor that
+ * a node has not issued, it instead restarts the cursor's slot and covers all later slots of the cluster
+ * (`resp/commands/generic/scan-cursors.ts`). This cursor lies in slot 0.
+ */
+const wholeClusterCursor = '1';
+
+/** One node lists all keys of Quorate. If it dies, another continues from the same cursor. */
+const quorateClusterDialect: Dialect = {
+  ...redisDialect,
+  keys(connection, pattern) {
+    const options = [...(pattern === undefined ? [] : ['MATCH', pattern]), 'COUNT', scanPageLength];
+    const fetchPage = (cursor: Buffer): Promise<Reply> =>
+      connection.executeOnOneNode('SCAN', cursor, ...options);
+    return scanPages(fetchPage, '0', wholeClusterCursor);
+  },
 };
 
 interface LedisType {
@@ -122,6 +142,7 @@ const ledisDialect: Dialect = {
 export function detectDialect({ info }: RedisConnection): Dialect {
   const [, version] = /^redis_version:(\d+)/m.exec(info) ?? [];
   if (version === undefined) return ledisDialect;
+  if (info.includes('quorate_version') && isCluster(info)) return quorateClusterDialect;
   return Number(version) < 7 ? preRedis7Dialect : redisDialect;
 }
 
