@@ -2,6 +2,7 @@ import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import { once } from 'node:events';
 import { createServer, type AddressInfo, type Socket } from 'node:net';
+import { connectToServer } from '../../src/cli/redis/clients.js';
 import { RedisConnection } from '../../src/cli/redis/connection.js';
 import { buildTargetOptions, parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
 import { CommandReader } from '../../src/resp/protocol/command-reader.js';
@@ -92,6 +93,20 @@ describe('an import whose writes are slow or lost', () => {
       () => undefined,
       (connection) => rejects(connection.execute('SET', 'a', 1), /a node does not reply/),
     ));
+
+  it('gives up connecting to a frozen node, whose kernel still accepts connections', async () => {
+    const sockets: Socket[] = [];
+    const server = createServer((socket) => sockets.push(socket)).listen(0, '127.0.0.1');
+    await once(server, 'listening');
+    const url = `redis://127.0.0.1:${(server.address() as AddressInfo).port}`;
+    try {
+      const options = { ...parseRedisUrl(url, timeoutMs), commandDeadlineMs };
+      await rejects(connectToServer(options), /timed out|ETIMEDOUT/);
+    } finally {
+      for (const socket of sockets) socket.destroy();
+      server.close();
+    }
+  });
 
   it('repeats a command that the node has ended at its deadline, or has redirected', () =>
     withNode(

@@ -24,8 +24,8 @@ export interface ServerOptions extends Address {
 
 const reconnectionsMax = 10;
 /**
- * ioredis repeats a command after a redirection or a cluster's error. With a server that has a deadline,
- * it does so only this often, so that its attempts are not mistaken for a node that does not reply.
+ * ioredis silently repeats a command after MOVED, TRYAGAIN or CLUSTERDOWN. For Quorate it does so only this
+ * often, because the pool would mistake a long series of attempts for a node that does not reply.
  */
 const redirectionsMax = 3;
 
@@ -53,7 +53,13 @@ export async function connectToServer(server: ServerOptions): Promise<Redis> {
   // established connection reconnects.
   const retryStrategy = (times: number): number | null => (isOpen ? findRetryDelayMs(times) : null);
   const client = new Redis({ ...buildOptions(server), host, port, db, retryStrategy });
-  await connect(client, server);
+  // ioredis' own timeout ends with the TCP handshake, which the kernel completes even for a frozen
+  // server. A client without `commandTimeout` would then wait forever for its first reply.
+  await connect(
+    client,
+    server,
+    server.commandDeadlineMs === undefined ? undefined : server.timeoutMs,
+  );
   isOpen = true;
   return client;
 }
@@ -84,17 +90,24 @@ export function listPrimaryAddresses(client: Client): readonly Address[] | undef
   return client.nodes('master').map(({ options: { host = '', port = 0 } }) => ({ host, port }));
 }
 
-async function connect(client: Client, server: Address): Promise<void> {
+async function connect(client: Client, server: Address, limitMs?: number): Promise<void> {
   let reason: Error | undefined;
+  let timer: NodeJS.Timeout | undefined;
   // The error event carries the real cause; the rejection only says that the connection is closed.
   client.on('error', (error: Error) => (reason = error));
   try {
-    await client.connect();
+    await new Promise<void>((resolve, reject) => {
+      if (limitMs !== undefined)
+        timer = setTimeout(() => reject(new Error('connecting timed out (--timeout)')), limitMs);
+      client.connect().then(resolve, reject);
+    });
   } catch (error) {
     client.disconnect();
     // An error of OpenSSL has a short `reason`, whereas its message includes a position in C source.
     const failure: Error & { readonly reason?: string } = reason ?? (error as Error);
     const message = `${formatAddress(server)}: ${failure.reason ?? failure.message}`;
     throw new Error(message, { cause: error });
+  } finally {
+    clearTimeout(timer);
   }
 }
