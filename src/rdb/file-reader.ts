@@ -161,7 +161,12 @@ async function readOtherRecord(
   else if (code === Opcode.accessFrequency) await reader.input.skip(1);
   else if (code === Opcode.idleTime || code === Opcode.enterpriseIdleTime)
     await reader.skipIntegers(1);
-  else if (code === Opcode.enterpriseSlot) await reader.skipIntegers(1);
+  // Skipping a record by a guessed length could turn the bytes after it into keys that never existed.
+  else if (code === Opcode.enterpriseSlot)
+    throw new RdbError(
+      'the file has slot numbers of Redis Enterprise, which Quorate cannot read: ' +
+        'import from a running server instead',
+    );
   else if (code === Opcode.databaseSize) await reader.skipIntegers(2);
   else if (code === Opcode.slotSizes) await reader.skipIntegers(3);
   else if (!(await skipKeyAttribute(reader, code))) throw createUnknownCodeError(reader, code);

@@ -45,7 +45,7 @@ export const Encoding = {
   setListpack: 20,
   stream3: 21,
   valkeyExpiringHash: 22,
-  /** The release candidates of Redis 7.4 wrote this encoding and the next. */
+  /** The release candidates of Redis 7.4 wrote the two encodings that are named `early`. */
   earlyExpiringHash: 22,
   earlyExpiringHashListpack: 23,
   expiringHash: 24,
@@ -57,11 +57,15 @@ export const Encoding = {
 
 /** The first byte of a record that is not a key. */
 export const Opcode = {
-  /** Redis Enterprise writes this opcode and the next, each with one integer. */
+  /** Redis Enterprise's RAM_LRU, which is followed by one integer. */
   enterpriseIdleTime: 107,
+  /** Redis Enterprise's SLOT_NUM. Quorate does not know what follows it. */
   enterpriseSlot: 121,
+  /** Redis' KEY_NOEVICT, which protects the next key from eviction. It has no content. */
   noEviction: 241,
+  /** Redis' KEY_META, with the data that modules have attached to the next key. */
   keyMetadata: 243,
+  /** Valkey uses the same number for a slot migration that is in progress. */
   valkeySlotImport: 243,
   slotSizes: 244,
   functionLibrary: 245,

@@ -100,7 +100,7 @@ describe('the reader of RDB files', () => {
     const attributes = '\xf3\x01meta\x02\x05\x05\x02xy\x00\xf1';
     const records = [
       '\xf6\x01n\x03LUA\x01\x01d\x04code',
-      '\x79\x7f\xff\x6b\x40\x43\x00\x01a\x011',
+      '\x6b\x40\x43\x00\x01a\x011',
       `\xfc${encodeTime(laterMs).toString('latin1')}${attributes}\x00\x01b\x012`,
     ];
     const omissions: string[] = [];
@@ -142,6 +142,7 @@ describe('the reader of RDB files', () => {
       [buildFile('\x03\x01k\x01\x01a\xfd'), /a score is not a number/],
       [buildFile('\x09\x01k\x04\x01\x01a\xff'), /a zipmap is damaged/],
       [buildFile('\x06\x01k'), /only its module can read/],
+      [buildFile('\x79\x01'), /slot numbers of Redis Enterprise/],
       [buildFile('\xf3', 'VALKEY080'), /was receiving slots/],
       [buildFile('\x18\x01k', 'VALKEY080'), /record type 24 of RDB version 80/],
     ] as const)
