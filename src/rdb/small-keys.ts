@@ -26,7 +26,10 @@ export interface SmallKey {
 const compressedTag = 0xc3;
 const [timeBytes, scoreBytes, streamIdBytes] = [8, 8, 16];
 
-/** Reads bytes that may end within the value. From then on, `isSmall` is false and every read returns nothing. */
+/**
+ * Walks over a key and its value without decoding them. Once it passes the end of its bytes or the size
+ * limit, `isSmall` is false and the results of its reads mean nothing.
+ */
 class Scanner {
   offset = 0;
   /** The bytes that decompression adds to those before `offset`. */
@@ -149,7 +152,10 @@ function describeStream(revision: number): Skipper {
 
 type Layouts = Readonly<Record<number, Skipper>>;
 
-/** These tables have only encodings that RESTORE has accepted since Quorate 0.4, because a node decodes them. */
+/**
+ * The layout of each encoding. The value goes to a node as it is, and that node may run an older release,
+ * so these tables have only encodings that RESTORE has accepted since Quorate 0.4.
+ */
 const commonLayouts: Layouts = {
   [Encoding.list]: counted(string),
   [Encoding.listZiplists]: counted(string),

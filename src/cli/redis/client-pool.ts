@@ -62,7 +62,8 @@ export class ClientPool {
 
   /**
    * Makes one attempt of a request, and rejects with NoReply if it is abandoned. With `isSpread`, it
-   * takes the next client in turn. Other requests share the first, because a node batches only the commands of one connection.
+   * takes the next client in turn. Other requests share the first client, because a node batches only
+   * the commands of one connection.
    */
   async send<T>(isSpread: boolean, run: (client: Client) => Promise<T>): Promise<T> {
     const { clients } = this;

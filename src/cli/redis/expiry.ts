@@ -31,7 +31,7 @@ export function mayHaveExpired(timeMs: number, toleranceMs = 0): boolean {
  * read, so they are counted by the second in which they expire.
  */
 export class SurvivorCount {
-  /** The key Infinity counts the fields that outlive any comparison. */
+  /** The number of fields that expire in each second. Those that outlive any comparison are under Infinity. */
   private readonly countsByTime = new Map<number, number>();
   private readonly horizonMs = Date.now() + comparisonMsMax;
   hasExpiringFields = false;

@@ -3,13 +3,14 @@
  * with the expiry times of the key and its fields.
  */
 import { Crc64 } from '../../rdb/crc64.js';
-import { checksumBytes, Encoding, parseScore, type ValueType } from '../../rdb/format.js';
-import { encodeInteger, encodeScore, encodeString, encodeTime } from '../../rdb/scalar-writer.js';
+import { emitElement, emitPreamble, type Emit } from '../../rdb/element-writer.js';
+import { checksumBytes, Encoding, type ValueType } from '../../rdb/format.js';
+import { encodeInteger } from '../../rdb/scalar-writer.js';
 import type { Batch } from '../kv/collection-steps.js';
 import { getFieldExpiry } from '../kv/element-reader.js';
 import type { RedisArgv } from './connection.js';
 
-/** This version of Redis 7.4 is the first with expiring hash fields. */
+/** The RDB version of Redis 7.4, which is the first with expiring hash fields. */
 const payloadVersion = 12;
 
 /** Builds the command that replaces a key. An `expiresAtMs` of 0 means that it never expires. */
@@ -38,16 +39,11 @@ export function encodePayload(
     type === 'list'
       ? elements
       : [...new Map(elements.map((each) => [each[0]?.toString('latin1'), each])).values()];
-  const hasExpiries = type === 'hash' && unique.some(getFieldExpiry);
-  // Each field stores `expiry - base + 1`. With a base of 1, that is simply its expiry.
-  const parts = [...(hasExpiries ? [encodeTime(1)] : []), encodeInteger(unique.length)];
-  for (const element of unique) {
-    const [first, second] = element;
-    if (hasExpiries) parts.push(encodeInteger(getFieldExpiry(element)));
-    parts.push(encodeString(first));
-    if (type === 'hash') parts.push(encodeString(second));
-    if (type === 'zset') parts.push(encodeScore(parseScore(second)));
-  }
-  const encoding = Encoding[hasExpiries ? 'expiringHash' : type];
-  return wrapPayload(encoding, Buffer.concat(parts), payloadVersion);
+  const encoding = type === 'hash' && unique.some(getFieldExpiry) ? 'expiringHash' : type;
+  const parts: Buffer[] = [];
+  const emit: Emit = (...more) => void parts.push(...more);
+  emitPreamble(emit, encoding);
+  emit(encodeInteger(unique.length));
+  for (const element of unique) emitElement(emit, encoding, element);
+  return wrapPayload(Encoding[encoding], Buffer.concat(parts), payloadVersion);
 }

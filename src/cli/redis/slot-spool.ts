@@ -22,8 +22,9 @@ export interface SpooledKey extends Omit<SmallKey, 'fileBytes'> {
 }
 
 /**
- * The slots are cut into 16 ranges of this length, and a bucket has `slotsPerRange` adjacent slots of each.
- * All shards thus work at the same time, and each of them receives its slots in ascending order.
+ * The 16,384 slots are cut into 16 ranges of this length, and a bucket takes `slotsPerRange` adjacent slots
+ * from each range: bucket 0 has the slots 0 to 3, 1024 to 1027, and so on. Every bucket thus keeps all
+ * shards busy, and each range is written in ascending order.
  */
 const rangeLength = 1024;
 const slotsPerRange = 4;
@@ -33,9 +34,9 @@ const blockBytes = 64 * KiB;
 const partBytes = 4 * MiB;
 const headerBytes = 17;
 
-/** A batch ends at this many keys. With `batchCostMax`, that keeps its transaction a light job for a node. */
+/** A batch ends at this many keys or at `batchCostMax`, so that its transaction does not delay other clients. */
 export const batchKeysMax = 500;
-/** A byte of a string costs 1, and a byte of a collection `collectionByteCost`. */
+/** The cost of a batch is its size in bytes, with each byte of a collection counted `collectionByteCost` times. */
 const batchCostMax = 256 * KiB;
 /** A node handles each element of a collection, whereas it only copies a string. */
 const collectionByteCost = 12;
@@ -99,7 +100,7 @@ export class SlotSpool {
           yield batch.keys;
         }
         readBytes += length;
-        // An open batch keeps its blocks in memory, so all batches end with the part.
+        // An unfinished batch keeps its blocks in memory, so all of them are yielded after `partBytes`.
         if (readBytes < partBytes && index < written.length - 1) continue;
         for (const { keys } of open.values()) yield keys;
         open.clear();
