@@ -22,7 +22,7 @@ export const constantCommands: Readonly<Record<string, string>> = {
     'asking auth hello monitor quit readonly readwrite reset select',
   'It reports state of the node, whose size no request determines.':
     'acl client latency role sentinel slowlog time wait waitaof lastsave',
-  'It has a fixed reply.': 'bgsave function swapdb',
+  'It has a fixed reply.': 'bgsave function module swapdb',
 };
 
 const define = (...templates: readonly string[]): readonly HeavyRequest[] =>

@@ -1,7 +1,7 @@
 /**
  * The clients with which an import reaches Quorate, and their recovery from a node that does not reply.
  *
- * A write is repeated only once its first attempt can no longer take effect, because that attempt could
+ * A write that a node leaves unanswered is repeated only once it can no longer take effect, because it could
  * otherwise overwrite a newer value (rule D612). A node answers every command by its deadline, so a
  * slow command is simply awaited. If even that time passes, all clients are closed, so that ioredis
  * cannot send any of their commands again. The pool then waits for another deadline, because the node

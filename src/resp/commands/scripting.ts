@@ -267,6 +267,7 @@ export function createScriptingCommands(
     define.node('function', -2, functionCommand, {
       forbiddenInScripts: true,
       subcommands: listSubcommands({ list: -2, flush: -2 }),
+      subcommandPermissions: new Map([['list', 'user']]),
     }),
   ];
 }

@@ -18,7 +18,7 @@ import { RedisClient } from '../../support/redis-client.js';
 const expected: Readonly<Record<CommandPermission, string>> = {
   open: 'auth hello quit reset',
   user: `acl asking client cluster command discard echo exec info latency multi ping readonly readwrite role script select sentinel slowlog
-    swapdb time wait waitaof lastsave unwatch unsubscribe punsubscribe sunsubscribe`,
+    swapdb time wait waitaof lastsave module unwatch unsubscribe punsubscribe sunsubscribe`,
   operate: 'bgsave config function',
   monitor: 'monitor',
   readAll: '',
