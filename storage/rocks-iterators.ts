@@ -133,7 +133,7 @@ export class RocksSnapshot implements EngineSnapshot {
     if (undoLog?.values.has(toKeyText(key)) === true) return undoLog.values.get(toKeyText(key));
     return this.runRead(1, () => {
       if (heldIterators === undefined) return this.engine.getSync(key);
-      heldIterators[0]._seekSync(key);
+      seek(heldIterators[0], key);
       const [first] = rowsToPairs(readRows(heldIterators[0], 1).rows);
       return first !== undefined && Buffer.compare(first.key, key) === 0 ? first.value : undefined;
     });
@@ -295,6 +295,11 @@ function isFullPage(pairs: readonly Pair[], { lengthMax }: SnapshotPageOptions):
   return pairs.length >= lengthMax || measurePairs(pairs) > fullPageBytesMin;
 }
 
+/** Moves an iterator to `target`. The binding refuses an empty target, so the lowest key stands for it. */
+export function seek(iterator: RocksIterator, target: Uint8Array): void {
+  iterator._seekSync(target.length === 0 ? Buffer.of(0) : target);
+}
+
 /** Reads up to `length` pairs. The binding stops after the pair that takes them beyond its byte limit. */
 export function readRows(
   iterator: RocksIterator,
@@ -315,7 +320,8 @@ function includeEnd({ start, end }: KeyRange): KeyRange {
 /** Reads a page from a held iterator, whose bounds are those of the whole snapshot. */
 function readHeldPage(iterator: RocksIterator, page: SnapshotPageOptions): readonly Pair[] {
   const { start, end, reverse = false, lengthMax } = page;
-  iterator._seekSync(reverse ? end : start);
+  if (end.length === 0) return [];
+  seek(iterator, reverse ? end : start);
   // A reverse seek lands on the end key if that exists, so such a read needs one more pair.
   const { rows, finished } = readRows(iterator, lengthMax + (reverse ? 1 : 0));
   let pairs = rowsToPairs(rows);

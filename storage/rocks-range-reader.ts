@@ -8,7 +8,7 @@ import { asBuffer } from './buffers.js';
 import { findFirstAtOrAfter } from './engine-task.js';
 import type { KeyRange, Pair, RangeReader } from './engine.js';
 import { getNextKey } from './keys.js';
-import { readRows, rowsToPairs } from './rocks-iterators.js';
+import { readRows, rowsToPairs, seek } from './rocks-iterators.js';
 
 const pageBytesMax = 256 * 1024;
 /** Pages are short after a seek, because the range may be short, and then double in length. */
@@ -84,7 +84,7 @@ export class RocksRangeReader implements RangeReader {
     const needsSeek = order !== 0 || page?.isLast === true;
     this.pageLength = needsSeek ? pageLengthMin : Math.min(2 * this.pageLength, pageLengthMax);
     this.page = callBinding(() => {
-      if (needsSeek) iterator._seekSync(key);
+      if (needsSeek) seek(iterator, key);
       const { rows, finished } = readRows(iterator, this.pageLength);
       return { start: Buffer.from(key), pairs: rowsToPairs(rows), isLast: finished };
     });

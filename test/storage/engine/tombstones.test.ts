@@ -147,6 +147,14 @@ describe('R83: a page read across many tombstones', () => {
     expect(await readAllPairs(engine, everything)).to.deep.equal([]);
   });
 
+  it('reads a range with an empty start from held iterators', async () => {
+    const everything = { start: Buffer.alloc(0), end: Buffer.alloc(11, 0xff) };
+    const view = engine.openSnapshot(everything);
+    await engine.clear(range);
+    expect(view.page({ ...everything, lengthMax: 100 }).map(toNumber)).to.deep.equal(live);
+    expect(view.get(everything.start)).to.equal(undefined);
+  });
+
   it('D578: runs in a worker thread for a task or a scan, however few keys are left', async () => {
     expect(await engine.runTask(writeTask, {}, { range, bytes: 0 })).to.be.above(0);
     const scan = await engine.openScan(range);
