@@ -298,14 +298,7 @@ export function buildJobRequest(
       listValueKeys: () => resolved.valueKeys,
       execute: async (keyspace) => {
         // Each run has its own outbox, so the messages of an earlier run are dropped (rule D112).
-        job = origin && {
-          permissions,
-          limits,
-          plainPort: slotJob.plainPort,
-          scripts: slotJob.plainPort && origin.host.peers?.scripts,
-          info: origin.host.info,
-          outbox: new Outbox(origin.host.broker, origin.host.notifier, limits.redisRequestBytesMax),
-        };
+        job = origin && createJobContext(slotJob, origin.host, permissions, limits);
         keyspace.clusterLevel = origin?.host.clusterLevel?.() ?? 0;
         const run = { keyspace, job, reservation, isBlind: false };
         const endReport =
@@ -338,6 +331,16 @@ export function buildJobRequest(
     growsData: steps.some(({ command }) => command.kind === 'slot' && command.needsDiskSpace),
     buildForwarded: (terms) => buildForwardedRequest(slotJob, permissions?.grant, first, terms),
   };
+}
+
+function createJobContext(
+  { plainPort }: SlotJob,
+  { broker, notifier, info, peers }: JobHost,
+  permissions: UserPermissions | undefined,
+  limits: ApiLimits,
+): JobContext {
+  const outbox = new Outbox(broker, notifier, limits.redisRequestBytesMax);
+  return { permissions, limits, plainPort, scripts: plainPort && peers?.scripts, info, outbox };
 }
 
 function createReservation(

@@ -16,7 +16,7 @@ const channelPrefix = '__keyevent@';
 export class Subscriber {
   private readonly name: string;
   private readonly client: Redis;
-  private closeReason: unknown;
+  private closeReason: Error | undefined;
 
   constructor(server: ServerOptions, listener: EventListener) {
     const { host, port, username, password, isEncrypted, tls = {}, timeoutMs } = server;
@@ -43,7 +43,7 @@ export class Subscriber {
       try {
         listener(Number.parseInt(text, 10), text.slice(text.indexOf(':') + 1), key);
       } catch (error) {
-        this.close(error);
+        this.close(error instanceof Error ? error : new Error(messageOf(error)));
       }
     });
   }
@@ -74,7 +74,7 @@ export class Subscriber {
     if (this.closeReason !== undefined) throw this.closeReason;
   }
 
-  close(reason: unknown = new Error('the import has ended')): void {
+  close(reason = new Error('the import has ended')): void {
     if (this.closeReason !== undefined) return;
     this.closeReason = reason;
     if (this.client.status !== 'end') this.client.disconnect();
