@@ -1,5 +1,4 @@
 /** Replaces the disk of a real node with one that is too small, and then with one that has room. */
-import { expect } from 'chai';
 import { KiB, MiB } from '../../../src/bytes.js';
 import { fetchClusterOverview } from '../../../src/cli/cluster/cluster-overview.js';
 import { QuorateClient } from '../../../src/client/index.js';
@@ -57,6 +56,10 @@ describe('a repair that lacks disk space', function () {
     await nodes.kill(2);
     start(2);
     await nodes.ready(2);
-    expect(await describeProblems()).to.not.include('repair_blocked');
+    // The warning ends once the metadata leader has sampled the restarted node's disk.
+    await nodes.until(2, /^unblocked$/, async () => {
+      const problems = await describeProblems();
+      return problems.includes('repair_blocked') ? problems : 'unblocked';
+    });
   });
 });
