@@ -181,7 +181,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'An export is no snapshot, although its user may take one (D607)',
     file: 'src/cli/redis/export-command.ts',
     find: 'request.scans === true ? undefined',
-    replace: 'request.scans !== false ? undefined',
+    replace: 'request.scans !== true ? undefined',
     checks: [tests('processes/redis/redis-export', 'D607')],
   },
   {
