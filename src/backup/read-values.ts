@@ -50,7 +50,7 @@ export interface ValuePart {
   readonly expiresAtMs: number;
   /** True in every part of a hash that has expiring fields, even if this part has none. */
   readonly hasFieldExpiry: boolean;
-  /** The last part may be empty, and so may a whole hash whose fields have expired. */
+  /** The elements of this part. The last part may have none, and a hash whose fields have all expired has none in any. */
   readonly elements: readonly Element[];
   readonly isLast: boolean;
 }

@@ -146,7 +146,7 @@ export class RdbFileWriter {
     };
   }
 
-  /** Appends to the file. A part is never divided between the buffer and the file. */
+  /** Appends bytes to the file. Each part is either buffered whole or written whole. */
   private readonly emit: Emit = (...parts) => {
     for (const part of parts) {
       if (this.position - this.flushedBytes + part.length > bufferBytes) this.flush();

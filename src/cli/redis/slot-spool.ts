@@ -28,7 +28,7 @@ export interface SpooledKey extends Omit<SmallKey, 'fileBytes'> {
  */
 const rangeLength = 1024;
 const slotsPerRange = 4;
-/** A block has room for several small keys of the largest size. */
+/** The size of a block of the spool, which holds several keys even if each has the largest size that is spooled. */
 const blockBytes = 64 * KiB;
 /** A bucket is read in parts of about this size, because a single slot may hold a whole database. */
 const partBytes = 4 * MiB;

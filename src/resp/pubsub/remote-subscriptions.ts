@@ -124,7 +124,7 @@ export class RemoteSubscriptions {
     this.updateTables();
   }
 
-  /** Forgets all nodes but these. */
+  /** Drops the subscriber counts of every node that is not in `nodeIds`. */
   retainNodes(nodeIds: ReadonlySet<number>): void {
     for (const nodeId of this.nodes.keys()) if (!nodeIds.has(nodeId)) this.nodes.delete(nodeId);
     this.updateTables();
